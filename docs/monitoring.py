@@ -253,7 +253,7 @@ ALERTS: Final = (
         "SadikDiskFull",
         "warning",
         f"sadik_disk_free_bytes < {disk.SHARE_MIN} * sadik_disk_size_bytes"
-        f" and sadik_disk_free_bytes < {disk.ROOM_BYTES} + sadik_storage_stored_bytes",
+        f" and sadik_disk_free_bytes < {disk.HEADROOM_BYTES} + sadik_storage_stored_bytes",
         "5m",
         f"The disk of {_NODE} is nearly full: {{{{ $value | humanize1024 }}}}B free",
         "Enlarge the disk, or add nodes with sadik join",

@@ -163,8 +163,8 @@ def test_the_advice_on_vnodes_agrees_with_the_table_of_cluster_sizes():
     for nodes, (_, _, fullest, *repair_minutes) in rows.items():
         assert fullest == 1
         assert (repair_minutes[-1] == min(repair_minutes)) == (nodes <= largest)
-    nodes, with_many, with_one = said("at # nodes these ratios are # and #")
-    assert rows[nodes][:2] == [with_one, with_many]
+    nodes, with_many, with_one_coordinator = said("at # nodes these ratios are # and #")
+    assert rows[nodes][:2] == [with_one_coordinator, with_many]
 
 
 @pytest.mark.deep

@@ -44,7 +44,7 @@ COUNT_MAX = COUNT_LIMIT
 @cython.final
 @cython.no_gc
 @cython.freelist(2)
-cdef class Chosen:
+cdef class Selected:
     """A selection of a batch's operations, with checked indexes."""
     cdef Batch batch
     cdef Py_buffer view
@@ -105,7 +105,7 @@ cdef class Chosen:
 
 cpdef bytes encode_sets(Batch batch, index, int reason, bytes owner=b""):
     require(batch, "batch")
-    cdef Chosen chosen = Chosen(batch, index)
+    cdef Selected chosen = Selected(batch, index)
     cdef const int64_t* offsets = <const int64_t*>PyByteArray_AS_STRING(batch.set_offsets)
     cdef const uint8_t* sets = <const uint8_t*>PyByteArray_AS_STRING(batch.sets)
     cdef Py_ssize_t names = chosen.measure(batch.name_starts, batch.name_lengths)
@@ -143,7 +143,7 @@ cpdef bytes encode_sets(Batch batch, index, int reason, bytes owner=b""):
 
 
 def pass_sets(Batch batch not None, index, int reason):
-    cdef Chosen chosen = Chosen(batch, index)
+    cdef Selected chosen = Selected(batch, index)
     cdef Py_ssize_t names = chosen.measure(batch.name_starts, batch.name_lengths)
     cdef Py_ssize_t sets = chosen.measure(batch.payload_starts, batch.payload_lengths)
     cdef bytes packet = PyBytes_FromStringAndSize(NULL, SETS_HEADER + 24 * chosen.count + names + sets)
@@ -180,7 +180,7 @@ def join_sets(scans not None, int reason):
 
 cpdef bytes encode_operations(Batch batch, index, uint32_t timeout_ms, uint64_t layout):
     require(batch, "batch")
-    cdef Chosen chosen = Chosen(batch, index)
+    cdef Selected chosen = Selected(batch, index)
     cdef Py_ssize_t j, count = chosen.count
     cdef Py_ssize_t size = chosen.measure(batch.name_starts, batch.name_lengths)
     cdef uint8_t* out
@@ -206,7 +206,7 @@ cpdef bytes encode_operations(Batch batch, index, uint32_t timeout_ms, uint64_t 
 
 cpdef bytes encode_reads(Batch batch, index):
     require(batch, "batch")
-    cdef Chosen chosen = Chosen(batch, index)
+    cdef Selected chosen = Selected(batch, index)
     cdef const int32_t* previous = <const int32_t*>PyByteArray_AS_STRING(batch.previous)
     cdef const uint64_t* before = <const uint64_t*>PyByteArray_AS_STRING(batch.before)
     cdef uint64_t* stored
@@ -331,7 +331,7 @@ cdef Py_ssize_t open_packets(list packets, Py_ssize_t header, Py_ssize_t least) 
     return count
 
 
-cdef int place_slices(
+cdef int locate_slices(
     Cursor* cursor, const uint8_t* lengths, Py_ssize_t count, Py_ssize_t base, Py_ssize_t position, const uint8_t* start,
     Batch batch, bint names
 ) except -1:
@@ -387,8 +387,8 @@ cpdef tuple decode_sets(list packets):
         at = advance(&cursor, 16 * part)
         memcpy(PyByteArray_AS_STRING(batch.digests) + 16 * base, at, 16 * part)
         lengths = advance(&cursor, 8 * part)
-        place_slices(&cursor, lengths, part, base, position, start, batch, True)
-        place_slices(&cursor, lengths + 4 * part, part, base, position, start, batch, False)
+        locate_slices(&cursor, lengths, part, base, position, start, batch, True)
+        locate_slices(&cursor, lengths + 4 * part, part, base, position, start, batch, False)
         if cursor.at != cursor.stop:
             raise ProtocolError("a packet is longer than it declares")
         base += part
@@ -424,8 +424,8 @@ cpdef tuple decode_operations(list packets):
         memcpy(PyByteArray_AS_STRING(batch.digests) + 16 * base, advance(&cursor, 16 * part), 16 * part)
         memcpy(PyByteArray_AS_STRING(batch.ttl_ms) + 8 * base, advance(&cursor, 8 * part), 8 * part)
         lengths = advance(&cursor, 8 * part)
-        place_slices(&cursor, lengths, part, base, position, start, batch, True)
-        place_slices(&cursor, lengths + 4 * part, part, base, position, start, batch, False)
+        locate_slices(&cursor, lengths, part, base, position, start, batch, True)
+        locate_slices(&cursor, lengths + 4 * part, part, base, position, start, batch, False)
         if cursor.at != cursor.stop:
             raise ProtocolError("a packet is longer than it declares")
         for i in range(part):
@@ -469,7 +469,7 @@ cpdef tuple decode_reads(list packets):
 cpdef take_answers(Batch batch, index, bytes packet, wanted=None):
     require(batch, "batch")
     require(packet, "packet")
-    cdef Chosen chosen = Chosen(batch, index)
+    cdef Selected chosen = Selected(batch, index)
     cdef Py_buffer marks
     cdef const uint8_t* want = NULL
     cdef const uint8_t* batch_kinds = <const uint8_t*>PyByteArray_AS_STRING(batch.kinds)

@@ -30,7 +30,8 @@ from element_view cimport Shown, checksum_of, look_at, print_of, step
 from element_replies cimport ranking_reply, reply_of, text_of_score
 from ranking cimport (
     NAME_KEPT, NAME_ON_DISK, ON_DISK, SPARE, VALUE_ON_DISK, Element, Item, Order, clear_order, compare_names, compare_with,
-    copy_ranks, element_bytes, find_place, insert_ordered, name_bytes, name_of, place_of, rank_at, rank_of_score, remove_at,
+    copy_ranks, element_bytes, find_in_order, insert_ordered, name_bytes, name_of, lower_bound, rank_at,
+    rank_of_score, remove_at,
     sort_names, value_of,
 )
 from hasher cimport hash_into
@@ -145,7 +146,7 @@ cdef class CollectionIndex:
         return self.count
 
     cpdef Py_ssize_t bytes_used(self) noexcept:
-        return self.size + self.order.count * self.order.block_room * <Py_ssize_t>sizeof(Item)
+        return self.size + self.order.count * self.order.block_capacity * <Py_ssize_t>sizeof(Item)
 
     @property
     def record(self):
@@ -266,7 +267,7 @@ cdef class CollectionIndex:
             )
         return 0
 
-    cdef list make_whole(self, Element** elements, Py_ssize_t count, int part):
+    cdef list load_from_disk(self, Element** elements, Py_ssize_t count, int part):
         """Replace the elements whose `part` is on disk by complete copies, valid while the result lives."""
         cdef list copies = []
         cdef Py_ssize_t i
@@ -288,7 +289,7 @@ cdef class CollectionIndex:
         # The engine removes a record before this index does, so a name may no longer be on disk. The element
         # is then found by a linear walk.
         cdef bint was_outdated = self.is_outdated
-        self.is_outdated = find_place(&self.order, one, block, index) > WALK_MAX or was_outdated
+        self.is_outdated = find_in_order(&self.order, one, block, index) > WALK_MAX or was_outdated
 
     cdef inline void unrank(self, const Element* one) noexcept:
         cdef Py_ssize_t block, index
@@ -398,7 +399,7 @@ cdef class CollectionIndex:
         self.fingerprint = 0
         return 0
 
-    cdef int add_again(self, Element* one) except -1:
+    cdef int reinsert(self, Element* one) except -1:
         """Insert an existing element into the hash table, `all` and the order, after `clear`."""
         cdef Element** link = self.find(one.low)
         if self.has_order or one.score:
@@ -413,7 +414,7 @@ cdef class CollectionIndex:
 
     # Changes.
 
-    cdef inline bint is_mine(self, const uint8_t* name, Py_ssize_t length) noexcept:
+    cdef inline bint is_own_element(self, const uint8_t* name, Py_ssize_t length) noexcept:
         cdef Py_ssize_t own = PyBytes_GET_SIZE(self.key)
         return length > own and name[own] == self.kind and memcmp(name, PyBytes_AS_STRING(self.key), own) == 0
 
@@ -438,7 +439,7 @@ cdef class CollectionIndex:
             self.notes[self.changes % NOTES] = low
         self.changes += 1
         if source.value_count > 1 and has_times(source):
-            self.is_floor_fixed = True
+            self.must_reload_to_clear = True
         if not look_at(source, low, self.floor, self.expired_at_ms, &shown):
             if element != NULL:
                 self.drop(link)
@@ -556,7 +557,7 @@ cdef class CollectionIndex:
             count = self.count
             self.clear()
             for i in range(count):
-                self.add_again(self.all[i])
+                self.reinsert(self.all[i])
         return 0
 
     cpdef put(self, digest, name, stored):
@@ -567,7 +568,7 @@ cdef class CollectionIndex:
         try:
             acquire(name, &name_view, 0, "name")
             try:
-                if not self.is_mine(<const uint8_t*>name_view.buf, name_view.len):
+                if not self.is_own_element(<const uint8_t*>name_view.buf, name_view.len):
                     return False
                 acquire(stored, &stored_view, 0, "stored")
                 try:
@@ -608,7 +609,7 @@ cdef class CollectionIndex:
                 value_end += value_length
                 if name_end > views[3].len or value_end > views[4].len:
                     raise ValueError("names or values are shorter than their lengths say")
-                if self.is_mine(name, name_length):
+                if self.is_own_element(name, name_length):
                     if open_checked(value, value_length, &source) != FAULT_NONE:
                         raise CorruptRecord("the record of an element is no version set")
                     self.take(
@@ -625,13 +626,15 @@ cdef class CollectionIndex:
     cpdef uint64_t mark(self) except? 0:
         if not self.is_marked:
             self.is_marked = True
-            self.noted_from = self.changes
+            self.history_start = self.changes
         return self.changes
 
     def since(self, uint64_t mark):
         cdef uint64_t low
         cdef set found = set()
-        if not self.is_marked or not max(self.noted_from, self.changes - min(<uint64_t>NOTES, self.changes)) <= mark <= self.changes:
+        if not self.is_marked or not max(
+            self.history_start, self.changes - min(<uint64_t>NOTES, self.changes)
+        ) <= mark <= self.changes:
             return None
         while mark < self.changes:
             low = swap_bytes64(self.notes[mark % NOTES])
@@ -655,7 +658,7 @@ cdef class CollectionIndex:
     cpdef raise_floor(self, uint64_t floor):
         cdef Py_ssize_t i, count = self.count, gone = 0
         cdef Element* element
-        if self.is_floor_fixed and floor > self.floor:
+        if self.must_reload_to_clear and floor > self.floor:
             return False
         for i in range(count):
             if self.all[i].oldest <= floor < self.all[i].newest:
@@ -668,7 +671,7 @@ cdef class CollectionIndex:
             for i in range(count):
                 element = self.all[i]
                 if element.newest > floor:
-                    self.add_again(element)
+                    self.reinsert(element)
                 else:
                     self.account(element, -1)
                     free(element)
@@ -725,7 +728,7 @@ cdef class CollectionIndex:
         for i in range(self.count):
             element = self.all[i]
             if element.newest > floor:
-                _copies = self.make_whole(
+                _copies = self.load_from_disk(
                     &element, 1, ON_DISK
                 ) if in_memory and element.flags & ON_DISK else None
                 made.replace(
@@ -740,7 +743,7 @@ cdef class CollectionIndex:
                     memcpy(<char*>value_of(copy), value_of(element), element.value_length)
                 made.fingerprint ^= element.print
         made.is_whole, made.expired_at_ms = self.is_whole, self.expired_at_ms
-        made.is_floor_fixed = self.is_floor_fixed
+        made.must_reload_to_clear = self.must_reload_to_clear
         return made
 
     def fingerprints(self, int bits):
@@ -813,7 +816,7 @@ cdef class CollectionIndex:
         if self.is_sorted or self.has_order or not 0 < self.count <= SMALL:
             return 0
         memcpy(found, self.all, self.count * sizeof(Element*))
-        _copies = self.make_whole(found, self.count, NAME_ON_DISK) if self.disk_bytes else None
+        _copies = self.load_from_disk(found, self.count, NAME_ON_DISK) if self.disk_bytes else None
         sort_names(found, self.count, self.kind == SET)
         for i in range(self.count):
             # A copy has the slot of its original.
@@ -932,7 +935,7 @@ cdef class CollectionIndex:
                     count += 1
                     element = element.next
         try:
-            _copies = self.make_whole(found, count, part) if self.disk_bytes else None
+            _copies = self.load_from_disk(found, count, part) if self.disk_bytes else None
             return reply_of(found, count, part, marker)
         finally:
             free(found)
@@ -977,7 +980,9 @@ cdef class CollectionIndex:
         if self.count == 0:
             return 0
         acquire(name, &view, 0, "name")
-        place_of(&self.order, self.order.blocks[0].score, <const char*>view.buf, view.len, NULL, &block, &index)
+        lower_bound(
+            &self.order, self.order.blocks[0].score, <const char*>view.buf, view.len, NULL, &block, &index
+        )
         rank = rank_at(&self.order, block, index)
         if behind and index < self.order.counts[block]:
             element = self.order.blocks[block][index].one
@@ -1109,7 +1114,7 @@ cdef class CollectionIndex:
             raise ValueError("there is no such reply")
         found = self.ranked(&first, &stop)
         try:
-            _copies = self.make_whole(found, stop - first, ON_DISK) if self.disk_bytes else None
+            _copies = self.load_from_disk(found, stop - first, ON_DISK) if self.disk_bytes else None
             if not self.has_scores:
                 return reply_of(found, stop - first, VALUES, c'*')
             return ranking_reply(found, stop - first, reverse, scores, protocol)
@@ -1274,7 +1279,7 @@ cdef class Index:
                 if found != NULL:
                     members = <CollectionIndex>found
                     own = PyBytes_GET_SIZE(members.key)
-                    if members.is_mine(text + starts[i], lengths[i]):
+                    if members.is_own_element(text + starts[i], lengths[i]):
                         open_trusted(sets + offsets[i], offsets[i + 1] - offsets[i], &source)
                         try:
                             members.take(

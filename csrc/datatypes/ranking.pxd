@@ -41,11 +41,11 @@ cdef struct Item:
 
 cdef struct Order:
     Item** blocks
-    Py_ssize_t block_room   # BLOCK_MAX, or less while there is one block: most collections are small
+    Py_ssize_t block_capacity   # BLOCK_MAX, or less while there is one block: most collections are small
     double* tops            # the last score of each block
     int32_t* counts
     Py_ssize_t count, room  # of blocks
-    # Compares an element with a sought name by reading the disk. `place_of` explains the arguments.
+    # Compares an element with a sought name by reading the disk. `lower_bound` explains the arguments.
     int (*compare_on_disk)(void* owner, const Element* one, const char* name, Py_ssize_t length, const Element* sought) noexcept nogil
     void* owner
 
@@ -116,7 +116,7 @@ cdef inline int compare_with(
     )
 
 
-cdef inline void place_of(
+cdef inline void lower_bound(
     const Order* order, double score, const char* name, Py_ssize_t length, const Element* sought, Py_ssize_t* block,
     Py_ssize_t* index
 ) noexcept nogil:
@@ -154,16 +154,16 @@ cdef inline void place_of(
     index[0] = low
 
 
-cdef inline void place_for(
+cdef inline void lower_bound_of(
     const Order* order, const Element* element, Py_ssize_t* block, Py_ssize_t* index
 ) noexcept nogil:
-    place_of(
+    lower_bound(
         order, element.score, name_of(element), name_bytes(element),
         element if element.flags & NAME_ON_DISK else NULL, block, index
     )
 
 
-cdef inline Py_ssize_t find_place(
+cdef inline Py_ssize_t find_in_order(
     const Order* order, const Element* element, Py_ssize_t* block, Py_ssize_t* index
 ) noexcept nogil:
     """Locate an element that is in the order, even if some names can no longer be read from disk.
@@ -171,7 +171,7 @@ cdef inline Py_ssize_t find_place(
     If the binary search misses it, a linear walk follows. Returns the number of steps of that walk.
     """
     cdef Py_ssize_t steps = 0
-    place_for(order, element, block, index)
+    lower_bound_of(order, element, block, index)
     if index[0] < order.counts[block[0]] and order.blocks[block[0]][index[0]].one == element:
         return 0
     block[0], index[0] = scores_below(order.tops, 1, order.count, element.score, False), 0
@@ -253,8 +253,8 @@ cdef inline int insert_block(Order* order, Py_ssize_t at) except -1:
     if order.count == order.room:
         grow(order)
     if order.count == 0:
-        order.block_room = BLOCK_MIN
-    block = <Item*>malloc(order.block_room * sizeof(Item))
+        order.block_capacity = BLOCK_MIN
+    block = <Item*>malloc(order.block_capacity * sizeof(Item))
     if block == NULL:
         raise MemoryError
     memmove(order.blocks + at + 1, order.blocks + at, (order.count - at) * sizeof(Item*))
@@ -285,15 +285,15 @@ cdef inline void set_top(Order* order, Py_ssize_t at) noexcept nogil:
 cdef inline int insert_ordered(Order* order, Element* element) except -1:
     cdef Py_ssize_t block, index, half
     cdef Item* items
-    place_for(order, element, &block, &index)
+    lower_bound_of(order, element, &block, &index)
     if order.count == 0:
         insert_block(order, 0)
-    elif order.counts[block] == order.block_room < BLOCK_MAX:
-        items = <Item*>realloc(order.blocks[0], 2 * order.block_room * sizeof(Item))
+    elif order.counts[block] == order.block_capacity < BLOCK_MAX:
+        items = <Item*>realloc(order.blocks[0], 2 * order.block_capacity * sizeof(Item))
         if items == NULL:
             raise MemoryError
         order.blocks[0] = items
-        order.block_room *= 2
+        order.block_capacity *= 2
     elif order.counts[block] == BLOCK_MAX:
         insert_block(order, block + 1)
         # An append at the very end starts a nearly empty block instead of splitting in half, so rising scores

@@ -32,7 +32,7 @@ cdef enum:
     KIND_SORTED = 3         # a sorted set
     KIND_LAST = 5
     TOTAL_BYTES = 24        # since 8, total 16
-    TOTAL_ROOM = 78         # bytes that a first increment adds: an entry, a head, a total, and the header of an empty set
+    FIRST_INCREMENT_BYTES = 78         # bytes that a first increment adds: an entry, a head, a total, and the header of an empty set
     HEAD_PAYLOAD = 17       # clear timestamp 8, created 8, kind 1
     FIELD_METADATA = 17     # field head: `floor` 8, reach 8, has a value 1; a dead head adds its expiry, 8
     STAMP_SHIFT = 16        # the bits of a timestamp above these are Unix milliseconds
@@ -87,7 +87,9 @@ cdef inline int kind_above(const Set* source, uint64_t bottom) noexcept nogil:
     return kind
 
 
-cdef inline bint tells_expiry(const uint8_t* head, const uint8_t* body, int kind, uint64_t bottom) noexcept nogil:
+cdef inline bint sets_expiry(
+    const uint8_t* head, const uint8_t* body, int kind, uint64_t bottom
+) noexcept nogil:
     """Whether a head sets the expiry of a key of this kind.
 
     A head that only creates a collection does not, because other replicas may know an expiry.
@@ -135,7 +137,7 @@ cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expir
         if is_head(head) and payload[16] == kind and stamp_of(head) > stamp_of(expired):
             if load64(payload + 8) > end:
                 result = end
-            elif tells_expiry(head, payload, kind, bottom):
+            elif sets_expiry(head, payload, kind, bottom):
                 return 0
         body += body_bytes(head)
         head += HEAD_BYTES
@@ -150,7 +152,7 @@ cdef inline uint64_t earlier_end(const Set* source, const uint8_t* value, int ki
     cdef const uint8_t* body = source.bodies
     for i in range(source.value_count):
         if 0 <= expires_of(head) <= now_ms and (
-            head == value or (is_head(head) and tells_expiry(head, body + metadata_bytes(head), kind, bottom))
+            head == value or (is_head(head) and sets_expiry(head, body + metadata_bytes(head), kind, bottom))
         ):
             result = max(result, end_before_creation(source, head, kind, bottom))
         body += body_bytes(head)
@@ -292,7 +294,7 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
         head = source.heads
         offset = 0
         for i in range(source.value_count):
-            if is_head(head) and stamp_of(head) >= expiry_set_at and tells_expiry(
+            if is_head(head) and stamp_of(head) >= expiry_set_at and sets_expiry(
                 head, source.bodies + offset + metadata_bytes(head), out.kind, reset
             ):
                 expiry_set_at = stamp_of(head)
@@ -349,7 +351,7 @@ cdef inline Py_ssize_t own_series(const Set* source, uint64_t bottom, uint64_t a
     return -1
 
 
-cdef inline Py_ssize_t increment_room(Py_ssize_t length) noexcept nogil:
+cdef inline Py_ssize_t increment_bytes_max(Py_ssize_t length) noexcept nogil:
     """The greatest length that a version set of `length` bytes can have after an increment."""
     return length + HEADER_BYTES + ENTRY_BYTES + HEAD_BYTES + TOTAL_BYTES
 

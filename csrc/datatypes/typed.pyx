@@ -8,7 +8,8 @@ from libc.string cimport memcpy
 
 from buffers cimport PyBuffer_Release, acquire
 from type_view cimport (
-    HEAD_PAYLOAD, KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_room, int128, is_head, is_total, put_increment, series_name, since_of, view_set,
+    HEAD_PAYLOAD, KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_bytes_max, int128, is_head,
+    is_total, put_increment, series_name, since_of, view_set,
     may_lapse as set_may_lapse,
 )
 from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, stamp_of, store64
@@ -127,7 +128,7 @@ cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, del
         open_set(&view, &source)
         if stamp <= greatest_stamp(source.entries, source.entry_count) or stamp <= bottom:
             raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
-        result = PyBytes_FromStringAndSize(NULL, increment_room(view.len))
+        result = PyBytes_FromStringAndSize(NULL, increment_bytes_max(view.len))
         length = put_increment(<uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, &stamp, units, earliest, dot_earliest)
         return PyBytes_AS_STRING(result)[:length]
     finally:

@@ -84,7 +84,7 @@ cdef struct Range:
     uint64_t stop_high
     uint64_t stop_low
     uint32_t stretch    # the current stretch, in a scan of one space
-    bint fruitless      # the scan has found no key since the start of the stretch
+    bint found_none      # the scan has found no key since the start of the stretch
 
 
 class Location(NamedTuple):
@@ -101,13 +101,13 @@ cdef class Keydir:
     cdef Segment* segments
     cdef Space* spaces
     cdef Plan* plans
-    cdef Py_ssize_t plans_room
+    cdef Py_ssize_t plans_capacity
     cdef uint32_t partitions
     cdef uint32_t filled  # tables that have had keys
     cdef unsigned bits
-    cdef uint32_t segments_room
+    cdef uint32_t segments_capacity
     cdef uint32_t spaces_used
-    cdef uint32_t spaces_room
+    cdef uint32_t spaces_capacity
     cdef uint32_t retired_spaces
     cdef uint32_t last_number, other_number
     cdef uint16_t last_space, other_space
@@ -128,8 +128,8 @@ cdef class Keydir:
         self.partitions = <uint32_t>partitions
         self.bits = bit_length(<uint32_t>partitions) - 1
         self.tables = <Table*>calloc(partitions, sizeof(Table))
-        self.spaces_room = 16
-        self.spaces = <Space*>calloc(self.spaces_room, sizeof(Space))
+        self.spaces_capacity = 16
+        self.spaces = <Space*>calloc(self.spaces_capacity, sizeof(Space))
         if self.tables == NULL or self.spaces == NULL:
             raise MemoryError()
         if guard_install() != 0:
@@ -171,11 +171,11 @@ cdef class Keydir:
         cdef bytearray cached = None if residency is None else residency.cached
         if cached is not None and len(cached) << (BLOCK_BITS + 3) < held.nbytes:
             raise ValueError("the bitmap of cached blocks is too short")
-        for handle in range(self.segments_room):
+        for handle in range(self.segments_capacity):
             if not self.segments[handle].attached:
                 break
         else:
-            handle = self.segments_room
+            handle = self.segments_capacity
             if handle >= SEGMENTS_MAX:
                 raise ValueError("too many segments")
             capacity = min(max(16, handle * 2), SEGMENTS_MAX)
@@ -184,7 +184,7 @@ cdef class Keydir:
                 raise MemoryError()
             memset(grown + handle, 0, (capacity - handle) * sizeof(Segment))
             self.segments = grown
-            self.segments_room = capacity
+            self.segments_capacity = capacity
             self.views.extend([None] * (capacity - handle))
         acquire(salt, &salt_view, 16, "salt")
         record_salt_set(&self.segments[handle].salt, <const uint8_t*>salt_view.buf)
@@ -223,7 +223,7 @@ cdef class Keydir:
         return self.segments[segment].records, self.segments[segment].live_bytes, self.segments[segment].dead_seq_min
 
     cdef int check_segment(self, uint32_t segment) except -1:
-        if segment >= self.segments_room or not self.segments[segment].attached:
+        if segment >= self.segments_capacity or not self.segments[segment].attached:
             raise ValueError(f"no segment {segment} is attached")
         return 0
 
@@ -245,12 +245,12 @@ cdef class Keydir:
             index = self.spaces_free.pop()
             self.name_space(index, number)
         elif self.spaces_used < SPACES_MAX:
-            if self.spaces_used == self.spaces_room:
-                grown = <Space*>realloc(self.spaces, 2 * self.spaces_room * sizeof(Space))
+            if self.spaces_used == self.spaces_capacity:
+                grown = <Space*>realloc(self.spaces, 2 * self.spaces_capacity * sizeof(Space))
                 if grown == NULL:
                     raise MemoryError()
                 self.spaces = grown
-                self.spaces_room *= 2
+                self.spaces_capacity *= 2
             index = self.spaces_used
             self.spaces_used += 1
             self.name_space(index, number)
@@ -379,7 +379,7 @@ cdef class Keydir:
         slot = &table.slots[seek(table, high, low)]
         return slot if holds(slot, high, low) else NULL
 
-    cdef inline void uncount(self, const Slot* slot) noexcept nogil:
+    cdef inline void subtract_from_sums(self, const Slot* slot) noexcept nogil:
         """Subtract a slot from the sums of its segment and its space."""
         self.segments[slot.segment].records -= 1
         self.segments[slot.segment].unscanned -= slot.meta & SLOT_UNSCANNED != 0
@@ -397,7 +397,7 @@ cdef class Keydir:
         if seq < self.segments[segment].dead_seq_min:
             self.segments[segment].dead_seq_min = seq
 
-    cdef inline void recount(self, const Slot* slot) noexcept nogil:
+    cdef inline void add_to_sums(self, const Slot* slot) noexcept nogil:
         self.segments[slot.segment].records += 1
         self.segments[slot.segment].unscanned += slot.meta & SLOT_UNSCANNED != 0
         self.segments[slot.segment].live_bytes += slot_bytes(slot)
@@ -414,7 +414,7 @@ cdef class Keydir:
         """Remove the keys of `count` adjacent slots, starting at index `place`."""
         cdef uint64_t i
         for i in range(place, place + count):
-            self.uncount(&table.slots[i])
+            self.subtract_from_sums(&table.slots[i])
         close_gap(table, place, count)
         self.keys_ -= count
         self.unshrunk = self.partitions
@@ -496,14 +496,14 @@ cdef class Keydir:
             space = self.space_of(entry.space)
             old_space = slot.space
             flags |= slot.meta & SLOT_UNSCANNED
-            self.uncount(slot)
+            self.subtract_from_sums(slot)
         slot.high = high
         slot.low = low
         slot.meta = entry.seq << 16 | <uint64_t>length_class(entry.length) << 4 | flags
         slot.segment = <uint16_t>segment
         slot.space = space
         slot.offset = entry.offset
-        self.recount(slot)
+        self.add_to_sums(slot)
         # Free unused spaces now: old records of a bucket that was flushed often can name more spaces than
         # there are indexes.
         if old_space and self.spaces[old_space].slots == 0 and not self.spaces[old_space].retired:
@@ -595,7 +595,7 @@ cdef class Keydir:
             dropped = 0
             for index in range(table.allocated):
                 if table.slots[index].meta & SLOT_REMOVED:
-                    self.uncount(&table.slots[index])
+                    self.subtract_from_sums(&table.slots[index])
                     table.slots[index].meta = 0
                     dropped += 1
             if dropped:
@@ -681,10 +681,10 @@ cdef class Keydir:
                 slot = self.find_slot(byteswap64(high), byteswap64(low))
                 if not record_flags(&header) & (FLAG_SYSTEM_ | FLAG_REMOVED_) and slot != NULL \
                         and slot.segment == source and slot.meta >> 16 == header.seq:
-                    self.uncount(slot)
+                    self.subtract_from_sums(slot)
                     slot.segment = <uint16_t>target
                     slot.offset = <uint32_t>(base + at)
-                    self.recount(slot)
+                    self.add_to_sums(slot)
                     moved += 1
                 at += record_bytes(&header)
             if base + at > self.segments[target].size:
@@ -950,7 +950,7 @@ cdef class Keydir:
         cdef Py_buffer view
         if count < 0 or count > (1 << 40):
             raise ValueError(f"count {count} is not a batch size")
-        if count > self.plans_room:
+        if count > self.plans_capacity:
             self.plans_grow(count)
         acquire(digests, &view, 16 * count, "digests")
         try:
@@ -972,7 +972,7 @@ cdef class Keydir:
             if digest is None or PyBytes_GET_SIZE(digest) != 16:
                 raise ValueError("digests are bytes of length 16")
             memcpy(PyBytes_AS_STRING(packed) + 16 * i, PyBytes_AS_STRING(digest), 16)
-        if count > self.plans_room:
+        if count > self.plans_capacity:
             self.plans_grow(count)
         work.plans = self.plans
         work.digests = <const uint8_t*>PyBytes_AS_STRING(packed)
@@ -1006,7 +1006,7 @@ cdef class Keydir:
         if grown == NULL:
             raise MemoryError()
         self.plans = grown
-        self.plans_room = count
+        self.plans_capacity = count
         return 0
 
     cdef int plan(self, const uint8_t* digests, Py_ssize_t first, Py_ssize_t stop) except -1:
@@ -1107,7 +1107,7 @@ cdef class Keydir:
         cdef uint64_t high = 0, low = 0
         cdef bint first = not low_bound
         walk.stretch = STRETCHES
-        walk.fruitless = False
+        walk.found_none = False
         if (len(low_bound) != 16 and not first) or len(high_bound) != 16:
             raise ValueError("bounds are digests of 16 bytes; only the first may be empty")
         if count < 1:
@@ -1168,10 +1168,10 @@ cdef class Keydir:
                     return NULL
                 stretch = <uint32_t>(slot.high >> (64 - STRETCH_BITS))
                 if stretch != walk.stretch:
-                    if walk.fruitless:
+                    if walk.found_none:
                         stretches[walk.stretch >> 6] &= ~(<uint64_t>1 << (walk.stretch & 63))
                     # The scan may have begun in the middle of the first stretch.
-                    walk.fruitless = walk.stretch != STRETCHES
+                    walk.found_none = walk.stretch != STRETCHES
                     walk.stretch = stretch
                     if not stretches[stretch >> 6] >> (stretch & 63) & 1:
                         if not self.pass_over(walk, stretches):
@@ -1180,7 +1180,7 @@ cdef class Keydir:
                         continue
                 walk.place += 1
                 if slot.space == index and not slot.meta & SLOT_REMOVED:
-                    walk.fruitless = False
+                    walk.found_none = False
                     return slot
             walk.partition += 1
             walk.place = 0
@@ -1229,7 +1229,7 @@ cdef class Keydir:
         cdef uint32_t index
         cdef Range walk
         self.open_range(&walk, after, stop, count)
-        if count > self.plans_room:
+        if count > self.plans_capacity:
             self.plans_grow(count)
         for index in left_out:
             self.spaces[index].left_out = True
@@ -1356,7 +1356,7 @@ cdef class Keydir:
 
     def bytes_used(self):
         cdef uint32_t i
-        cdef uint64_t total = self.partitions * sizeof(Table) + self.segments_room * sizeof(Segment)
+        cdef uint64_t total = self.partitions * sizeof(Table) + self.segments_capacity * sizeof(Segment)
         for i in range(self.partitions):
             total += table_bytes(self.tables[i].allocated)
         return total

@@ -86,7 +86,7 @@ cdef int check_lengths(Py_ssize_t digest, Py_ssize_t name, Py_ssize_t value) exc
     return 0
 
 
-cdef int check_place(uint64_t offset, uint64_t seq, uint64_t count, uint64_t length) except -1:
+cdef int check_bounds(uint64_t offset, uint64_t seq, uint64_t count, uint64_t length) except -1:
     if seq < 1 or seq > RECORD_SEQ_MAX or count > RECORD_SEQ_MAX - seq + 1:
         raise ValueError(f"sequence number {seq} is outside 1..2**48-1")
     if offset > 0xffffffff or offset + length > 0x100000000:
@@ -115,7 +115,7 @@ cdef class Codec:
                 acquire(value, &value_view, 0, "value")
                 try:
                     check_lengths(digest_view.len, name_view.len, value_view.len)
-                    check_place(offset, seq, 1, RECORD_HEADER + name_view.len + value_view.len)
+                    check_bounds(offset, seq, 1, RECORD_HEADER + name_view.len + value_view.len)
                     out = PyBytes_FromStringAndSize(NULL, RECORD_HEADER + name_view.len + value_view.len)
                     record_write(<uint8_t*>PyBytes_AS_STRING(out), &self.salt, offset, seq, <const uint8_t*>digest_view.buf,
                                  space, flags, <const uint8_t*>name_view.buf, <uint32_t>name_view.len,
@@ -140,7 +140,7 @@ cdef class Codec:
                 raise TypeError("digest, name and value are bytes")
             check_lengths(len(digest), len(name), len(value))
             total += RECORD_HEADER + <uint64_t>len(name) + <uint64_t>len(value)
-        check_place(offset, seq, <uint64_t>len(rows), total)
+        check_bounds(offset, seq, <uint64_t>len(rows), total)
         out = PyBytes_FromStringAndSize(NULL, total)
         target = <uint8_t*>PyBytes_AS_STRING(out)
         for digest, name, value in rows:
@@ -201,7 +201,7 @@ cdef class Codec:
             check_lengths(16, lengths[i], length)
             total += RECORD_HEADER + <uint64_t>lengths[i] + <uint64_t>length
             written += 1
-        check_place(offset, seq, written, total)
+        check_bounds(offset, seq, written, total)
         out = PyBytes_FromStringAndSize(NULL, total)
         target = <uint8_t*>PyBytes_AS_STRING(out)
         for i in range(count):
@@ -374,7 +374,7 @@ cdef class Codec:
                         lines[i].length > data.len - (lines[i].offset - base) or lines[i].length < RECORD_HEADER:
                     raise ValueError(f"entry {i} lies outside of the data at {base}")
                 total += lines[i].length
-        check_place(offset, 1, 0, total)
+        check_bounds(offset, 1, 0, total)
         out = PyBytes_FromStringAndSize(NULL, total)
         target = <uint8_t*>PyBytes_AS_STRING(out)
         for i in range(count):

@@ -460,27 +460,27 @@ cdef class Forest:
                         self.missing -= 1
         # Trees and leaves are prefetched, so that their cache misses overlap.
         for index in range(min(count, AHEAD)):
-            self.ask_for_tree(digests + DIGEST * index)
+            self.prefetch_tree(digests + DIGEST * index)
         for index in range(min(count, AHEAD // 2)):
-            self.ask_for_leaf(digests + DIGEST * index)
+            self.prefetch_leaf(digests + DIGEST * index)
         for index in range(count):
             if index + AHEAD < count:
-                self.ask_for_tree(digests + DIGEST * (index + AHEAD))
+                self.prefetch_tree(digests + DIGEST * (index + AHEAD))
             if index + AHEAD // 2 < count:
-                self.ask_for_leaf(digests + DIGEST * (index + AHEAD // 2))
+                self.prefetch_leaf(digests + DIGEST * (index + AHEAD // 2))
             memcpy(&before, befores + LEAF * index, LEAF)
             memcpy(&after, afters + LEAF * index, LEAF)
             if before != after:
                 self.count_one(digests + DIGEST * index, before, after)
         return 0
 
-    cdef inline void ask_for_tree(self, const uint8_t* digest) noexcept:
+    cdef inline void prefetch_tree(self, const uint8_t* digest) noexcept:
         cdef const char* tree = <const char*>PyList_GET_ITEM(self.trees, self.partition_of(big_endian(digest)))
         prefetch(tree)
         prefetch(tree + 64)
         prefetch(tree + 128)
 
-    cdef inline void ask_for_leaf(self, const uint8_t* digest) noexcept:
+    cdef inline void prefetch_leaf(self, const uint8_t* digest) noexcept:
         cdef PyObject* tree = PyList_GET_ITEM(self.trees, self.partition_of(big_endian(digest)))
         if tree != <PyObject*>None:
             prefetch(&(<Tree>tree).leaves[leaf_number(digest, self.partition_bit_count, self.leaf_bit_count)])

@@ -92,8 +92,8 @@ cdef enum:
     PUT_HEADER_BYTES = 9        # of the payload of a CONTEXT_PUT
     RECORD_NAME_BYTES = 65793  # the longest name of a record
     LINE_MAX = 65536           # bytes of a line before its end, as in Redis
-    STRANGER_ELEMENTS_MAX = 10
-    STRANGER_BULK_MAX = 16384
+    UNAUTHENTICATED_ELEMENTS_MAX = 10
+    UNAUTHENTICATED_BULK_MAX = 16384
     PREFIX_MAX = 256
     BULK_COLLECTED_MIN = 16384  # shorter bulk strings wait in the window, and are parsed in place once complete
     STORE_BYTES_MIN = 256
@@ -508,7 +508,7 @@ cdef class Parser:
         self.scanned = 0
         if count > INT32_MAX:
             self.fail("Protocol error: invalid multibulk length")
-        if count > STRANGER_ELEMENTS_MAX and not self.authenticated:
+        if count > UNAUTHENTICATED_ELEMENTS_MAX and not self.authenticated:
             self.fail("Protocol error: unauthenticated multibulk length")
         if count > self.arguments_max:
             self.position = span(self.window, text)
@@ -517,8 +517,8 @@ cdef class Parser:
         if count <= 0:
             self.position = span(self.window, text)
             return AGAIN
-        if not self.authenticated and limit > STRANGER_BULK_MAX:
-            limit = STRANGER_BULK_MAX
+        if not self.authenticated and limit > UNAUTHENTICATED_BULK_MAX:
+            limit = UNAUTHENTICATED_BULK_MAX
         if count <= IN_PLACE_MAX:
             # An irregular element ends this loop, and `resume` handles it.
             while done < count and text < end and text[0] == c'$':
@@ -696,7 +696,7 @@ cdef class Parser:
         self.scanned = 0
         if length[0] < 0 or length[0] > self.bulk_bytes_max:
             self.fail("Protocol error: invalid bulk length")
-        if length[0] > STRANGER_BULK_MAX and not self.authenticated:
+        if length[0] > UNAUTHENTICATED_BULK_MAX and not self.authenticated:
             self.fail("Protocol error: unauthenticated bulk length")
         if self.excess is not None:
             self.position = span(self.window, after)

@@ -30,7 +30,7 @@ OK, NOTHING, AGAIN, LIMIT, CLOCK, FAILED = range(6)
 HERE, OTHER, END, FALLBACK, HERE_BLIND, ASKING = range(6)
 
 cdef enum:
-    ROOM_MIN = 4
+    CAPACITY_MIN = 4
     BYTES_MIN = 256             # Python's own allocator serves up to 512 bytes
     SLOTS_ON_STACK = 4096       # 16 KiB
     BYTES_HINT_MAX = 0x100000   # caps `bytes_hint`, so one huge value does not inflate later batches
@@ -38,7 +38,7 @@ cdef enum:
     SPARES_MAX = 31             # of each length
 
 # A new batch starts with the capacity that the last ones needed, because growing copies the columns.
-cdef Py_ssize_t room_hint = ROOM_MIN
+cdef Py_ssize_t capacity_hint = CAPACITY_MIN
 cdef Py_ssize_t bytes_hint = BYTES_MIN
 
 # Free lists of the short columns of released batches, by length. Without them, a single request would
@@ -90,7 +90,7 @@ cdef class Batch:
 
     def __init__(self, *limits):
         # This is not in __cinit__, because `make_batch` brings its own data and capacity.
-        self.allocate(min(room_hint, self.operations_max))
+        self.allocate(min(capacity_hint, self.operations_max))
         self.data = column(min(bytes_hint, self.bytes_max))
 
     def __dealloc__(self):
@@ -272,12 +272,12 @@ cdef class Batch:
     # ---- once it is filled ----
 
     cpdef link(self):
-        global room_hint, bytes_hint
+        global capacity_hint, bytes_hint
         cdef Py_ssize_t count = self.count
         if self.previous is not None:
             raise ValueError("the batch is linked already")
         self.check_filled()
-        room_hint = max(self.count, <Py_ssize_t>ROOM_MIN, room_hint * 7 // 8)
+        capacity_hint = max(self.count, <Py_ssize_t>CAPACITY_MIN, capacity_hint * 7 // 8)
         bytes_hint = min(max(self.used, <Py_ssize_t>BYTES_MIN, bytes_hint - bytes_hint // 8), <Py_ssize_t>BYTES_HINT_MAX)
         self.previous = column(4 * count)
         self.latest = column(4 * count)

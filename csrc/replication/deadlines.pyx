@@ -9,7 +9,7 @@ from libc.string cimport memcpy
 from buffers cimport PyBuffer_Release, acquire
 
 cdef enum:
-    ROOM_MIN = 1024
+    CAPACITY_MIN = 1024
 
 cdef struct Item:
     int64_t due
@@ -57,7 +57,7 @@ cdef class Deadlines:
                         continue
                     if self.count == self.room:
                         # The heap grows by a quarter, because doubling would waste much memory with ten million keys.
-                        self.resize(max(<Py_ssize_t>ROOM_MIN, self.room + self.room // 4))
+                        self.resize(max(<Py_ssize_t>CAPACITY_MIN, self.room + self.room // 4))
                     item.due = times[i]
                     memcpy(item.digest, <const uint8_t*>digest_view.buf + 16 * i, 16)
                     self.rise(item)
@@ -105,6 +105,6 @@ cdef class Deadlines:
             memcpy(PyBytes_AS_STRING(expired) + 16 * taken, self.items[0].digest, 16)
             taken += 1
             self.drop_first()
-        if self.count < self.room // 2 and self.room > ROOM_MIN:
-            self.resize(max(<Py_ssize_t>ROOM_MIN, self.room - self.room // 4))
+        if self.count < self.room // 2 and self.room > CAPACITY_MIN:
+            self.resize(max(<Py_ssize_t>CAPACITY_MIN, self.room - self.room // 4))
         return expired if taken == count else expired[:16 * taken]

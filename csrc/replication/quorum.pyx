@@ -272,7 +272,7 @@ cdef class Tally:
             self.is_forwarded = source == FROM_PEER
         if self.updated.some and table.updaters != NULL:
             self.hold_updates(first, stop, table)
-        self.knows_enough = source == FROM_ASKED
+        self.has_read_quorum = source == FROM_ASKED
         self.tables.append((first, stop, table))
         if min(r, w, next_w) < 0:
             self.count_sets(SITE_SETS + 2 * table.sites.count * (min(r, w, next_w) == OF_EACH_SITE))
@@ -287,7 +287,7 @@ cdef class Tally:
                 continue
             write = kinds[i] & WRITE_BITS != 0
             updates = table.updaters != NULL and (are_updates or is_updated(&self.updated, digests + 16 * i))
-            if self.knows_enough and not write:
+            if self.has_read_quorum and not write:
                 places[i] = AT_HERE
                 continue
             replies = self.replies + i * self.sets
@@ -392,7 +392,7 @@ cdef class Tally:
                     self.writes += write
                     self.waiting += 1
                     self.state[i] = WAITS
-                    if made[i + 1] == made[i] if write else status[i] > NOTHING_STATUS or self.knows_enough:
+                    if made[i + 1] == made[i] if write else status[i] > NOTHING_STATUS or self.has_read_quorum:
                         # Nothing to wait for: the local replica refused it, wrote nothing, or has read a
                         # quorum.
                         memset(self.replies + i * self.sets, 0, self.sets * sizeof(Replies))
@@ -505,12 +505,12 @@ cdef class Tally:
         while at >= 0 and (self.shares[at].owner != owner or self.shares[at].sets != sets):
             at = self.shares[at].other
         if at < 0:
-            if self.share_count == self.share_room:
-                grown = PyMem_Realloc(self.shares, (2 * self.share_room + 8) * sizeof(Share))
+            if self.share_count == self.share_capacity:
+                grown = PyMem_Realloc(self.shares, (2 * self.share_capacity + 8) * sizeof(Share))
                 if grown == NULL:
                     raise MemoryError
                 self.shares = <Share*>grown
-                self.share_room = 2 * self.share_room + 8
+                self.share_capacity = 2 * self.share_capacity + 8
             at = self.share_count
             self.shares[at] = Share(what, node, owner, sets, slot[0], 0, 0, NULL)
             self.share_count += 1

@@ -48,7 +48,8 @@ from record cimport FLAG_DEAD_
 from resp_text cimport to_int64
 from scores cimport of_units, put_digits, put_score, to_decimal
 from type_view cimport (
-    HEAD_PAYLOAD, KIND_SORTED, STAMP_SHIFT, TOTAL_ROOM, UNIT, View, int128, may_lapse, own_series, put_amount, put_increment,
+    HEAD_PAYLOAD, KIND_SORTED, STAMP_SHIFT, FIRST_INCREMENT_BYTES, UNIT, View, int128, may_lapse, own_series,
+    put_amount, put_increment,
     total_whole, view_set,
 )
 from updated_keys cimport Updated, is_updated, mark
@@ -59,7 +60,7 @@ cdef enum:
     IS_ERROR = 2
 
     LOOK_BYTES = 16
-    SET_ROOM = 38   # a header and a head
+    SET_OVERHEAD = 38   # a header and a head
     SUM_BYTES = 40  # the longest text of a counter
     APPENDED_MAX = 0x400000     # once APPENDs and puts have produced this many bytes, the rest get AGAIN
     NAMES = 2       # a batch writes under two ids: its actor, and the ephemeral one for expiring values
@@ -126,7 +127,7 @@ cdef inline Py_ssize_t count_total(Slot* slot) noexcept nogil:
     """Reserve space for this actor's counter total, and return the set's greatest length."""
     if not slot.counts:
         # The next increment of this address adds to the same total.
-        slot.bytes_max += TOTAL_ROOM
+        slot.bytes_max += FIRST_INCREMENT_BYTES
         slot.entries_max += 1
         slot.counts = True
     return slot.bytes_max
@@ -198,12 +199,12 @@ cdef inline const char* check_work(
                 # The text of a context is longer than the entries that it adds.
                 slot.entries_max += min(length // ENTRY_BYTES, <int64_t>LIMIT_ENTRIES)
             if work.kinds[i] == APPEND_KIND or work.kinds[i] == CONTEXT_PUT_KIND:
-                slot.bytes_max += SET_ROOM + NAMES * ENTRY_BYTES + length
+                slot.bytes_max += SET_OVERHEAD + NAMES * ENTRY_BYTES + length
                 longest = max(longest, slot.bytes_max)
                 appended = min(appended + slot.bytes_max, APPENDED_MAX + longest)
                 continue
             replaced += length
-            length += SET_ROOM + (min(entries, LIMIT_ENTRIES) + NAMES) * ENTRY_BYTES
+            length += SET_OVERHEAD + (min(entries, LIMIT_ENTRIES) + NAMES) * ENTRY_BYTES
             # A CLAIM may leave the set as it is.
             slot.bytes_max = max(slot.bytes_max, length) if work.kinds[i] == CLAIM_KIND else length
             sets_max[0] += length
@@ -224,7 +225,10 @@ cdef inline const char* check_work(
         elif work.kinds[i] == MAKE_KIND:
             if work.payload_lengths[i] != 1 or not 0 <= work.payload_starts[i] < data_length:
                 return "a MAKE has a payload of one byte within data"
-            slot.bytes_max = max(slot.bytes_max, SET_ROOM + (min(entries, LIMIT_ENTRIES) + NAMES) * ENTRY_BYTES + HEAD_PAYLOAD)
+            slot.bytes_max = max(
+                slot.bytes_max, SET_OVERHEAD + (min(entries,
+                LIMIT_ENTRIES) + NAMES) * ENTRY_BYTES + HEAD_PAYLOAD
+            )
             slot.counts = False
             sets_max[0] += slot.bytes_max
         elif work.kinds[i] != KEY_KIND and work.kinds[i] != CONTEXT_GET_KIND:
@@ -347,7 +351,7 @@ cdef inline int append_one(Work* work, Py_ssize_t i, Set* source, const View* vi
 @cython.overflowcheck(False)
 cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* view, int128 units) noexcept nogil:
     """Add `units` to this actor's counter total, and write the new version set."""
-    cdef Py_ssize_t at = 0, growth = TOTAL_ROOM
+    cdef Py_ssize_t at = 0, growth = FIRST_INCREMENT_BYTES
     # A SCORE is not backdated, because no blind write competes with it.
     cdef bint is_backdated = work.kinds[i] == ADD_KIND
     cdef uint64_t stamp = stamp_for(work, i, max(greatest_stamp(source.entries, source.entry_count), view.bottom))
@@ -585,7 +589,7 @@ cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_r
     return OK_STATUS
 
 
-cdef inline bint is_made(const Work* work, Py_ssize_t i) noexcept nogil:
+cdef inline bint has_make(const Work* work, Py_ssize_t i) noexcept nogil:
     """Whether a MAKE follows the KEY i."""
     return i + 1 < work.count and work.kinds[i + 1] == MAKE_KIND
 
@@ -636,10 +640,10 @@ cdef inline int run(Work* work, run_context, list answers) except -1:
         if work.kinds[i] == KEY_KIND:
             if status == OK_STATUS and not view.kind:
                 status = NOTHING_STATUS if view.value == NULL and not view.counts else AGAIN_STATUS
-            if status == OK_STATUS and view.expires >= 0 and is_made(work, i) and may_lapse(&source):
+            if status == OK_STATUS and view.expires >= 0 and has_make(work, i) and may_lapse(&source):
                 # A hash whose fields have all expired is created anew, without its old expiry.
                 status = AGAIN_STATUS
-            if status == NOTHING_STATUS and work.asks and is_made(work, i):
+            if status == NOTHING_STATUS and work.asks and has_make(work, i):
                 if not asking.some:
                     memset(asking.marks, 0, sizeof(asking.marks))
                 mark(&asking, work.digests + 16 * i)

@@ -12,7 +12,7 @@ from sadik.metrics.registry import Registry
 
 SHARE_MIN: Final = 0.1
 """A disk with a smaller free share is nearly full, because compaction writes before it deletes."""
-ROOM_BYTES: Final = 10 << 30
+HEADROOM_BYTES: Final = 10 << 30
 """No disk is nearly full while its free space exceeds the node's data by this many bytes."""
 
 
@@ -29,7 +29,7 @@ class Disk(NamedTuple):
 
     def is_nearly_full(self, stored_bytes: int) -> bool:
         """Whether the node needs more disk space, by the rule of the alert ``SadikDiskFull``."""
-        return self.free_bytes < min(SHARE_MIN * self.size_bytes, ROOM_BYTES + stored_bytes)
+        return self.free_bytes < min(SHARE_MIN * self.size_bytes, HEADROOM_BYTES + stored_bytes)
 
 
 def disk_of(config: NodeConfig, files: Files) -> Disk | None:

@@ -132,7 +132,7 @@ class FullNode(Node):
             sync=self.sync,
             peers=self.peers,
             members=self.members,
-            on_places=self.takeover.retry_held,
+            on_routes_changed=self.takeover.retry_held,
             entropy=self.entropy,
             timeout_ms=self._timeout_ms,
             has_lost=storage.accept_loss,

@@ -220,11 +220,11 @@ class Logins:
             )
             passes = count[0] if count else 1 if stored_hash else _PASSES
             is_correct = hmac.compare_digest(
-                salt + await self._slow(password, salt, passes) + count, stored_hash
+                salt + await self._scrypt(password, salt, passes) + count, stored_hash
             )
             if passes < _PASSES:
                 # An unknown name must take as long as a known one.
-                await self._slow(password, salt, _PASSES - passes)
+                await self._scrypt(password, salt, _PASSES - passes)
         if not is_correct or self.users.account(name) is not account:
             return None
         self._remembered[name] = stored_hash, self._fast_hash(password)
@@ -248,7 +248,7 @@ class Logins:
 
     # Credentials.
 
-    async def keep_password(self, password: bytes) -> bytes:
+    async def hash_password(self, password: bytes) -> bytes:
         """Hash a password for storage.
 
         Raises:
@@ -259,7 +259,7 @@ class Logins:
                 f"a password is {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes, not {len(password)}"
             )
         salt = self._entropy.random_bytes(_SALT_BYTES)
-        return salt + await self._slow(password, salt, _PASSES) + bytes([_PASSES])
+        return salt + await self._scrypt(password, salt, _PASSES) + bytes([_PASSES])
 
     async def store(self, account: Account) -> None:
         """Add, replace or remove a user at this node.
@@ -285,7 +285,7 @@ class Logins:
     def _fast_hash(self, password: bytes) -> bytes:
         return hashlib.blake2b(password, key=self._key, digest_size=_KEY_BYTES).digest()
 
-    async def _slow(self, password: bytes, salt: bytes, passes: int) -> bytes:
+    async def _scrypt(self, password: bytes, salt: bytes, passes: int) -> bytes:
         derive = partial(hashlib.scrypt, password, salt=salt, n=_COST, r=8, p=passes, dklen=_KEY_BYTES)
         return await computed(self._compute, derive)
 

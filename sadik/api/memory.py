@@ -57,7 +57,7 @@ class MemoryBudget(NamedTuple):
     node: int = 0
     process: int = 0
 
-    def beside(self, others: int) -> int:
+    def effective_limit(self, others: int) -> int:
         """The node's effective limit while its other processes use ``others`` bytes."""
         return min(filter(None, (self.node, self.process and self.process + others)), default=0)
 
@@ -92,7 +92,7 @@ def _limit_within(allowed: int, requested: int | None) -> int:
 
 def fit(config: NodeConfig, budget: MemoryBudget) -> NodeConfig:
     """``config`` with the cache of collections cut to the budget, unless the operator has set its size."""
-    limits, bytes_max = config.limits, budget.beside(0)
+    limits, bytes_max = config.limits, budget.effective_limit(0)
     cache_bytes = max(MIB, int(_COLLECTIONS_SHARE * bytes_max))
     if not bytes_max or limits.has_collections_bytes or limits.collections_bytes_max <= cache_bytes:
         return config
@@ -135,7 +135,7 @@ class MemoryWatch:
         """Begin to measure. The less memory is left, the more often the node measures."""
         if self._budget.process:
             platforms.keep_large_blocks_apart()
-        if self._budget.beside(0):
+        if self._budget.effective_limit(0):
             self._measure_and_apply()
 
     def stop(self) -> None:
@@ -182,7 +182,7 @@ class MemoryWatch:
             limit.unallocated_bytes = int(statistics.details["index_growth_bytes"]) + limit.reserved_bytes
             own += limit.unallocated_bytes
         others = self._shared.tell(self._node.config.process, own) if self._shared else 0
-        bytes_max = self._budget.beside(others)
+        bytes_max = self._budget.effective_limit(others)
         if self._budget.process and (limited := platforms.resource_limit_bytes(0)) is not None:
             # Heap fragmentation, and memory maps under ``ulimit -v``, may have used up address space since
             # the start.
@@ -198,7 +198,7 @@ class MemoryWatch:
         # The records include tombstones.
         spaces = [space for space in self._node.engine.spaces() if space & ELEMENTS]
         elements = min(records, max(map(self._node.engine.count, spaces), default=0))
-        return max(0, ORDER_BYTES * elements - max(cache.bytes_max, cache.orders_now()))
+        return max(0, ORDER_BYTES * elements - max(cache.bytes_max, cache.large_bytes_now()))
 
     def _free(self, wanted_bytes: int) -> bool:
         """Evict collections from their cache, and return free pages to the operating system.

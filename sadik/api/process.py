@@ -40,7 +40,7 @@ from sadik.api.node_metrics import export_node
 from sadik.api.overview import OverviewService
 from sadik.api.overview.file_access import FileAccessCheck
 from sadik.api.resp import trace_hooks
-from sadik.api.resp.information import ServerFacts
+from sadik.api.resp.information import ServerInfo
 from sadik.api.resp.server import RespServer
 from sadik.api.traces import Tracer
 from sadik.commands.instruments import RespInstruments
@@ -150,7 +150,7 @@ async def assemble(
         "When the certificate of the node or of its CA ends, in seconds since 1970; infinite without TLS.",
         lambda: certificates.expires_s if certificates else math.inf,
     )
-    server_info = ServerFacts(
+    server_info = ServerInfo(
         node_id=node.identity.node_id,
         cluster=node.identity.cluster,
         started_ms=started_ms,

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 from sadik.env.temporary import ADVICE, temporary_root
 from sadik.errors import InvalidRequest, StorageError, StorageFull
-from sadik.storage.log_files import NO_ROOM
+from sadik.storage.log_files import DISK_FULL_ERRNOS
 
 
 def scratch_directory(copy: str) -> TemporaryDirectory[str]:
@@ -29,7 +29,7 @@ def explaining_full_disk(scratch: str) -> Iterator[None]:
         yield
     except (StorageError, OSError) as error:
         cause = error.__cause__ or error
-        if isinstance(error, StorageFull) or (isinstance(cause, OSError) and cause.errno in NO_ROOM):
+        if isinstance(error, StorageFull) or (isinstance(cause, OSError) and cause.errno in DISK_FULL_ERRNOS):
             root = os.path.dirname(scratch)
             raise InvalidRequest(f"{root} has no space for temporary files: {ADVICE}") from error
         raise

@@ -127,7 +127,7 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         if not is_empty(files, directory):
             raise click.UsageError(f"{directory} is not empty: a backup needs a directory of its own")
         status = session.remote.get("/v1/status")
-        if since is not None and (flaw := _flaw_of(since, status["cluster_id"])):
+        if since is not None and (flaw := _why_unusable(since, status["cluster_id"])):
             session.note(f"--since is ignored, and all data is transferred: {flaw}", "yellow")
             since = None
         with _progress_bars(session) as progress:
@@ -280,7 +280,7 @@ def _copy_of(node: str, held: Sequence[OpenCheckpoint]) -> NodeCopy:
     return NodeCopy(node, directory_of(node), manifests)
 
 
-def _flaw_of(earlier: str, cluster_id: str) -> str:
+def _why_unusable(earlier: str, cluster_id: str) -> str:
     """Return why ``earlier`` cannot be the base of an incremental backup, or "" if it can.
 
     This does not raise, because an unusable base must not stop a daily backup.

@@ -215,7 +215,7 @@ def import_(
     if from_bucket is not None or match:
         raise click.UsageError("--from-bucket and --match are for a backup, and SOURCE is no directory")
     run: Callable[[RedisImport], bool] = (
-        RedisImport.dry_run if dry_run else partial(RedisImport.run, checks_room=not force)
+        RedisImport.dry_run if dry_run else partial(RedisImport.run, checks_capacity=not force)
     )
     if _ADDRESS.search(source) and not os.path.exists(source):
         url = RedisUrl.parse(source)

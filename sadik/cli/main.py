@@ -29,7 +29,7 @@ from sadik.cli import buckets, campaign, check, cluster, demo, sim, study, users
 from sadik.cli.remote import Remote, RemoteError
 from sadik.cli.session import EXIT_CODES, PROGRAM, connection_options, options, with_options
 from sadik.cli.termination import interrupting_on_termination
-from sadik.env.standard_streams import drop_output, mend_closed_streams
+from sadik.env.standard_streams import drop_output, reopen_closed_streams
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
@@ -117,7 +117,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _run(arguments: Sequence[str] | None) -> int:
     Remote.wrote = False
-    mend_closed_streams()
+    reopen_closed_streams()
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Names and bars have letters that the terminal's encoding may lack.
         sys.stdout.reconfigure(errors="backslashreplace")

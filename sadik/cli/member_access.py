@@ -31,7 +31,7 @@ class MemberAccess:
         """The parameters that bring a request to a member."""
         return {"process": member} if self.is_relayed else {}
 
-    def entrances(self) -> list[Remote]:
+    def entry_points(self) -> list[Remote]:
         """A remote for each address, for requests that any node can serve."""
         by_address = {
             address: remote
@@ -60,7 +60,8 @@ def access_to(session: CliSession, members: Parts, cluster_id: str) -> MemberAcc
     try:
         remotes = session.everybody(members)
         obstacle = next(
-            filter(None, (_mistaken(*named_remote, cluster_id) for named_remote in remotes.items())), ""
+            filter(None, (_identity_mismatch(*named_remote, cluster_id) for named_remote in remotes.items())),
+            "",
         )
     except RemoteError as error:
         obstacle = str(error)
@@ -71,7 +72,7 @@ def access_to(session: CliSession, members: Parts, cluster_id: str) -> MemberAcc
     return MemberAccess(dict.fromkeys(alive, session.remote), obstacle, is_relayed=len(members) > 1)
 
 
-def _mistaken(member: str, remote: Remote, cluster_id: str) -> str:
+def _identity_mismatch(member: str, remote: Remote, cluster_id: str) -> str:
     """Return an error text if a different node answers at the member's address, and "" otherwise.
 
     A forwarded port can cause such a mismatch. Raises RemoteError.

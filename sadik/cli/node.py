@@ -33,7 +33,7 @@ import sadik
 from sadik.cli.options import collect, flag_of, nearest
 from sadik.config import SETTINGS, build
 from sadik.env.imports import server_imports
-from sadik.env.standard_streams import drop_output, mend_closed_streams
+from sadik.env.standard_streams import drop_output, reopen_closed_streams
 from sadik.errors import DirectoryLocked, InvalidRequest, SadikError, StorageError, WrongFormat
 from sadik.settings import Address, unquoted
 
@@ -214,7 +214,7 @@ def main(
         environment: None: that of this process.
         run: The function that runs the node; None: ``sadik.api.supervision.supervisor.run``.
     """
-    mend_closed_streams()
+    reopen_closed_streams()
     try:
         given = command().main(args=arguments, prog_name=PROGRAM, standalone_mode=False)
         sys.stdout.flush()

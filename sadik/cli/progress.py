@@ -28,7 +28,7 @@ class KeyProgress:
             disable=session.as_json or not console.is_terminal,
         )
         self._task = self._bar.add_task(verb, total=None)
-        self._told_ns = SystemClock.monotonic_ns()
+        self._reported_ns = SystemClock.monotonic_ns()
 
     def __enter__(self) -> Self:
         self._bar.start()
@@ -42,6 +42,6 @@ class KeyProgress:
         """Report the number of keys so far, and the completed fraction ``part`` if it is known."""
         text, now_ns = f"{self._verb}: {counted(keys, 'key')}", SystemClock.monotonic_ns()
         self._bar.update(self._task, description=text, completed=part, total=None if part is None else 1)
-        if self._bar.disable and now_ns - self._told_ns >= LINE_INTERVAL_NS:
-            self._told_ns = now_ns
+        if self._bar.disable and now_ns - self._reported_ns >= LINE_INTERVAL_NS:
+            self._reported_ns = now_ns
             self._session.note(text if part is None else f"{text}, {part:.0%}")

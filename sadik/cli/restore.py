@@ -225,7 +225,7 @@ def restore(
         cluster_id, made_ms = origin_of(SystemFiles(), directory, merged.engines[0])
         origin: dict[str, object] = {"cluster_id": cluster_id, "made_ms": made_ms}
         relayed = [parameters for parameters in map(access.relayed, access.remotes) if parameters]
-        run = RestoreRun(access.entrances(), None if takes_all else origin, relayed)
+        run = RestoreRun(access.entry_points(), None if takes_all else origin, relayed)
         for warning in (warnings := run.warnings(merged.buckets)):
             session.note(warning, "yellow")
         set_buckets(session, merged.buckets)

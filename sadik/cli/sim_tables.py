@@ -97,13 +97,13 @@ def campaign(document: Document) -> list[RenderableType]:
     if document["mismatches"]:
         seeds = ", ".join(map(str, document["mismatches"]))
         parts += [Text(f"not the same when run again: seeds {seeds}", style="red"), Text()]
-    parts += [_figures(document), Text(), _conclusion(document)]
+    parts += [_statistics(document), Text(), _conclusion(document)]
     if document["failed"]:
         parts.append(Text(f"  {document['failed'][0]['replay']}"))
     return parts
 
 
-def _figures(document: Document) -> RenderableType:
+def _statistics(document: Document) -> RenderableType:
     rows = Table.grid(padding=(0, 2))
     rows.add_column(style="dim", no_wrap=True)
     rows.add_column(overflow="fold")

@@ -419,10 +419,10 @@ def explain(document: Document, now_ms: int) -> list[RenderableType]:
         f"partition {document['partition']}, digest {document['digest']}; "
         f"N={document['n']} R={document['r']} W={document['w']}"
     )
-    return [Text(head), rows, *(_ownership(document) if "exact" in document else ())]
+    return [Text(head), rows, *(_leadership(document) if "exact" in document else ())]
 
 
-def _ownership(document: Document) -> list[RenderableType]:
+def _leadership(document: Document) -> list[RenderableType]:
     """The leader and voters of a strongly consistent partition, and each replica's position."""
     consensus = document["exact"]
     rows = table("node", "role", "condition", "votes", "promised", "position", spare=("promised", "votes"))

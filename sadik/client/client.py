@@ -13,7 +13,7 @@ import msgspec
 from sadik.arguments import as_bytes, several
 from sadik.client.answers import MAYBE_APPLIED
 from sadik.client.cluster import Cluster, Operation, Statistics
-from sadik.client.connection import Greeting
+from sadik.client.connection import Handshake
 from sadik.client.limits import Limits
 from sadik.client.login import Login, split_login
 from sadik.client.replies import encode
@@ -88,7 +88,7 @@ class Client(Session):
             raise InvalidRequest("a user's name has no ~; the argument `bucket` names the bucket")
         if login.user != b"default" and login.secret is None:
             raise InvalidRequest("a user needs a secret: the password")
-        greeting = Greeting(name, login.secret, tls, login.user)
+        greeting = Handshake(name, login.secret, tls, login.user)
         if not isinstance(limits, Limits | None):
             raise InvalidRequest(f"limits are a Limits, not {type(limits).__name__}")
         cluster = Cluster(seeds, greeting, limits or Limits(), entropy or SystemEntropy())

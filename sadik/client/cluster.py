@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from sadik.client.answers import MAYBE_APPLIED, failure_of, is_refused
-from sadik.client.connection import Greeting, Lost
+from sadik.client.connection import Handshake, Lost
 from sadik.client.limits import Limits
 from sadik.client.pool import Pool
 from sadik.client.replies import ErrorReply, encode
@@ -69,7 +69,7 @@ class Operation:
         failure: The error of the latest attempt, if it has failed.
         tried: The nodes tried so far. Cleared after as many attempts as there are nodes.
         key: The key, which determines the partition in a bucket with tags or slots.
-        may_be_old: A read with R=1. In a strongly consistent bucket any replica serves it, without the
+        may_be_stale: A read with R=1. In a strongly consistent bucket any replica serves it, without the
             leader.
         options: The option arguments of a get or put; None for other commands.
     """
@@ -82,7 +82,7 @@ class Operation:
     failure: SadikError | None = None
     tried: list[Address] = field(default_factory=list)
     key: bytes = b""
-    may_be_old: bool = False
+    may_be_stale: bool = False
     options: Sequence[bytes] | None = None
 
 
@@ -126,7 +126,7 @@ class Cluster:
     """
 
     def __init__(
-        self, seeds: Sequence[Address], greeting: Greeting, limits: Limits, entropy: Entropy
+        self, seeds: Sequence[Address], greeting: Handshake, limits: Limits, entropy: Entropy
     ) -> None:
         self.limits = limits
         self._greeting = greeting
@@ -148,7 +148,7 @@ class Cluster:
         self._usable: list[Pool | None] = []
         self.is_exact = self.has_resolver = False
         self.ttl_ms_min = 0
-        self._surprised = asyncio.Event()
+        self._refresh_requested = asyncio.Event()
         self._requests = self._retries = self._unknown = self.stale = 0
         self._refreshes = self._refreshes_failed = 0
 
@@ -196,7 +196,7 @@ class Cluster:
 
     def refresh_soon(self) -> None:
         """Refresh the layout in the background."""
-        self._surprised.set()
+        self._refresh_requested.set()
 
     def apart(self) -> Cluster:
         """A new, unopened ``Cluster`` with the same nodes and settings, and with its own connections."""
@@ -347,7 +347,7 @@ class Cluster:
             text = f"{reply.reason}; the write {MAYBE_APPLIED}" if maybe_applied else reply.reason
             operation.failure = Unavailable(text, maybe_applied=maybe_applied)
         if isinstance(operation.failure, Unavailable) and not isinstance(operation.failure, TooManyRequests):
-            self._surprised.set()
+            self._refresh_requested.set()
         if operation.writes and getattr(operation.failure, "maybe_applied", False):
             self._unknown += 1
 
@@ -377,7 +377,7 @@ class Cluster:
             tried.clear()
         is_local = routes is not None and (routes.is_local or b"local" in (operation.options or ()))
         if routes is not None:
-            is_for_leader = self.is_exact and not operation.may_be_old
+            is_for_leader = self.is_exact and not operation.may_be_stale
             best, least = None, math.inf
             for number in routes.preferred_for(self._greeting.bucket, operation.key, operation.digest):
                 pool = self._usable[number]
@@ -439,7 +439,7 @@ class Cluster:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.limits.refresh_interval_ms / 1000):
                     await self._follow_changes()
-            self._surprised.clear()
+            self._refresh_requested.clear()
             until = asyncio.get_running_loop().time() + self.limits.timeout_ms / 1000
             try:
                 reason = await self._refresh(until)
@@ -457,10 +457,10 @@ class Cluster:
 
     async def _follow_changes(self) -> None:
         """Poll for a changed layout, until a failed request calls for a full refresh."""
-        while not self._surprised.is_set():
+        while not self._refresh_requested.is_set():
             try:
                 async with asyncio.timeout(self.limits.attempt_timeout_ms / 1000):
-                    await self._surprised.wait()
+                    await self._refresh_requested.wait()
             except TimeoutError:
                 if self._routes is not None and self._routes.tag:
                     # The next full refresh reports what fails here.

@@ -41,7 +41,7 @@ class NotReached(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Greeting:
+class Handshake:
     """The settings for the handshake of each connection.
 
     Attributes:
@@ -98,7 +98,7 @@ class Connection(asyncio.Protocol):
     async def open(
         cls,
         address: Address,
-        greeting: Greeting,
+        greeting: Handshake,
         limits: Limits,
         on_closed: Callable[[Connection], None],
         names: HostNames | None = None,
@@ -132,7 +132,7 @@ class Connection(asyncio.Protocol):
             raise
         return connection
 
-    async def _greet(self, greeting: Greeting) -> None:
+    async def _greet(self, greeting: Handshake) -> None:
         commands = greeting.commands()
         replies = [self.ask(encode(command)) for command in commands]
         for command, waiting in zip(commands, replies, strict=True):

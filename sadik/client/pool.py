@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from sadik.client.connection import Connection, Greeting, Lost, NotReached
+from sadik.client.connection import Connection, Handshake, Lost, NotReached
 from sadik.client.limits import Limits
 from sadik.env.names import HostNames
 from sadik.env.tracebacks import copy_error
@@ -53,7 +53,7 @@ class Pool:
         site: The node's site; empty if it is unknown, or the cluster has only one.
     """
 
-    def __init__(self, address: Address, greeting: Greeting, limits: Limits, names: HostNames) -> None:
+    def __init__(self, address: Address, greeting: Handshake, limits: Limits, names: HostNames) -> None:
         self.address = address
         self.in_flight = 0
         self.failures = 0
@@ -65,7 +65,7 @@ class Pool:
         self._connections: list[Connection] = []
         self._slots = asyncio.Semaphore(limits.in_flight_max)
         self._opening: asyncio.Task[None] | None = None
-        self._shunned_until = 0.0
+        self._backoff_until = 0.0
         self._retired = False
         self.site = ""
         self._heard_at = self._busy_since = 0.0
@@ -83,7 +83,7 @@ class Pool:
 
     def shunned(self, now: float) -> bool:
         """Whether to prefer other nodes: this one is in backoff after a failure, or has stopped replying."""
-        return now < self._shunned_until or (
+        return now < self._backoff_until or (
             self.in_flight > 0 and now - max(self._heard_at, self._busy_since) >= self._attempt_timeout_s
         )
 
@@ -97,7 +97,7 @@ class Pool:
     def _on_failure(self) -> None:
         self.failures += 1
         pause = min(_BACKOFF_S * 2 ** min(self.failures - 1, 10), _BACKOFF_MAX_S)
-        self._shunned_until = asyncio.get_running_loop().time() + pause
+        self._backoff_until = asyncio.get_running_loop().time() + pause
 
     # Requests.
 
@@ -165,7 +165,7 @@ class Pool:
         if isinstance(reply, Lost):
             reply = Lost(f"{self.address} {reply.reason}", reply.sent)
         else:
-            self.failures, self._shunned_until, self._heard_at = 0, 0.0, connection.heard_at
+            self.failures, self._backoff_until, self._heard_at = 0, 0.0, connection.heard_at
             if not call.writes:
                 took = connection.heard_at - sent_at
                 self.latency_s += (took - self.latency_s) * (_SMOOTHING if self.latency_s else 1.0)
@@ -261,12 +261,12 @@ class Pool:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._attempt_timeout_s):
                     await self._slots.acquire()
-                    return self._ready_connection(writes, pipelined) or await self._connection_with_room()
+                    return self._ready_connection(writes, pipelined) or await self._writable_connection()
             now = asyncio.get_running_loop().time()
             if all(self._is_silent(connection, now) for connection in self._connections):
                 raise NotReached(f"{self.address} does not answer")
 
-    async def _connection_with_room(self) -> Connection:
+    async def _writable_connection(self) -> Connection:
         """The least loaded connection, preferring those that are not silent.
 
         Frees the slot if none is open.

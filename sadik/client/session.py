@@ -103,8 +103,8 @@ class Session:
         self, keys: Sequence[Key], options: Mapping[str, Quorum | None], until: float
     ) -> dict[Key, Reply | SadikError]:
         names = [as_bytes(key, "a key") for key in keys]
-        extra, may_be_old = _options(options), options.get("R") == 1
-        operations = [self._read_operation(name, extra, may_be_old=may_be_old) for name in names]
+        extra, may_be_stale = _options(options), options.get("R") == 1
+        operations = [self._read_operation(name, extra, may_be_stale=may_be_stale) for name in names]
         # A read need not show writes that the session sees only after the read has begun.
         seen_by_key = [self._contexts.seen(name) for name in names]
         results: list[Reply | SadikError] = [_NOT_RUN] * len(names)
@@ -128,10 +128,10 @@ class Session:
                 break
             loop = asyncio.get_running_loop()
             if self._cluster.is_exact and (
-                weak_reads := [position for position in left if operations[position].may_be_old]
+                weak_reads := [position for position in left if operations[position].may_be_stale]
             ):
                 for number in weak_reads:
-                    operations[number] = self._read_operation(names[number], (), may_be_old=False)
+                    operations[number] = self._read_operation(names[number], (), may_be_stale=False)
                 if loop.time() < until and self._cluster.is_open:
                     continue
             reads += 1
@@ -158,16 +158,16 @@ class Session:
                 return int(seconds or 0) * 1000 + int(microseconds or 0) // 1000
         return 0
 
-    def _read_operation(self, name: bytes, extra: Sequence[bytes], *, may_be_old: bool) -> Operation:
+    def _read_operation(self, name: bytes, extra: Sequence[bytes], *, may_be_stale: bool) -> Operation:
         # Nodes of earlier versions refuse RESOLVE, and no bucket of theirs has a resolver.
         request = encode([b"SADIK.GET", name, *extra, *[b"RESOLVE"] * self._cluster.has_resolver])
         return Operation(
-            self._digest(name), request, writes=False, key=name, may_be_old=may_be_old, options=extra
+            self._digest(name), request, writes=False, key=name, may_be_stale=may_be_stale, options=extra
         )
 
     def _checks_staleness(self, operation: Operation) -> bool:
         """Whether the reply to an operation must be checked for monotonicity."""
-        is_exact = self._cluster.is_exact and not operation.may_be_old
+        is_exact = self._cluster.is_exact and not operation.may_be_stale
         return self._monotonic and not self._cluster.alone and not is_exact
 
     def _read_result(self, operation: Operation, seen: Seen) -> tuple[Reply | SadikError, float]:

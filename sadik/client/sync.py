@@ -49,7 +49,7 @@ class SyncSession(Waiting):
 
         ``function`` runs in the calling thread, and may use the client.
         """
-        update = self._twin._update(key, ttl_ms, timeout_ms)
+        update = self._wrapped._update(key, ttl_ms, timeout_ms)
         while True:
             value = new_value(function(self._thread.run(update.read())))
             if self._thread.run(update.write(value)):
@@ -57,27 +57,27 @@ class SyncSession(Waiting):
 
     def forget(self, key: Key | None = None) -> None:
         async def forget() -> None:
-            self._twin.forget(key)
+            self._wrapped.forget(key)
 
         self._thread.run(forget())
 
     def counter(self, key: Key, *, timeout_ms: int | None = None) -> SyncCounter:
-        return SyncCounter(self._twin.counter(key, timeout_ms=timeout_ms), self._thread)
+        return SyncCounter(self._wrapped.counter(key, timeout_ms=timeout_ms), self._thread)
 
     def set(self, key: Key, *, timeout_ms: int | None = None) -> SyncSet:
-        return SyncSet(self._twin.set(key, timeout_ms=timeout_ms), self._thread)
+        return SyncSet(self._wrapped.set(key, timeout_ms=timeout_ms), self._thread)
 
     def map(self, key: Key, *, timeout_ms: int | None = None) -> SyncMap:
-        return SyncMap(self._twin.map(key, timeout_ms=timeout_ms), self._thread)
+        return SyncMap(self._wrapped.map(key, timeout_ms=timeout_ms), self._thread)
 
     def sorted_set(self, key: Key, *, timeout_ms: int | None = None) -> SyncSortedSet:
-        return SyncSortedSet(self._twin.sorted_set(key, timeout_ms=timeout_ms), self._thread)
+        return SyncSortedSet(self._wrapped.sorted_set(key, timeout_ms=timeout_ms), self._thread)
 
     def list(self, key: Key, *, timeout_ms: int | None = None) -> SyncList:
-        return SyncList(self._twin.list(key, timeout_ms=timeout_ms), self._thread)
+        return SyncList(self._wrapped.list(key, timeout_ms=timeout_ms), self._thread)
 
     def queue(self, key: Key, *, timeout_ms: int | None = None) -> SyncQueue:
-        return SyncQueue(self._twin.queue(key, timeout_ms=timeout_ms), self._thread)
+        return SyncQueue(self._wrapped.queue(key, timeout_ms=timeout_ms), self._thread)
 
 
 class SyncClient(SyncSession):

@@ -24,7 +24,7 @@ class SyncHandle(Waiting):
 
     @property
     def key(self) -> bytes:
-        key: bytes = self._twin.key
+        key: bytes = self._wrapped.key
         return key
 
     def _items(self, pages: AsyncIterator[list[_Item]]) -> Iterator[_Item]:
@@ -41,11 +41,11 @@ class SyncCollection(SyncHandle):
     """A blocking handle of a collection, which supports ``in`` and ``len``."""
 
     def __contains__(self, element: Key) -> bool:
-        is_there: bool = self._thread.run(self._twin.contains(element))
-        return is_there
+        must_be_visible: bool = self._thread.run(self._wrapped.contains(element))
+        return must_be_visible
 
     def __len__(self) -> int:
-        size: int = self._thread.run(self._twin.size())
+        size: int = self._thread.run(self._wrapped.size())
         return size
 
 
@@ -75,7 +75,7 @@ class SyncSet(SyncCollection):
     difference = waits(Set.difference)
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._items(self._twin.pages())
+        return self._items(self._wrapped.pages())
 
 
 class SyncMap(SyncCollection):
@@ -113,7 +113,7 @@ class SyncMap(SyncCollection):
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Names and values of the fields, in pages."""
-        return self._items(self._twin.pages())
+        return self._items(self._wrapped.pages())
 
 
 class SyncSortedSet(SyncCollection):
@@ -158,4 +158,4 @@ class SyncQueue(SyncHandle):
     size = waits(Queue.size)
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._items(self._twin.pages())
+        return self._items(self._wrapped.pages())

@@ -20,7 +20,7 @@ class Waiting:
     """The base of blocking wrappers. ``wrapped`` is the asynchronous object, which lives in ``thread``."""
 
     def __init__(self, wrapped: Any, thread: LoopThread) -> None:
-        self._twin = wrapped
+        self._wrapped = wrapped
         self._thread = thread
 
 
@@ -31,7 +31,7 @@ def waits(
 
     @wraps(call)
     def wait(waiting: Waiting, /, *arguments: _Arguments.args, **named: _Arguments.kwargs) -> _Result:
-        return waiting._thread.run(call(waiting._twin, *arguments, **named))
+        return waiting._thread.run(call(waiting._wrapped, *arguments, **named))
 
     return wait
 

@@ -113,7 +113,7 @@ class Admission:
             reply = refusal(failure)
             if session.queue is not None:
                 session.queue_failed = True
-            elif is_new and command is not None and (len(arguments) > 1 or not command.is_on_watches):
+            elif is_new and command is not None and (len(arguments) > 1 or not command.is_watch_command):
                 note_outcome(session, command, reply)
             return answered(arguments, reply)
 
@@ -138,7 +138,7 @@ class Admission:
         if (
             (session.channels or session.patterns or session.shard_channels)
             and session.only_listens
-            and not (command.confirms or command.name in _SUBSCRIBER_COMMANDS)
+            and not (command.changes_subscriptions or command.name in _SUBSCRIBER_COMMANDS)
         ):
             raise CommandError(
                 f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "

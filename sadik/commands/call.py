@@ -228,7 +228,7 @@ def _open_other_keys(call: Call, subject: Job) -> None:
         size += len(record.stored)
         # One MGET can name the same megabyte a thousand times.
         if size > transaction.read_bytes_max:
-            raise transaction.store.too_much()
+            raise transaction.store.read_limit_error()
 
 
 def _open_elements(call: Call, subject: Job) -> None:
@@ -243,7 +243,7 @@ def _open_elements(call: Call, subject: Job) -> None:
         call.elements.append(record)
         size += len(record.stored)
         if len(call.elements) > 1 and size > call.transaction.read_bytes_max:
-            raise call.transaction.store.too_much()
+            raise call.transaction.store.read_limit_error()
 
 
 def long_element_error() -> CommandError:
@@ -267,7 +267,7 @@ def _run_rest(call: Call, subject: Job, part: Partial) -> Reply:
     rest.is_blind = subject.is_blind
     reply: Reply = part
     while isinstance(reply, Partial):
-        rest.go_on(reply, False)
+        rest.advance_to_rest(reply, False)
         call.note_progress()
         reply = _run_part(
             Call(call.server, call.pipeline, call.session, call.transaction, call.job, rest), rest

@@ -9,7 +9,7 @@ cdef class Command:
     cdef public Py_ssize_t arity, first_key, last_key, step, count_at, element_at, element_step
     cdef public int need, kind
     cdef public bint pairs, writes, reads, blocks, is_script, is_for_scripts, is_queued, is_stateless
-    cdef public bint has_one_key, uses_data, runs_alone, tries_first, is_lengthy, is_on_watches
+    cdef public bint has_one_key, uses_data, runs_alone, tries_first, is_lengthy, is_watch_command
 
     cpdef Py_ssize_t first_element(self, list arguments) except -1
     cpdef key_positions(self, arguments)

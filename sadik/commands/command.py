@@ -135,7 +135,7 @@ class Command:
         uses_data: The handler runs in a transaction.
         runs_alone: The command blocks, or may change the session, so it gets a pipeline of its own.
         is_stateless: The reply depends on no earlier command, so the handler may run before earlier ones.
-        is_on_watches: The command is WATCH, UNWATCH or SADIK.MARK.
+        is_watch_command: The command is WATCH, UNWATCH or SADIK.MARK.
     """
 
     def __init__(
@@ -187,7 +187,7 @@ class Command:
         self.need = need if need >= 0 else COORDINATOR if self.writes else ANY_NODE
         self.is_script, self.is_for_scripts = group == "scripting" and count_at > 0, "noscript" not in flags
         self.is_queued, self.is_stateless = name not in _NOT_QUEUED, name in _STATELESS
-        self.is_on_watches = name in ("watch", "unwatch", "sadik.mark")
+        self.is_watch_command = name in ("watch", "unwatch", "sadik.mark")
         self.by_word: dict[bytes, Command] = {
             subcommand.word.partition(b"|")[2]: subcommand for subcommand in subcommands
         }
@@ -197,7 +197,7 @@ class Command:
         self.runs_alone = (self.blocks and waits is None) or not may_join
 
     @property
-    def cuts_keys(self) -> bool:
+    def has_independent_keys(self) -> bool:
         """Whether the command treats each key independently, so that it may be split by key."""
         return self.name in _INDEPENDENT_KEYS
 
@@ -207,7 +207,7 @@ class Command:
         return self.name in _MOVES
 
     @property
-    def confirms(self) -> bool:
+    def changes_subscriptions(self) -> bool:
         """Whether the command subscribes or unsubscribes. Its reply is then a pub/sub message."""
         return self.group == "pubsub" and "no_multi" in self.flags
 

@@ -6,7 +6,7 @@ from sadik.commands.session cimport Session
 
 
 @cython.final
-cdef class Entrance:
+cdef class AdmissionControl:
     cdef object _server, _config, _submit
     cdef dict _queues
 

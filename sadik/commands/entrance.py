@@ -26,7 +26,7 @@ _WINDOW_COMMANDS: Final = 4096
 _QUEUES_MAX: Final = 1024
 
 
-class Entrance:
+class AdmissionControl:
     """The request queues of one executor. ``submit`` is called when a pipeline leaves its queue."""
 
     def __init__(self, server: Services, config: NodeConfig, submit: Callable[[Pipeline], None]) -> None:
@@ -97,7 +97,7 @@ def _sets_state(job: Job) -> bool:
     for inner in job.inner or ():
         if inner.command is not None and inner.command.runs_alone and not inner.keys:
             return True
-    return job.command.is_on_watches
+    return job.command.is_watch_command
 
 
 def _enter(queue: RequestQueue, pipeline: Pipeline) -> None:

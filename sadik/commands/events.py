@@ -116,7 +116,7 @@ async def run_composed(call: Call, handler: AwaitedHandler) -> Reply:
     return reply
 
 
-def name_authors(
+def report_noloop_writes(
     notices: ChangeNotices, transaction: Transaction, ran: Iterable[tuple[Pipeline, Job]]
 ) -> None:
     """Attribute committed records to the NOLOOP client that alone wrote them, and notify its node."""

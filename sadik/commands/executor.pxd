@@ -4,13 +4,13 @@ from libc.stdint cimport int64_t
 from sadik.commands.admission cimport Admission, note_outcome
 from sadik.commands.call cimport Call
 from sadik.commands.command cimport Command
-from sadik.commands.entrance cimport Entrance
+from sadik.commands.entrance cimport AdmissionControl
 from sadik.commands.forwarding cimport Forwarding
 from sadik.commands.job cimport Job, Pipeline, ReplyBudget
 from sadik.commands.loop cimport TransactionLoop
 from sadik.commands.router cimport Router
 from sadik.commands.session cimport Session
-from sadik.commands.statistics cimport CommandFigures, SlowLog
+from sadik.commands.statistics cimport CommandStatistics, SlowLog
 from sadik.commands.values cimport size_of
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.metrics.children cimport CounterChild
@@ -24,13 +24,13 @@ cdef class Executor:
     cdef public Admission admission
     cdef public object commit_order
     cdef public list taps
-    cdef object _server, _instruments, _figures, _clock, _loop, _seed
+    cdef object _server, _instruments, _command_stats, _clock, _loop, _seed
     cdef SlowLog _slow_log
     cdef CounterChild _ok_replies
     cdef list _queue
     cdef bint _is_due
     cdef dict _holders
-    cdef Entrance _entrance
+    cdef AdmissionControl _admission_control
     cdef set _tasks
     cdef object _services
     cdef public Forwarding forwarding
@@ -60,7 +60,7 @@ cdef class Executor:
     cdef _finish(self, Pipeline pipeline)
     @cython.locals(job=Job, count=Py_ssize_t, succeeded=Py_ssize_t, command=Command, last=Command)
     cdef _count(self, Pipeline pipeline, list jobs, long long took_us)
-    @cython.locals(stats=CommandFigures)
+    @cython.locals(stats=CommandStatistics)
     cdef _count_runs(self, Command command, Py_ssize_t count, long long took_us)
     @cython.locals(budget=ReplyBudget, begun_ns=int64_t)
     cdef _run_within_budget(self, Pipeline pipeline, Job job)

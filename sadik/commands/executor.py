@@ -27,7 +27,7 @@ from sadik.commands.admission import Admission, note_outcome
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.context_batches import ContextBatches
-from sadik.commands.entrance import Entrance
+from sadik.commands.entrance import AdmissionControl
 from sadik.commands.error_replies import refusal, reply_of
 from sadik.commands.events import run_composed
 from sadik.commands.first_try import try_first
@@ -80,13 +80,13 @@ class Executor:
         self._server = server
         self._services = server.node
         self._instruments = server.instruments
-        self._figures, self._slow_log = server.instruments.figures, server.instruments.slow_log
+        self._command_stats, self._slow_log = server.instruments.command_stats, server.instruments.slow_log
         self._ok_replies = server.instruments.ok_replies
         self._clock = clock
         # Asking for the loop costs a system call.
         self._loop = asyncio.get_running_loop()
         self._queue: list[Pipeline] = []
-        self._entrance = Entrance(server, config, self.submit)
+        self._admission_control = AdmissionControl(server, config, self.submit)
         self._is_due = False
         self._holders: dict[bytes, TransactionLoop] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -116,7 +116,7 @@ class Executor:
             runs_now = not (command.uses_data or command.is_stateless)
             if _runs_alone(command, arguments) and not _joins_subscriptions(command, pipeline):
                 return False
-            if pipeline.is_pending and (runs_now or command.is_on_watches != pipeline.has_watches):
+            if pipeline.is_pending and (runs_now or command.is_watch_command != pipeline.has_watches):
                 return False
         job = self.admission.admit(session, command, arguments, is_new, loading)
         pipeline.jobs.append(job)
@@ -147,7 +147,7 @@ class Executor:
             job.is_awaited = pipeline.may_wait and runs_alone
             if job.is_awaited and command.tries_first:
                 try_first(self._server.waiting, pipeline.session, job)
-        elif command.is_on_watches:
+        elif command.is_watch_command:
             watching.prepare(self._server, pipeline, job)
         elif not command.is_for_scripts and command.handler is run_as_one_step:
             transactions.prepare(self._server, pipeline, job)
@@ -207,14 +207,18 @@ class Executor:
 
     def submit(self, pipeline: Pipeline) -> None:
         """Queue a pipeline's unanswered commands for the next ``flush``. ``done`` may be called at once."""
-        if pipeline.session.from_node and pipeline.next_job() is not None and self._returns(pipeline):
+        if (
+            pipeline.session.from_node
+            and pipeline.next_job() is not None
+            and self._return_after_pause(pipeline)
+        ):
             return
         self.enqueue(pipeline)
         if self._queue and not self._is_due:
             self._is_due = True
             self._loop.call_soon(self._flush_due)
 
-    def _returns(self, pipeline: Pipeline) -> bool:
+    def _return_after_pause(self, pipeline: Pipeline) -> bool:
         """Return forwarded writes to their sender if this process was paused since they arrived.
 
         Returns False if the commands stay on this node.
@@ -261,7 +265,7 @@ class Executor:
             return
         is_late = monotonic_ns(self._clock) > self._services.batches.awake_until_ns
         if is_late and self._services.waking.holds(self.flush):
-            self._queue = [pipeline for pipeline in self._queue if not self._returns(pipeline)]
+            self._queue = [pipeline for pipeline in self._queue if not self._return_after_pause(pipeline)]
             return
         queue, self._queue = self._queue, []
         loops: dict[tuple[object, ...], TransactionLoop] = {}
@@ -305,7 +309,7 @@ class Executor:
             if pipeline.budget.left <= 0 and job.earlier is None and job.wait is None:
                 if pipeline.budget.on_spent is not None:
                     pipeline.is_held = True
-                    self._entrance.leave(pipeline)
+                    self._admission_control.leave(pipeline)
                     pipeline.budget.on_spent(pipeline)
                     return {}
                 job.finish(self._not_run())
@@ -313,8 +317,8 @@ class Executor:
                 job.finish(Failure("ERR the client has closed its connection; nothing was done"))
             elif job.wait is not None or job.is_awaited:
                 if job.wait is not None or job.command.blocks or not job.keys:
-                    self._entrance.leave(pipeline)
-                elif not self._entrance.passes(pipeline, job):
+                    self._admission_control.leave(pipeline)
+                elif not self._admission_control.passes(pipeline, job):
                     return {}
                 pipeline.has_waited = False
                 self.spawn(self._run_task(pipeline, job))
@@ -326,7 +330,7 @@ class Executor:
                 try:
                     stage = router.next_stage(pipeline)
                     if stage:
-                        return stage if self._entrance.passes(pipeline, job) else {}
+                        return stage if self._admission_control.passes(pipeline, job) else {}
                 except Exception as failure:  # noqa: BLE001  A bug must not leave its client without an answer.
                     job.finish(reply_of(job.command.name, failure))
         self._finish(pipeline)
@@ -361,7 +365,7 @@ class Executor:
             writes |= job.writes
             is_blind &= job.is_blind
         job = jobs[0]
-        options, is_watch = job.options, job.command.is_on_watches
+        options, is_watch = job.options, job.command.is_watch_command
         kind = pipeline.bucket, None if options is DEFAULT else options, writes, is_blind, is_watch
         loop = loops.get(kind)
         if loop is None:
@@ -370,7 +374,7 @@ class Executor:
         return loop
 
     def _finish(self, pipeline: Pipeline) -> None:
-        self._entrance.leave(pipeline)
+        self._admission_control.leave(pipeline)
         if pipeline.has_watches:
             watching.note_failures(pipeline)
         for job in pipeline.jobs:
@@ -430,7 +434,7 @@ class Executor:
 
     def _count_runs(self, command: Command | None, count: int, took_us: int) -> None:
         if command is not None:
-            stats = self._figures[command.name]
+            stats = self._command_stats[command.name]
             # Time spent blocked on an element does not count as latency.
             stats.observe(0 if command.blocks else took_us, count)
 
@@ -516,7 +520,7 @@ class Executor:
     async def stop(self) -> None:
         """Cancel all tasks, because their clients are gone."""
         self.forwarding.stop()
-        self._entrance.stop()
+        self._admission_control.stop()
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
@@ -535,7 +539,7 @@ def _runs_alone(command: Command, arguments: list[bytes]) -> bool:
 def _joins_subscriptions(command: Command, pipeline: Pipeline) -> bool:
     """Whether a command and the pipeline both change subscriptions, so that they may run together."""
     first = pipeline.jobs[0].command
-    return command.confirms and first is not None and first.confirms
+    return command.changes_subscriptions and first is not None and first.changes_subscriptions
 
 
 def _ignore(pipeline: Pipeline) -> None:

@@ -14,7 +14,7 @@ from sadik.commands.error_replies import UNKNOWN
 from sadik.commands.job import Job
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply
-from sadik.commands.waiting import BlockedClients, look_at_client
+from sadik.commands.waiting import BlockedClients, poll_disconnect
 from sadik.errors import Unavailable
 from sadik.kernels import typed
 
@@ -36,10 +36,10 @@ def _wait_if_null(job: Job, reply: Reply) -> Reply:
 def _after_list_pop(session: Session, job: Job, reply: Reply) -> Reply:
     """Like ``_wait_if_null``, but the task also retries a rejected pop and undoes one for a lost client."""
     if isinstance(reply, list):
-        look_at_client(session)
+        poll_disconnect(session)
         if not session.is_lost:
             return reply
-        job.unwanted = reply
+        job.undelivered_reply = reply
         return NOT_RUN
     if isinstance(reply, Failure) and is_worth_repeating(reply.value):
         return NOT_RUN

@@ -46,7 +46,7 @@ def check_footprint(
         read += len(key_record.first) + sum(len(element.first) for element in elements if not element.changed)
         written += [len(record.stored) for record in (key_record, *elements) if record.changed]
     if read > read_max:
-        raise Unread(transaction.store.too_much(read_max))
+        raise Unread(transaction.store.read_limit_error(read_max))
     if is_one_entry:
         try:
             check_entry(written)

@@ -48,6 +48,6 @@ cdef class Forwarding:
 cpdef bytes _packed(clients, Py_ssize_t bytes_max, list jobs)
 @cython.locals(replies=list)
 cdef list _replies_in(node, Py_ssize_t count, payload)
-cdef _taken(node, reply)
+cdef _checked_and_decoded(node, reply)
 @cython.locals(job=Job, is_lengthy=bint)
 cdef bint _is_lengthy(list jobs) except -1

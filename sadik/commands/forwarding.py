@@ -432,7 +432,7 @@ def _replies_in(node: NodeId, count: int, payload: bytes) -> list[Reply]:
     try:
         replies = unpack(payload)
         if len(replies) == count:
-            return [_taken(node, reply) for reply in replies]
+            return [_checked_and_decoded(node, reply) for reply in replies]
     except ProtocolError:
         pass
     raise Unavailable(f"node {node} has not answered each command", maybe_applied=True)
@@ -457,7 +457,7 @@ def _packed(clients: list[CallsOfClient], bytes_max: int, jobs: list[Job]) -> by
     return pack(replies)
 
 
-def _taken(node: NodeId, reply: Reply) -> Reply:
+def _checked_and_decoded(node: NodeId, reply: Reply) -> Reply:
     """Check and convert a reply that has come from another node."""
     if type(reply) is int or type(reply) is bytes:
         return reply
@@ -466,7 +466,7 @@ def _taken(node: NodeId, reply: Reply) -> Reply:
     if type(reply) is WithCalls:
         if len(reply.value) != 2 or type(reply.value[0]) is WithCalls or type(reply.value[1]) is not bytes:
             raise ProtocolError("the calls of a script cannot be read")
-        return WithCalls([_taken(node, reply.value[0]), bytearray(reply.value[1])])
+        return WithCalls([_checked_and_decoded(node, reply.value[0]), bytearray(reply.value[1])])
     if type(reply) is Raised:
         return refusal(decode_failure(reply.value, node))
     return NOT_RUN if type(reply) is NotRun else checked_reply(reply)

@@ -10,7 +10,7 @@ from collections import Counter
 from typing import Final
 
 from sadik.commands.client_errors import ClientErrors
-from sadik.commands.statistics import CommandFigures, SlowLog
+from sadik.commands.statistics import CommandStatistics, SlowLog
 from sadik.commands.values import Failure
 from sadik.env.on_demand import OnDemand
 from sadik.errors import Overloaded
@@ -45,7 +45,7 @@ class RespInstruments:
 
     Attributes:
         client_errors: The HTTP server counts its errors there, too.
-        figures: The statistics of each command, since startup or CONFIG RESETSTAT.
+        command_stats: The statistics of each command, since startup or CONFIG RESETSTAT.
         slow_log: The commands that took longest, for SLOWLOG.
         operations_s, input_s, output_s: Commands, and bytes from and to clients, in the last whole second.
     """
@@ -97,8 +97,8 @@ class RespInstruments:
             "sadik_resp_batch_operations", "Operations of fast-path commands that ran as one batch.", COUNTS
         ).child
         self._invented = Counter[str]()
-        self.figures: dict[str, CommandFigures] = OnDemand(
-            lambda name: CommandFigures(self._commands.labels(name))
+        self.command_stats: dict[str, CommandStatistics] = OnDemand(
+            lambda name: CommandStatistics(self._commands.labels(name))
         )
         self.slow_log = SlowLog()
         self.operations_s = self.input_s = self.output_s = 0.0
@@ -117,13 +117,13 @@ class RespInstruments:
 
     def failed(self, name: str, reply: Failure, *, is_sent: bool = True) -> None:
         """Count an error reply to a command that ran."""
-        self.figures[name].failed += 1
+        self.command_stats[name].failed += 1
         self.error(reply, is_sent=is_sent and name not in _OPERATOR_COMMANDS)
 
     def rejected(self, name: str, reply: Failure, count: int = 1, *, is_sent: bool = True) -> None:
         """Count error replies to a command that did not run; ``name`` is empty for an unknown one."""
         if name:
-            self.figures[name].rejected += count
+            self.command_stats[name].rejected += count
         self.error(reply, count, is_sent=is_sent)
 
     def error(self, reply: Failure, count: int = 1, *, is_sent: bool = True) -> None:
@@ -167,7 +167,7 @@ class RespInstruments:
     @property
     def commands_processed(self) -> int:
         """Commands that ran since the start, or since CONFIG RESETSTAT."""
-        return sum(stats.calls for stats in self.figures.values())
+        return sum(stats.calls for stats in self.command_stats.values())
 
     def errors(self, *, with_invented: bool = True) -> dict[str, int]:
         """The error replies by code, since the start or since CONFIG RESETSTAT.
@@ -199,4 +199,4 @@ class RespInstruments:
         counters = (self.accepted, self.refused, self.bytes_in, self.bytes_out, self.hits, self.misses)
         self._at_reset = {counter: counter.value for counter in counters}
         self._at_reset |= {child: child.value for _, child in self._errors.children()}
-        self.figures.clear()
+        self.command_stats.clear()

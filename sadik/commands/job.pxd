@@ -9,7 +9,7 @@ from sadik.commands.session cimport Session
 cdef class Job:
     cdef public Command command
     cdef public object options, operation, reply, node, wait, handler, done, then, begun_ms, seed, result
-    cdef public object arguments, first_arguments, calls, events, unwanted
+    cdef public object arguments, first_arguments, calls, events, undelivered_reply
     cdef public list keys, written, earlier, inner, later
     cdef public dict watched, answers, loaded
     cdef public int need, disk_waits

@@ -41,7 +41,8 @@ class Job:
         node: The node that the router has chosen; None for this node.
         is_awaited: The command runs in a task (``Command.awaited``).
         has_tried: The non-blocking handler of a blocking command has run, and found no element.
-        unwanted: The reply of a pop whose client has disconnected. The task pushes the elements back.
+        undelivered_reply: The reply of a pop whose client has disconnected. The task pushes the elements
+            back.
         wait: A coroutine function that the executor awaits before it routes the command again.
         handler: The handler of the next part of a long command.
         earlier, done: The replies of the completed parts, and a description of their writes for errors.
@@ -88,9 +89,9 @@ class Job:
         self.log_first = self.log_stop = self.used_first = self.used_stop = 0
         self.later: list[list[bytes]] | None = None
         self.events: Any = None
-        self.unwanted: Any = None
+        self.undelivered_reply: Any = None
 
-    def go_on(self, part: Partial, has_written: bool) -> None:
+    def advance_to_rest(self, part: Partial, has_written: bool) -> None:
         """Record the reply of a part, and turn this job into the rest of the command."""
         if self.earlier is None:
             self.earlier, self.first_arguments = [], self.arguments

@@ -35,13 +35,13 @@ cdef class TransactionLoop:
     cdef list _ran, _ran_in, _held
     cdef list _backlog
     cdef Py_ssize_t _ran_max
-    cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _has_messages, _is_update, _has_polled
+    cdef bint _is_deadline_extended, _is_ended, _has_authors, _has_events, _has_messages, _is_update, _has_polled
     cdef object _services
 
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, deadline_ns=int64_t)
     cpdef start(self)
     @cython.locals(transaction=Transaction)
-    cpdef _go_on(self, bint is_confirmed)
+    cpdef _advance(self, bint is_confirmed)
     cdef bint _is_routed(self) except -1
     @cython.locals(transaction=Transaction)
     cdef _run(self)
@@ -59,7 +59,7 @@ cdef class TransactionLoop:
     @cython.locals(holder=TransactionLoop)
     cdef bint _wait_for_holder(self) except -1
     @cython.locals(transaction=Transaction, pipeline=Pipeline, job=Job, has_failures=bint, instruments=RespInstruments, at=Py_ssize_t)
-    cpdef _on_told(self, outcome)
+    cpdef _on_replicated(self, outcome)
     @cython.locals(savepoint=Py_ssize_t, memory=MemoryLimit)
     cdef _step(self, Transaction transaction, Pipeline pipeline, Job job)
     cdef _answer(self, Pipeline pipeline, Job job, result)

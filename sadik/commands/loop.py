@@ -28,7 +28,7 @@ from typing import Any, Final
 from sadik.commands.call import run_command
 from sadik.commands.command import Interruption, NeedsAnswer, NeedsNode, NeedsTask, Partial
 from sadik.commands.error_replies import failures_in, refusal, refusal_of_parts, reply_of
-from sadik.commands.events import JobEvents, name_authors
+from sadik.commands.events import JobEvents, report_noloop_writes
 from sadik.commands.growth import check_growth
 from sadik.commands.job import REPLIES_BYTES, Job, Pipeline, Run
 from sadik.commands.publishing import OrderedCommit
@@ -106,7 +106,7 @@ class TransactionLoop:
         # The commands that wait for this loop's commit, the oldest first.
         self._backlog: list[Run] = []
         self._deadline_ns = 0
-        self._is_renewed = self._is_ended = self._has_authors = self._has_messages = False
+        self._is_deadline_extended = self._is_ended = self._has_authors = self._has_messages = False
         self._is_update = self._has_polled = False
         self._ordered: OrderedCommit | None = None
         self._has_events = services.events.of_commands
@@ -124,9 +124,9 @@ class TransactionLoop:
                 self._sent = None
             pipeline.deadline_ns = pipeline.deadline_ns or deadline_ns
             self._deadline_ns = max(self._deadline_ns, pipeline.deadline_ns)
-        self._go_on(False)
+        self._advance(False)
 
-    def _go_on(self, is_confirmed: bool) -> None:
+    def _advance(self, is_confirmed: bool) -> None:
         """Advance the loop until it has to wait for another node, or has ended.
 
         Args:
@@ -319,16 +319,16 @@ class TransactionLoop:
             for failure in copies.failed.values():
                 drop_traceback(failure)
         if monotonic_ns(self._store.clock) >= self._deadline_ns:
-            if copies.failed and (copies.asked or copies.compared) and not self._is_renewed:
+            if copies.failed and (copies.asked or copies.compared) and not self._is_deadline_extended:
                 # Unresponsive replicas of some keys have used up the time of the other keys. Extend it once.
-                self._is_renewed, self._deadline_ns = True, self._batches.deadline_ns(self._options)
+                self._is_deadline_extended, self._deadline_ns = True, self._batches.deadline_ns(self._options)
             elif copies.late is None:
                 copies.late = Unavailable(TIMED_OUT)
         if copies.asks > 2:
             # Responses may arrive synchronously, and other clients must get a turn between the reruns.
-            asyncio.get_running_loop().call_soon(self._go_on, is_confirmed)
+            asyncio.get_running_loop().call_soon(self._advance, is_confirmed)
         else:
-            self._go_on(is_confirmed)
+            self._advance(is_confirmed)
 
     def _is_valid(self) -> bool:
         """Whether the latest run is still valid. A run without writes is valid as of the time it ran."""
@@ -343,7 +343,7 @@ class TransactionLoop:
 
     def _commit(self) -> None:
         if not self._commit_or_note_refusal():
-            self._go_on(False)
+            self._advance(False)
 
     def _commit_or_note_refusal(self) -> bool:
         """Commit the latest run. Returns False if it is rejected; the rerun then fails those commands."""
@@ -355,18 +355,18 @@ class TransactionLoop:
             # The process was paused. Wait two turns, until it has read the messages that may report a
             # takeover.
             self._has_polled, call_soon = True, asyncio.get_running_loop().call_soon
-            if not self._services.waking.holds(partial(self._go_on, True)):
-                call_soon(call_soon, self._go_on, True)
+            if not self._services.waking.holds(partial(self._advance, True)):
+                call_soon(call_soon, self._advance, True)
             return True
-        transaction, done = self._transaction, self._on_told
+        transaction, done = self._transaction, self._on_replicated
         if self._has_messages or (self._has_events and transaction.log):
             keys = {record.digest: None for record in transaction.used}
             self._ordered = self._server.executor.commit_order.add(keys, done)
-            done = self._ordered.on_told
+            done = self._ordered.on_replicated
         # WATCH, UNWATCH and SADIK.MARK share a loop with no other command, so the first job tells. They
         # commit like an update without changes, so that later reads see the state that has been marked.
         _, jobs = self.runs[0]
-        is_watch_loop = jobs[0].command.is_on_watches
+        is_watch_loop = jobs[0].command.is_watch_command
         is_update = self._is_update or is_watch_loop
         refused = self._replication.commit(transaction, self._options, self._deadline_ns, done, is_update)
         if refused is not None:
@@ -382,7 +382,7 @@ class TransactionLoop:
         if ordered is not None:
             ordered.cancel()
 
-    def _on_told(self, outcome: CommitOutcome) -> None:
+    def _on_replicated(self, outcome: CommitOutcome) -> None:
         """Reply to the commands of the committed run, once the outcome of its replication is known."""
         try:
             transaction = self._transaction
@@ -391,7 +391,9 @@ class TransactionLoop:
                 instruments = self._server.instruments
                 instruments.count_lookups(transaction.bucket, transaction.hits, transaction.misses)
             if self._has_authors:
-                name_authors(self._services.notices, transaction, zip(self._ran_in, self._ran, strict=True))
+                report_noloop_writes(
+                    self._services.notices, transaction, zip(self._ran_in, self._ran, strict=True)
+                )
             has_failures = bool(outcome.of_writes)
             for at, job in enumerate(self._ran):
                 pipeline = self._ran_in[at]
@@ -427,7 +429,7 @@ class TransactionLoop:
         if type(result) is not Failure or not isinstance(result.cause, Unavailable):
             pipeline.deadline_ns = 0
         if type(result) is Partial:
-            job.go_on(result, job.log_stop > job.log_first)
+            job.advance_to_rest(result, job.log_stop > job.log_first)
         elif job.later is None or result is not job.result:
             job.finish(result)
         elif _deletes_later(job):
@@ -500,7 +502,7 @@ def _depends_on_writes(job: Job) -> bool:
     """Return True for writes, and for WATCH, UNWATCH and SADIK.MARK."""
     # GETEX has the flag of a write, but without an option it only reads.
     is_read = job.command.name == "getex" and len(job.arguments) == 2
-    return job.command.is_on_watches or (job.writes and not is_read)
+    return job.command.is_watch_command or (job.writes and not is_read)
 
 
 def _deletes_later(job: Job) -> bool:

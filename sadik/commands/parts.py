@@ -31,7 +31,7 @@ def is_long(job: Job) -> bool:
         return False
     if command.element_at:
         return len(command.element_positions(job.arguments)) > _NAMED_MAX
-    return command.cuts_keys and len(job.keys) > _NAMED_MAX
+    return command.has_independent_keys and len(job.keys) > _NAMED_MAX
 
 
 async def run_in_parts(call: Call) -> Reply:

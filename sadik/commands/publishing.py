@@ -79,12 +79,12 @@ class OrderedCommit:
             commit._later.append(self)
         last.update(dict.fromkeys(keys, self))
 
-    def on_told(self, outcome: CommitOutcome) -> None:
+    def on_replicated(self, outcome: CommitOutcome) -> None:
         """Pass the replication outcome to ``done``, as soon as the earlier commits have completed."""
         self._finish(partial(self._done, outcome))
 
     def cancel(self) -> None:
-        """Complete without calling ``done``, to unblock later commits. No effect after ``on_told``."""
+        """Complete without calling ``done``, to unblock later commits. No effect after ``on_replicated``."""
         self._finish(lambda: None)
 
     def _finish(self, end: Callable[[], None]) -> None:

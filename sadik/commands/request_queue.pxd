@@ -8,8 +8,8 @@ from sadik.env.clock cimport monotonic_ns
 cdef class RequestQueue:
     cdef readonly object waiting
     cdef object _load, _clock, _node, _owner, _loop
-    cdef dict _flying
-    cdef int64_t _busy_count, _calm_count, _bytes_max, _count, _bytes, _shed
+    cdef dict _in_flight_entries
+    cdef int64_t _busy_count, _uncongested_count, _bytes_max, _count, _bytes, _shed
     cdef int64_t _triggered_ns, _dequeued_ns, _shedding_until_ns, _decayed_ns
     cdef double _completed, _share, _dequeued, _abandoned, _departures
     cdef bint _is_due, _is_polling

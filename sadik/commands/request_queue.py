@@ -37,7 +37,7 @@ _WAITING_PER_DEPARTURE: Final = 8
 """Shedding also needs more departures than the minimum, plus one per this many waiting clients."""
 _RECENT_NS: Final = 1_000_000_000
 """The abandoned share is measured over about this time, or over the queueing delay if that is longer."""
-_CALM_NS: Final = 1_000_000_000
+_SHEDDING_TIMEOUT_NS: Final = 1_000_000_000
 """Shedding ends after this time without a refusal."""
 _SHEDDING_MAX_NS: Final = 5_000_000_000
 """Shedding ends after this time at the latest, as rejected clients cannot show if they would wait."""
@@ -89,12 +89,12 @@ class RequestQueue:
     ) -> None:
         self.waiting: OrderedDict[Any, int] = OrderedDict()
         self._load, self._clock, self._node = load, load.clock, node
-        self._busy_count, self._calm_count = busy_count, max(busy_count, uncongested_count)
+        self._busy_count, self._uncongested_count = busy_count, max(busy_count, uncongested_count)
         self._bytes_max = config.peers.peer_queue_bytes_max // _LINK_SHARES
         self._owner = owner
         self._loop = asyncio.get_running_loop()
         # The start time, count and bytes of each entry in flight, the oldest first.
-        self._flying: dict[Hashable, tuple[int, int, int]] = {}
+        self._in_flight_entries: dict[Hashable, tuple[int, int, int]] = {}
         self._count = self._bytes = self._decayed_ns = 0
         self._shedding_until_ns = self._triggered_ns = self._dequeued_ns = 0
         # Decaying sums: the work that was admitted or abandoned, the abandoned work, and its clients.
@@ -115,26 +115,28 @@ class RequestQueue:
             return True
         load, now_ns = self._load, monotonic_ns(self._clock)
         age_ns, target_ns = 0, load.target_ns
-        while self._flying:
-            oldest = next(iter(self._flying))
-            age_ns = now_ns - self._flying[oldest][0]
+        while self._in_flight_entries:
+            oldest = next(iter(self._in_flight_entries))
+            age_ns = now_ns - self._in_flight_entries[oldest][0]
             if age_ns < _STUCK_TARGETS * target_ns:
                 break
             self._remove(oldest, now_ns)
         self._decay(now_ns)
         is_late = age_ns > target_ns or bool(self.waiting)
         is_congested = is_late and (load.is_busy or self._node in load.busy_peers)
-        window = self._completed + (self._busy_count * self._share if is_congested else self._calm_count)
+        window = self._completed + (
+            self._busy_count * self._share if is_congested else self._uncongested_count
+        )
         return self._count < window and self._bytes < self._bytes_max
 
     def enter(self, entry: Hashable, count: int, size: int) -> None:
         """Add ``count`` requests of ``size`` bytes to the window."""
-        self._flying[entry] = monotonic_ns(self._clock), count, size
+        self._in_flight_entries[entry] = monotonic_ns(self._clock), count, size
         self._count += count
         self._bytes += size
 
     def leave(self, entry: Hashable) -> None:
-        if entry in self._flying:
+        if entry in self._in_flight_entries:
             now_ns = monotonic_ns(self._clock)
             self._decay(now_ns)
             self._completed += self._remove(entry, now_ns)
@@ -142,7 +144,7 @@ class RequestQueue:
             self.admit_soon()
 
     def _remove(self, entry: Hashable, now_ns: int) -> int:
-        begun_ns, count, size = self._flying.pop(entry)
+        begun_ns, count, size = self._in_flight_entries.pop(entry)
         lateness = max(1.0, (now_ns - begun_ns) / (2.0 * self._load.target_ns))
         self._share = min(self._share + count / self._busy_count, 1 / lateness**3)
         self._count -= count
@@ -186,7 +188,9 @@ class RequestQueue:
             self.note_abandoned(self._dequeue(request, now_ns))
         elif is_old:
             del self.waiting[request]
-            self._shedding_until_ns = min(now_ns + _CALM_NS, self._triggered_ns + _SHEDDING_MAX_NS)
+            self._shedding_until_ns = min(
+                now_ns + _SHEDDING_TIMEOUT_NS, self._triggered_ns + _SHEDDING_MAX_NS
+            )
         else:
             return False
         if not self._shed:
@@ -212,7 +216,7 @@ class RequestQueue:
         are_many = self._departures > _DEPARTURES_MIN + len(self.waiting) / _WAITING_PER_DEPARTURE
         if are_many and self._abandoned > _ABANDONED_SHARE * self._dequeued:
             self._triggered_ns = monotonic_ns(self._clock)
-            self._shedding_until_ns = self._triggered_ns + _CALM_NS
+            self._shedding_until_ns = self._triggered_ns + _SHEDDING_TIMEOUT_NS
 
     def _report_shed(self) -> None:
         count, self._shed = self._shed, 0

@@ -30,5 +30,5 @@ cdef class Router:
     cdef _node_of(self, Pipeline pipeline, Job job)
 
 
-cdef bint _fits(Job first, Job job, bint is_local) except -1
+cdef bint _may_share_stage(Job first, Job job, bint is_local) except -1
 cdef bint _bind(Pipeline pipeline, list taken, Job job, KeyRoutes routes) except -1

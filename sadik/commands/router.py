@@ -108,7 +108,7 @@ class Router:
                 routes_now = self._services.batches.routes
                 job.wait = partial(_wait_for_coordinator, self._server, pipeline, job, routes_now, failure)
                 break
-            if job.is_awaited or (taken and not _fits(taken[0], job, is_local)):
+            if job.is_awaited or (taken and not _may_share_stage(taken[0], job, is_local)):
                 break
             if stages is not None and not stages.takes(job):
                 break
@@ -171,9 +171,9 @@ class Router:
         together = job.keys if is_transaction and replication.is_linearizable else job.written
         # The keys of an update may have moved to different coordinators since the sender chose this node.
         is_chosen = pipeline.is_sent and job.need < _COORDINATOR
-        is_whole = len(together) < 2 or (command.cuts_keys and replication.is_one_part(bucket))
+        is_whole = len(together) < 2 or (command.has_independent_keys and replication.is_one_part(bucket))
         if not is_whole and (replication.is_linearizable or not is_chosen):
-            group_of = replication.part_group if command.cuts_keys else replication.step_group
+            group_of = replication.part_group if command.has_independent_keys else replication.step_group
             group = group_of(bucket, key)
             for other in together:
                 if other != key and group_of(bucket, other) != group:
@@ -212,7 +212,7 @@ async def _wait_for_coordinator(
     await services.takeover.next_routes(routes, until_ns)
 
 
-def _fits(first: Job, job: Job, is_local: bool) -> bool:
+def _may_share_stage(first: Job, job: Job, is_local: bool) -> bool:
     """Whether ``job`` may join the stage that begins with ``first``."""
     if job.options is not first.options and job.options != first.options:
         return False

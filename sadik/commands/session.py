@@ -21,7 +21,7 @@ class CommandError(SadikError):
     """An error reply, with the code and text that Redis uses, for example ``ERR syntax error``."""
 
 
-class ClusterSide(Protocol):
+class SlotRouting(Protocol):
     """The slot routing of a connection on the port for Redis Cluster clients."""
 
     def serves(self, slot: int) -> bool:
@@ -31,7 +31,7 @@ class ClusterSide(Protocol):
         """Raise MOVED if the client should send a command to another node. Its keys are at ``positions``."""
 
 
-class CacheSide(Protocol):
+class CacheTracking(Protocol):
     """The CLIENT TRACKING state of a connection with a client-side cache. It sees each pipeline's jobs."""
 
     @property
@@ -104,11 +104,11 @@ class Session:
         self.is_monitor = self.is_monitored = self.no_evict = False
         self.allowance: Allowance | None = None
         self.close_after_reply = self.queue_failed = self.has_ended = self.is_lost = self.from_node = False
-        self.tracker: CacheSide | None = None
+        self.tracker: CacheTracking | None = None
         self.origin: CallOrigin | None = None
         self.is_gone: Callable[[], bool] | None = None
         self.on_end: Callable[[], None] | None = None
-        self.cluster: ClusterSide | None = None
+        self.cluster: SlotRouting | None = None
 
     @staticmethod
     def of_node(

@@ -7,7 +7,7 @@ cdef Py_ssize_t _STEPS
 
 
 @cython.final
-cdef class CommandFigures:
+cdef class CommandStatistics:
     cdef CounterChild _counter
     cdef public long long calls, failed, microseconds, rejected
     cdef dict _durations

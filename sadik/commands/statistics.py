@@ -26,7 +26,7 @@ _SECRET: Final = frozenset({b"auth", b"hello"})
 """Commands with passwords in their arguments."""
 
 
-class CommandFigures:
+class CommandStatistics:
     """The calls and latencies of one command, since the start or since CONFIG RESETSTAT.
 
     Attributes:

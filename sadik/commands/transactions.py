@@ -30,7 +30,7 @@ from sadik.commands.cross_partition import CROSS_SLOT, cross_slot_error
 from sadik.commands.error_replies import refusal
 from sadik.commands.footprint import check_footprint
 from sadik.commands.job import Job, Pipeline
-from sadik.commands.lua.script_run import Confinement
+from sadik.commands.lua.script_run import CommitScope
 from sadik.commands.publishing import check_message
 from sadik.commands.reply_room import output_limit
 from sadik.commands.services import Services
@@ -119,7 +119,11 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
     job.keys = list(keys | written)
     job.writes, job.is_blind = any(queued.writes for queued in job.inner), is_blind
     job.written, job.need = list(written) or job.keys[:1], COORDINATOR if written else LIST_READER
-    if not job.keys or _obstacle(job) is not None or any(bucket != session.bucket for bucket, _ in watched):
+    if (
+        not job.keys
+        or _non_atomic_command(job) is not None
+        or any(bucket != session.bucket for bucket, _ in watched)
+    ):
         # The commands may change the session, so no later command is admitted before they have run.
         job.is_awaited = pipeline.is_closed = True
 
@@ -148,7 +152,7 @@ def step_commands(job: Job) -> list[Job]:
     return [queued for queued in inner if queued.command.uses_data or queued.command.name in PUBLISHES]
 
 
-def _obstacle(job: Job) -> Command | None:
+def _non_atomic_command(job: Job) -> Command | None:
     """The first queued command that prevents atomic execution, or None."""
     for queued in job.inner or ():
         command = queued.command
@@ -191,7 +195,7 @@ def run_as_one_step(call: Call) -> Reply:
         server.node.peers.keep_alive()
         size_max = check_footprint(transaction, used_first, log_first, 4 * transaction.read_bytes_max, True)
 
-    confinement = Confinement(call, job.written[0])
+    confinement = CommitScope(call, job.written[0])
     confinement.begin()
     try:
         for queued in _keeping_alive(server, step_commands(job)):
@@ -257,7 +261,7 @@ async def run_in_order(call: Call) -> Reply:
     """Run the commands of an EXEC one after the other, because they cannot run atomically."""
     job, session = call.job, call.session
     commands, watched = [queued.arguments for queued in job.inner or ()], job.watched
-    obstacle = _obstacle(job)
+    obstacle = _non_atomic_command(job)
     if job.command.first_key and call.replication.is_linearizable:
         raise cross_slot_error(call, _WATCHED, "; nothing was done")
     if obstacle is None:

@@ -112,7 +112,7 @@ class BlockedClients:
         self._by_client: dict[int, _BlockedClient] = {}
         self._turns: WeakValueDictionary[tuple[bytes, ...], asyncio.Lock] = WeakValueDictionary()
 
-    def turn_of(self, *names: bytes) -> asyncio.Lock:
+    def lock_for(self, *names: bytes) -> asyncio.Lock:
         """A lock that serialises this node's multi-step commands on one element."""
         return self._turns.setdefault(names, asyncio.Lock())
 
@@ -179,7 +179,7 @@ class BlockedClients:
         result = await (first_of(keys, attempt) if pops is None or len(keys) < 2 else pops.of_any(keys))
         if result is not None:
             # A client that has only closed its side still reads this reply.
-            look_at_client(session)
+            poll_disconnect(session)
             return None if session.is_lost and pops is not None and await pops.put_back(*result) else result
         left_s = timeout_s - (self._clock.monotonic_ns() - begun_ns) / 1e9
         if session.has_ended or (timeout_s and left_s <= 0):
@@ -227,7 +227,7 @@ class BlockedClients:
                     else [candidate for candidate in queues if candidate in waiter.turns]
                 )
                 if (result := await _use_turns(session, waiter, tried, attempt, length)) is not None:
-                    look_at_client(session)
+                    poll_disconnect(session)
                     is_put_back = session.has_ended and pops is not None and await pops.put_back(*result)
                     return None if is_put_back else result
                 waiter.end_turns()
@@ -270,7 +270,7 @@ class BlockedClients:
             waiter.call.set()
 
 
-def look_at_client(session: Session) -> None:
+def poll_disconnect(session: Session) -> None:
     """End the session if its HTTP client has disconnected. RESP connections do that themselves."""
     if session.is_gone is not None and session.is_gone():
         session.end(is_lost=True)
@@ -306,7 +306,7 @@ async def _use_turns(
                 continue
             if queue not in waiter.turns:
                 return None
-        look_at_client(session)
+        poll_disconnect(session)
         if session.has_ended:
             return None
         if elements := await attempt(queue.place.key):

@@ -177,7 +177,7 @@ def note_failures(pipeline: Pipeline) -> None:
     for job in reversed(pipeline.jobs):
         if job.command is WATCH:
             note_outcome(pipeline.session, WATCH, job.reply)
-        elif job.command is not None and job.command.is_on_watches:
+        elif job.command is not None and job.command.is_watch_command:
             return
 
 

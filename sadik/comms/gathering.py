@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-_VAIN_MIN: Final = 16
+_FRUITLESS_MIN: Final = 16
 """This many fruitless waits in a row can also happen under load, so they change nothing."""
 _SKIPS_MAX: Final = 32
 """The most inputs in a row that are served immediately."""
@@ -20,10 +20,10 @@ _STALL_NS: Final = 10_000_000
 
 
 class Gathering:
-    """After ``_VAIN_MIN`` fruitless waits, each further one lets one more input skip the wait."""
+    """After ``_FRUITLESS_MIN`` fruitless waits, each further one lets one more input skip the wait."""
 
     def __init__(self) -> None:
-        self._vain = self._skips_left = self._input_ns = 0
+        self._fruitless_waits = self._skips_left = self._input_ns = 0
 
     def is_skipped(self, now_ns: int) -> bool:
         """Note new input, and return True if it should be served at once."""
@@ -35,5 +35,7 @@ class Gathering:
 
     def note(self, senders: int) -> None:
         """Note the number of senders whose requests a wait has gathered."""
-        self._vain = 0 if senders > 1 else min(self._vain + 1, _VAIN_MIN + _SKIPS_MAX)
-        self._skips_left = max(0, self._vain - _VAIN_MIN)
+        self._fruitless_waits = (
+            0 if senders > 1 else min(self._fruitless_waits + 1, _FRUITLESS_MIN + _SKIPS_MAX)
+        )
+        self._skips_left = max(0, self._fruitless_waits - _FRUITLESS_MIN)

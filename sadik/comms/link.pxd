@@ -17,7 +17,7 @@ cdef class Link:
     cdef public bint has_request, dialled_by_us, up, ended, resting
     cdef public int64_t opened_ns, up_ns
     cdef object _owner, _clock, _greeting, _is_closing
-    cdef int64_t _pings, _asked, _asked_ns, _pinged_ns, _bytes_in, _heard_ns, _frames_out, _sent_ns
+    cdef int64_t _pings, _timed_ping, _timed_ping_ns, _pinged_ns, _bytes_in, _heard_ns, _frames_out, _sent_ns
     cdef int64_t _taken_bytes, _taken_ns, _used, _used_ns, _awake_ns
     cdef int _descriptor
     cdef bint _may_have_queue

@@ -147,7 +147,7 @@ class Link:
         self.silence: Silence
         self._pings = 0
         # The PING whose PONG measures the round trip, and when it was sent; the time is 0 if none is awaited.
-        self._asked = self._asked_ns = 0
+        self._timed_ping = self._timed_ping_ns = 0
         self._pinged_ns = now_ns
         # Counters as of the last tick, and when each of them last grew: bytes received, frames sent, bytes
         # that the wire has taken, and messages that are not the link's own, in either direction.
@@ -187,7 +187,7 @@ class Link:
     def send_challenge(self) -> None:
         """Begin the handshake, as the side that was dialled."""
         assert isinstance(self._greeting, InboundHandshake), "the dialled side speaks first"
-        self._asked_ns = self.opened_ns
+        self._timed_ping_ns = self.opened_ns
         self.write(self._greeting.challenge())
 
     def on_step(self) -> None:
@@ -255,8 +255,8 @@ class Link:
         """Send a PING, perhaps with a view; returns its number. Only the oldest unanswered one is timed."""
         self._pings += 1
         self._pinged_ns = self._sent_ns = now_ns
-        if not self._asked_ns:
-            self._asked, self._asked_ns = self._pings, now_ns
+        if not self._timed_ping_ns:
+            self._timed_ping, self._timed_ping_ns = self._pings, now_ns
         self.silence.expect(now_ns)
         self._send_heartbeats([frames.encode(Kind.PING, self._pings, (view,))])
         self._frames_out = self.counters.frames_out
@@ -344,7 +344,7 @@ class Link:
         """Answer the side that was dialled; returns True if the link is up."""
         if not greeting.has_greeted and message.kind != Kind.REFUSE:
             self.on_step()
-            self._asked_ns = self.opened_ns
+            self._timed_ping_ns = self.opened_ns
             self.write(greeting.on_challenge(message))
             return False
         answer = greeting.on_answer(message)
@@ -389,11 +389,11 @@ class Link:
         return others
 
     def _on_pong(self, number: int) -> None:
-        if self._asked_ns and number == self._asked:
+        if self._timed_ping_ns and number == self._timed_ping:
             self._measure_round_trip(self._clock.monotonic_ns())
-        elif number > self._asked:
+        elif number > self._timed_ping:
             # A congested peer has left the timed PING unanswered.
-            self._asked_ns = 0
+            self._timed_ping_ns = 0
         self._owner.on_pong(self, number)
 
     def _update_rest(self, now_ns: int) -> None:
@@ -416,7 +416,7 @@ class Link:
     def _measure_round_trip(self, now_ns: int) -> None:
         """Add a sample to the round trip, which is a moving average with the weight 1/8."""
         # A sample is never 0, because 0 means that nothing was measured.
-        sample_ns, before_ns = max(now_ns - self._asked_ns, 1), self.counters.round_trip_ns
-        self._asked_ns = 0
+        sample_ns, before_ns = max(now_ns - self._timed_ping_ns, 1), self.counters.round_trip_ns
+        self._timed_ping_ns = 0
         self.silence.observe(sample_ns)
         self.counters.round_trip_ns = before_ns + (sample_ns - before_ns) // 8 if before_ns else sample_ns

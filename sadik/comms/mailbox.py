@@ -89,7 +89,9 @@ class Outbox:
             if not (self._writing or self._holds or self._is_postponed):
                 self.call_soon(self.write)
             self._writing.append(link)
-        if writer.add(kind, request, parts, link.room) or writer.add(kind, request, parts, self._room(link)):
+        if writer.add(kind, request, parts, link.room) or writer.add(
+            kind, request, parts, self._capacity(link)
+        ):
             if _IS_ANSWERED[kind]:
                 link.has_request = True
             return True
@@ -142,7 +144,7 @@ class Outbox:
         link = links.get(node)
         return link is not None and link.silence.is_silent(monotonic_ns(self.clock))
 
-    def _room(self, link: Link) -> int:
+    def _capacity(self, link: Link) -> int:
         """Return how many bytes a link's writer may hold, given the length of the link's queue."""
         queued = link.wire.queued_bytes()
         # One message of any length passes an empty queue, however low the limit is set.

@@ -26,7 +26,7 @@ _COUNTED_NS: Final = 50_000_000
 """The most time that counts between two checks. A longer gap may be a pause of this process."""
 _BUSY_DEVIATIONS: Final = 64
 """A probe gets this many deviations instead of the timeout, if that is longer."""
-_BUSY_PATIENCES_MAX: Final = 5
+_BUSY_TIMEOUTS_MAX: Final = 5
 
 
 class Silence:
@@ -38,11 +38,11 @@ class Silence:
 
     def __init__(self, traffic: frames.Traffic, patience_ns: int) -> None:
         # The bytes received when the oldest unanswered request was sent. Any further input ends the wait.
-        self._owed_bytes = -1
+        self._bytes_at_request = -1
         self._traffic = traffic
         self._patience_ns = patience_ns
         self._round_trip_ns = self._deviation_ns = 0
-        self._owed_ns = self._looked_ns = self._waited_ns = 0
+        self._requested_ns = self._checked_ns = self._waited_ns = 0
         self._was_late = False
 
     @property
@@ -52,13 +52,13 @@ class Silence:
 
     @property
     def is_probed(self) -> bool:
-        return self._looked_ns > 0
+        return self._checked_ns > 0
 
     @property
     def spent(self) -> float:
         """The fraction of the probe's timeout that has elapsed. From 1 on, the node is overdue."""
         patience_ns = self._patience_ns
-        busy_ns = min(_BUSY_DEVIATIONS * self._deviation_ns, _BUSY_PATIENCES_MAX * patience_ns)
+        busy_ns = min(_BUSY_DEVIATIONS * self._deviation_ns, _BUSY_TIMEOUTS_MAX * patience_ns)
         return self._waited_ns / (max(patience_ns, busy_ns) - patience_ns // 5 + self.usual_ns)
 
     def observe(self, sample_ns: int) -> None:
@@ -74,18 +74,18 @@ class Silence:
 
     def expect(self, now_ns: int) -> None:
         """Note a request that the node will answer. If it already owes a reply, the older time stays."""
-        if self._owed_bytes != self._traffic.bytes_in:
-            self._owed_bytes, self._owed_ns = self._traffic.bytes_in, now_ns
-            self._looked_ns = self._waited_ns = 0
+        if self._bytes_at_request != self._traffic.bytes_in:
+            self._bytes_at_request, self._requested_ns = self._traffic.bytes_in, now_ns
+            self._checked_ns = self._waited_ns = 0
 
     def is_silent(self, now_ns: int) -> bool:
-        if self._owed_bytes != self._traffic.bytes_in:
+        if self._bytes_at_request != self._traffic.bytes_in:
             return False
-        return now_ns - self._owed_ns > self._patience_ns // 5 + self.usual_ns
+        return now_ns - self._requested_ns > self._patience_ns // 5 + self.usual_ns
 
     def count(self, now_ns: int) -> float:
         """Advance the timer of a silent node's probe, which starts at the first call. Returns ``spent``."""
-        if self._looked_ns:
-            self._waited_ns += min(now_ns - self._looked_ns, _COUNTED_NS)
-        self._looked_ns = max(now_ns, 1)
+        if self._checked_ns:
+            self._waited_ns += min(now_ns - self._checked_ns, _COUNTED_NS)
+        self._checked_ns = max(now_ns, 1)
         return self.spent

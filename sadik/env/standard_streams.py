@@ -29,7 +29,7 @@ def tell(text: str) -> bool:
     return True
 
 
-def mend_closed_streams() -> None:
+def reopen_closed_streams() -> None:
     """Open the null device for each standard stream that is closed.
 
     Otherwise the next file or connection would get the descriptor, and log lines would end up in a reply or

@@ -27,7 +27,7 @@ A node whose records grow by a third takes 210 bytes for each, or 450 if its has
 """
 _BUFFERS_BYTES_MAX: Final = 16 << 20
 """The memory of the pages in flight. Three sources with two pages of 1 MiB each were measured at 11 MiB."""
-_ONE_TABLE: Final = 1.75
+_SINGLE_PARTITION_FACTOR: Final = 1.75
 """The factor on the records of a single-partition (``together``) bucket.
 
 Such a bucket has one hash table in the index, and a node keeps memory free for a larger copy of that table.
@@ -79,7 +79,7 @@ def layout_shortages(
             for layout in (plan.before, plan.after)
         )
         records, size = max(amounts.values(), default=Amount(0, 0))
-        gains += [(name, _ONE_TABLE * records, size) for name in sorted(after - before)]
+        gains += [(name, _SINGLE_PARTITION_FACTOR * records, size) for name in sorted(after - before)]
     held = dict(zip(plan.before.names, plan.before.held()[0].tolist(), strict=True))
     return _shortages(usages, [*gains, *_mean_gains(spread, held, plan.receives)])
 
@@ -101,7 +101,7 @@ def bucket_shortages(
     held, wanted = _replicas(view, before), _replicas(view, after)
     amounts = {name: usage.held for name, usage in usages.items()}
     gains = _mean_gains(amounts, held, wanted if is_copy else wanted - held)
-    factor = _ONE_TABLE if after.together else 1
+    factor = _SINGLE_PARTITION_FACTOR if after.together else 1
     return _shortages(usages, [(name, factor * records, size) for name, records, size in gains])
 
 

@@ -136,7 +136,7 @@ class AssignmentTable:
                 self.zones[partition, self.bounds.zone_of[changed]] += step
                 self.load[changed] += step
 
-    def turn(self, partition: int) -> Matrix:
+    def ranks_for(self, partition: int) -> Matrix:
         """Return each node's rank for the next replica of a partition. The lowest rank is preferred.
 
         The rank is the filled fraction of the node's share, plus a random fraction of one replica. Without
@@ -149,7 +149,7 @@ class AssignmentTable:
         """Unassign the replicas that violate the bounds of hosts or zones."""
         for partition in np.nonzero(self._excess(slice(None)))[0].tolist():
             while (excess := self._excess_of(partition)) > 0:
-                ranks = self.turn(partition)
+                ranks = self.ranks_for(partition)
                 slots = [slot for slot, node in enumerate(self.rows[partition].tolist()) if node != FREE]
                 # Among equally good choices, remove the node that is furthest above its share.
                 slots.sort(key=lambda slot: -int(ranks[self.rows[partition, slot]]))
@@ -194,7 +194,7 @@ class AssignmentTable:
     def _next(self, partition: int, allowed: Mask) -> int:
         """The allowed node that is furthest below its share."""
         nodes = np.nonzero(allowed)[0]
-        return int(nodes[self.turn(partition)[nodes].argmin()])
+        return int(nodes[self.ranks_for(partition)[nodes].argmin()])
 
     def _addable(self, partition: int) -> Mask:
         """Return the nodes that may take a free slot of a partition, so that the rest can be filled."""
@@ -226,7 +226,7 @@ class AssignmentTable:
                 if not len(above):
                     continue
                 below = self.load < self.due
-                furthest = np.argsort(-self.turn(partition)[row[above]], kind="stable")
+                furthest = np.argsort(-self.ranks_for(partition)[row[above]], kind="stable")
                 for slot in above[furthest].tolist():
                     allowed = below & self.swappable(np.array([partition]), int(row[slot]))[0]
                     if allowed.any():

@@ -56,7 +56,7 @@ _NOBODY: Final = NodeId("")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeFacts:
+class NodeInfo:
     """Identity, labels and cluster of this node, fixed for one run.
 
     Attributes:
@@ -148,7 +148,7 @@ def chosen_placement(config: NodeConfig) -> Placement | None:
     return Placement.chosen(config.placement, config.vnodes, config.parts.placements)
 
 
-def open_layout(node_info: NodeFacts, stored: Mapping[str, bytes]) -> LayoutState:
+def open_layout(node_info: NodeInfo, stored: Mapping[str, bytes]) -> LayoutState:
     """Load the stored layout, or make a founder's first one, or an empty one. Raises CorruptRecord."""
     if node_info.founder and node_info.await_layout:
         first = Layout.empty(node_info.partitions, node_info.replicas, version=1)

@@ -10,7 +10,7 @@ from sadik.comms.transport import LinkStatistics
 from sadik.ids import NodeId
 from sadik.members.layout import Layout
 
-_FAR_NS: Final = 1 << 60
+_UNREACHABLE_NS: Final = 1 << 60
 """The RTT assumed for a site that no link leads to."""
 _HYSTERESIS: Final = 1.25
 
@@ -36,7 +36,7 @@ def nearest_first(
     sites = {*layout.zones.values()}
     if len(sites) <= 2:
         return tuple(sorted(sites, key=lambda site: (site != own, site)))
-    distance = dict.fromkeys(sites, float(_FAR_NS)) | round_trips(links(), layout.zones)
+    distance = dict.fromkeys(sites, float(_UNREACHABLE_NS)) | round_trips(links(), layout.zones)
     distance[own] = 0.0
     if {*before} == sites and all(
         distance[site] <= _HYSTERESIS * distance[following] for site, following in pairwise(before)

@@ -105,13 +105,13 @@ class GossipResult(NamedTuple):
         changed: The names of the tables that the message has changed.
         rejected: Exports that could not be merged, with the reasons.
         agrees: Both nodes now have the same tables.
-        is_news: A table has changed here, or at the sender since its previous message.
+        has_progress: A table has changed here, or at the sender since its previous message.
     """
 
     changed: tuple[str, ...]
     rejected: tuple[str, ...]
     agrees: bool
-    is_news: bool
+    has_progress: bool
 
 
 @dataclass(slots=True)
@@ -121,13 +121,13 @@ class _PeerTables:
     Attributes:
         digests: The digests in its last message, by table.
         slots: The slot checksums in its last message, by table, until they are answered.
-        told: By table, the ``TableSummary.number`` up to which changes were sent to it.
+        sent_up_to: By table, the ``TableSummary.number`` up to which changes were sent to it.
         wanted: The records that its last request asks for.
     """
 
     digests: Mapping[str, bytes] = field(default_factory=dict)
     slots: dict[str, bytes] = field(default_factory=dict)
-    told: dict[str, int] = field(default_factory=dict)
+    sent_up_to: dict[str, int] = field(default_factory=dict)
     wanted: dict[str, bytes] = field(default_factory=dict)
 
 
@@ -172,11 +172,11 @@ class Gossip:
             if (peer_slots := peer.slots.pop(name, None)) is not None:
                 keys = summary.differing(peer_slots)
             else:
-                keys = list(islice(summary.since(peer.told.get(name, summary.number)), RECORDS_MAX))
+                keys = list(islice(summary.since(peer.sent_up_to.get(name, summary.number)), RECORDS_MAX))
             sent[name] = keys
             if peer_slots is not None or not keys:
                 slots[name] = summary.slots()
-            peer.told[name] = summary.number
+            peer.sent_up_to[name] = summary.number
         wanted = dict(wanted or {})
         required, peer.wanted = peer.wanted | wanted, {}
         exports = {}
@@ -202,13 +202,13 @@ class Gossip:
                 # One faulty table must not keep the other tables from converging.
                 rejected.append(f"{table.name}: {error}")
         peer = self._known.setdefault(node, _PeerTables())
-        is_news = bool(changed) or received.sums != peer.digests
+        has_progress = bool(changed) or received.sums != peer.digests
         peer.digests, peer.slots, peer.wanted = received.sums, received.slots, received.wanted
         differing = self._differing(peer)
         for table in self._shared:
             if table not in differing:
-                peer.told[table.name] = table.summary.number
-        return GossipResult(tuple(changed), tuple(rejected), not differing, is_news)
+                peer.sent_up_to[table.name] = table.summary.number
+        return GossipResult(tuple(changed), tuple(rejected), not differing, has_progress)
 
     def has_same(self, node: NodeId, table: SharedTable) -> bool:
         """Whether a node's last message has shown that it has all of a table."""

@@ -87,7 +87,7 @@ class _StoredMovingLayout(_StoredLayout, frozen=True, array_like=True):
     step: int = SETTLED
     before: bytes = b""
     resized: tuple[ResizedBucket, ...] = ()
-    takes_back: bool = False
+    is_revert: bool = False
 
 
 class _StoredPlacedLayout(_StoredMovingLayout, frozen=True, array_like=True):
@@ -109,7 +109,7 @@ class Layout:
         before: The previous, settled layout, which is also in force; None once this one is settled.
         step: COPYING, SWITCHED or SETTLED.
         resized: The buckets whose N changes; empty once this layout is settled.
-        takes_back: This layout reverts ``before``, whose data was still being copied.
+        is_revert: This layout reverts ``before``, whose data was still being copied.
         placement: The strategy that has computed the assignment, and computes the next one.
         seeds: The nodes whose placement seed (``Task.seeds``) is not their name, sorted, each with its seed.
     Raises:
@@ -124,7 +124,7 @@ class Layout:
     before: Layout | None = None
     step: int = SETTLED
     resized: tuple[ResizedBucket, ...] = ()
-    takes_back: bool = False
+    is_revert: bool = False
     placement: Placement = BALANCED
     seeds: tuple[tuple[NodeId, str], ...] = ()
 
@@ -178,7 +178,7 @@ class Layout:
                 cls.decode(stored.before) if stored.before else None,
                 stored.step,
                 stored.resized,
-                stored.takes_back,
+                stored.is_revert,
                 stored.placement,
                 stored.seeds,
             )
@@ -193,7 +193,7 @@ class Layout:
         """MessagePack, identical for equal layouts everywhere."""
         fields = (self.version, self.partitions, self.replicas, self.nodes)
         flat = self.assignment.astype("<u2").tobytes()
-        moving = (self.step, self.before.encoded if self.before else b"", self.resized, self.takes_back)
+        moving = (self.step, self.before.encoded if self.before else b"", self.resized, self.is_revert)
         if self.placement != BALANCED:
             placed = (self.placement, self.seeds)
             return msgspec.msgpack.encode(
@@ -212,7 +212,7 @@ class Layout:
 
     def settled(self) -> Layout:
         """This version after its data has moved."""
-        return replace(self, step=SETTLED, before=None, resized=(), takes_back=False)
+        return replace(self, step=SETTLED, before=None, resized=(), is_revert=False)
 
     @cached_property
     def mark(self) -> int:
@@ -221,7 +221,7 @@ class Layout:
         A layout that reverts another one ranks between that layout's COPYING and SWITCHED. After the switch
         it is too late to revert, because the old replicas may lack writes.
         """
-        if self.takes_back and self.before is not None:
+        if self.is_revert and self.before is not None:
             steps = 4 * self.before.version + 1
         else:
             steps = 4 * self.version + (0, 2, 3)[self.step]
@@ -262,7 +262,7 @@ class Layout:
             resized=tuple(
                 ResizedBucket(resized.bucket, resized.after, resized.before) for resized in self.resized
             ),
-            takes_back=True,
+            is_revert=True,
         )
 
     @cached_property
@@ -504,7 +504,7 @@ def _check_step(layout: Layout) -> None:
         raise InvalidRequest(
             f"a layout in step {layout.step} {'without' if before is None else 'with'} one before"
         )
-    if layout.takes_back and layout.step != SWITCHED:
+    if layout.is_revert and layout.step != SWITCHED:
         raise InvalidRequest(f"a layout that takes another back in step {layout.step}")
     if before is not None and (
         before.before is not None

@@ -42,7 +42,7 @@ from sadik.ids import NodeId, node_of
 from sadik.members.bootstrap import (
     JoinAnswer,
     JoinRequest,
-    NodeFacts,
+    NodeInfo,
     encode_alive,
     open_layout,
     open_members,
@@ -117,7 +117,7 @@ class Membership:
 
     def __init__(
         self,
-        facts: NodeFacts,
+        facts: NodeInfo,
         config: ClusterConfig,
         *,
         peers: Peers,
@@ -154,7 +154,7 @@ class Membership:
         self._alive_stored_ms: int | None = None
         self._links: dict[NodeId, Identity] = {}
         # The linked nodes with which a gossip exchange has succeeded. Only they can be up in the view.
-        self._heard: dict[NodeId, None] = {}
+        self._gossiped: dict[NodeId, None] = {}
         self._refusals: dict[NodeId, tuple[int, str]] = {}
         self._stopping: set[NodeId] = set()
         self._levels = MemberLevels(stored, store)
@@ -185,7 +185,7 @@ class Membership:
         self._preferences = PreferenceBuilder(self.state.layout, compute, self._update_view)
         self.view = View(1, self.state.layout, self.me, ())
         peers.admission = self.admit
-        peers.is_checked = self._heard.__contains__
+        peers.is_checked = self._gossiped.__contains__
         transport.on_not_admitted = self._on_not_admitted
         peers.watch(self._on_up, self._on_down)
         peers.serve(Kind.GOSSIP, self._on_gossip)
@@ -412,7 +412,10 @@ class Membership:
 
     def refusals(self) -> dict[NodeId, str]:
         """Return the members whose handshake or gossip either side refuses, each with the reason."""
-        since_ns, unheard = self._clock.monotonic_ns() - REFUSAL_MS * _MS, self.present() - self._heard.keys()
+        since_ns, unheard = (
+            self._clock.monotonic_ns() - REFUSAL_MS * _MS,
+            self.present() - self._gossiped.keys(),
+        )
         return {
             node: reason
             for node, (at_ns, reason) in sorted(self._refusals.items())
@@ -456,7 +459,7 @@ class Membership:
         if identity.cluster_id != self.facts.cluster_id or identity.node == self.me:
             return
         self._links[identity.node] = identity
-        self._heard.pop(identity.node, None)
+        self._gossiped.pop(identity.node, None)
         self._stopping.discard(identity.node)
         self._since[identity.node] = self._now()
         self._gossip.forget(identity.node)
@@ -468,7 +471,7 @@ class Membership:
     def _on_down(self, node: NodeId, reason: str) -> None:
         if self._links.pop(node, None) is None:
             return
-        self._heard.pop(node, None)
+        self._gossiped.pop(node, None)
         self._stopping.discard(node)
         self.health.forget(node)
         self._since[node] = self._now()
@@ -573,7 +576,7 @@ class Membership:
         if self._counts["rounds"] % SEED_ROUNDS == 0:
             addresses = {str(seed) for seed in self._seeds}
             live = [node for node in live if self._peer_of(node) in addresses] or live
-        unheard = [node for node in self.linked() if node not in self._heard]
+        unheard = [node for node in self.linked() if node not in self._gossiped]
         chosen = dict.fromkeys(self._choose(live, 1) + self._choose(unheard, 1))
         if len(chosen) == 1:
             await self._gossip_with(*chosen)
@@ -586,19 +589,19 @@ class Membership:
             quiet = 0
             for _ in range(EXCHANGES_MAX):
                 learned = await self._call(node, timeout_ms)
-                quiet = 0 if learned.is_news else quiet + 1
+                quiet = 0 if learned.has_progress else quiet + 1
                 if learned.agrees or quiet == QUIET_MAX:
                     break
         except SadikError as error:
             self._counts["failed"] += 1
             log.debug("no gossip with node %s: %s", node, error)
-            if isinstance(error, InvalidRequest) and node in self._links and node not in self._heard:
+            if isinstance(error, InvalidRequest) and node in self._links and node not in self._gossiped:
                 self._refusals[node] = self._clock.monotonic_ns(), str(error)
                 if self._log_throttle.is_due(str(error)):
                     log.warning("the link to node %s is refused: %s", node, error, extra={"subject": node})
             return False
-        if node in self._links and node not in self._heard:
-            self._heard[node] = None
+        if node in self._links and node not in self._gossiped:
+            self._gossiped[node] = None
             self._refusals.pop(node, None)
             self._update_view()
         return True
@@ -624,7 +627,7 @@ class Membership:
         was_new = self.proofs.recorded is None
         if not self.proofs.hear(gossiped):
             # Proofs need this node, so a peer that it has already gossiped with cannot get ahead of it.
-            if node not in self._heard:
+            if node not in self._gossiped:
                 self._note_fault(partial(self._own.fail, OLD_COPY))
             raise InvalidRequest(f"node {self.me} runs on an old copy of its data directory")
         if was_new:
@@ -740,7 +743,7 @@ class Membership:
         if layout is not self.view.layout and not self._preferences.is_usable(layout):
             # Keep the old layout until the preference lists of the new one are ready.
             layout = self.view.layout
-        heard = self._heard.keys() - self._stopping
+        heard = self._gossiped.keys() - self._stopping
         if layout is not self.state.layout:
             # Other nodes may be steps ahead by now, so a node that returns must not enter the old view.
             heard &= {node for node, is_up in zip(self.view.nodes, self.view.up, strict=True) if is_up}

@@ -19,7 +19,7 @@ import msgspec
 from sadik.comms.transport import Identity
 from sadik.env.clock import Clock
 from sadik.errors import WrongFormat
-from sadik.members.bootstrap import NodeFacts
+from sadik.members.bootstrap import NodeInfo
 from sadik.members.state import Member, MemberTable, departed, final_refusals, raised, refusal
 
 log = logging.getLogger("sadik.members")
@@ -39,13 +39,13 @@ class OwnRecord:
         WrongFormat: The node left the cluster with this directory, or has lived on another one since.
     """
 
-    def __init__(self, node_info: NodeFacts, table: MemberTable, clock: Clock) -> None:
+    def __init__(self, node_info: NodeInfo, table: MemberTable, clock: Clock) -> None:
         self.fault = ""
         self.rivals = 0
         self._facts = node_info
         self._table = table
         self._clock = clock
-        self._outbid: dict[int, int] = {}
+        self._overwrites: dict[int, int] = {}
         self.record = Member(
             node_info.node,
             node_info.directory,
@@ -103,8 +103,8 @@ class OwnRecord:
     def _duplicate(self, actor: int) -> str:
         # An earlier run overwrites this run's record repeatedly only if other nodes deliver several of its
         # records, one after another.
-        self._outbid[actor] = self._outbid.get(actor, 0) + 1
-        if self._outbid[actor] > RIVALS_MAX and actor < self._facts.actor:
+        self._overwrites[actor] = self._overwrites.get(actor, 0) + 1
+        if self._overwrites[actor] > RIVALS_MAX and actor < self._facts.actor:
             return f"duplicate: another process runs as node {self._facts.node}"
         return ""
 
@@ -116,7 +116,7 @@ class OwnRecord:
         return max(0, self._clock.wall_ms())
 
 
-def admission(identity: Identity, facts: NodeFacts, table: MemberTable, linked: Identity | None) -> str:
+def admission(identity: Identity, facts: NodeInfo, table: MemberTable, linked: Identity | None) -> str:
     """Return why a peer's handshake is refused, or ``""``.
 
     Args:

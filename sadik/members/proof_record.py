@@ -115,7 +115,7 @@ class ProofRecord:
         self.horizon, self.is_alone = self._saved.horizon, self._saved.is_alone
         carried = Proof((self.recorded or NO_PROOF).stamp - _PARTIAL_BASE, 0)
         self.partial, self.purged_with = max(self._saved.partial, carried), self._saved.purged_with
-        self.accepts_old_copy = self._has_heard = False
+        self.accepts_old_copy = self._has_gossiped = False
 
     @property
     def number(self) -> int:
@@ -148,7 +148,7 @@ class ProofRecord:
             self.partial = max(self.partial, needed)
         if self.recorded < gossiped.forgotten or _last_number(self.recorded, self.partial) < needed.number:
             return False
-        self.forgotten, self._has_heard = max(self.forgotten, gossiped.forgotten), True
+        self.forgotten, self._has_gossiped = max(self.forgotten, gossiped.forgotten), True
         self._merge(gossiped.purged_with)
         self.raise_horizon(gossiped.horizon)
         return True
@@ -184,7 +184,7 @@ class ProofRecord:
 
     def record_partial(self, proof: Proof) -> None:
         # An old copy that starts in isolation must not catch up by proofs of its own.
-        self.partial = proof if self._has_heard else Proof(self.partial.number, proof.stamp)
+        self.partial = proof if self._has_gossiped else Proof(self.partial.number, proof.stamp)
         self.save()
 
     def forget_partial(self, directories: Iterable[int]) -> None:

@@ -12,7 +12,7 @@ cdef class GaugeChild:
 cdef class HistogramChild:
     cdef public list counts
     cdef public double sum
-    cdef Py_ssize_t _place
+    cdef Py_ssize_t _last_index
     cdef tuple _bounds
 
     @cython.locals(bounds=tuple, index=Py_ssize_t)

@@ -44,16 +44,16 @@ class HistogramChild:
         self.counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
         # The histogram bucket of the latest value, where the search for the next one begins.
-        self._place = 0
+        self._last_index = 0
 
     def observe(self, value: float, count: int = 1) -> None:
         """Count ``count`` observations of the same ``value``, such as the operations of one batch."""
-        bounds, index = self._bounds, self._place
+        bounds, index = self._bounds, self._last_index
         # Upper bounds are inclusive, as "le" says.
         while index > 0 and not value > float(bounds[index - 1]):
             index -= 1
         while index < len(bounds) and value > float(bounds[index]):
             index += 1
-        self._place = index
+        self._last_index = index
         self.counts[index] += count
         self.sum += value * count

@@ -30,7 +30,7 @@ LOGS: Final = ("log", HINTS)
 _PROCESS_PREFIX: Final = "process-"
 
 
-def check_place(files: Files, directory: str) -> None:
+def check_location(files: Files, directory: str) -> None:
     """Reject the backup of a whole cluster, and a directory with a node's backup nested inside it.
 
     Raises:

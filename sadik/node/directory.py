@@ -78,7 +78,7 @@ def open_directory(
             except BlockingIOError as error:
                 raise DirectoryLocked(f"{directory} is in use by another process") from error
             undo.callback(lock.release)
-            backup_mark.check_place(files, directory)
+            backup_mark.check_location(files, directory)
             backup_mark.check_copy(files, directory, config.parts.engines.names())
             identity = read_or_found(
                 files,

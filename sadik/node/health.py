@@ -73,9 +73,9 @@ class NodeHealth:
         self.clock = store.clock
         self._store = store
         self._offset_max_ms = clock_offset_max_ms
-        self._seen = False, False
+        self._last_state = False, False
         self._checked_ns = 0
-        self._last: StorageError | None = None
+        self._last_refusal: StorageError | None = None
 
     @property
     def reason(self) -> str:
@@ -85,10 +85,10 @@ class NodeHealth:
     def look(self) -> None:
         """Check the clock, disk and memory, and call ``on_change`` on a change. This takes microseconds."""
         now_ns = self.clock.monotonic_ns()
-        self.trouble = self._clock_trouble() or self._disk_trouble(now_ns) or self._memory_trouble()
+        self.trouble = self._clock_problem() or self._disk_problem(now_ns) or self._memory_problem()
         state = self.trouble is not None, self.is_stopping
-        if state != self._seen:
-            self._seen = state
+        if state != self._last_state:
+            self._last_state = state
             self.on_change()
 
     def note_stop(self) -> None:
@@ -96,7 +96,7 @@ class NodeHealth:
         self.is_stopping = True
         self.look()
 
-    def _clock_trouble(self) -> ClockError | None:
+    def _clock_problem(self) -> ClockError | None:
         ahead_ms = self.member_health.ahead_ms(self.node)
         if abs(ahead_ms) <= self._offset_max_ms:
             return None
@@ -106,17 +106,17 @@ class NodeHealth:
             f"{self._offset_max_ms} ms are allowed; nothing was done"
         )
 
-    def _memory_trouble(self) -> StorageError | None:
+    def _memory_problem(self) -> StorageError | None:
         memory = self._store.memory
         return memory.error() if memory.is_full else None
 
-    def _disk_trouble(self, now_ns: int) -> StorageError | None:
+    def _disk_problem(self, now_ns: int) -> StorageError | None:
         """Return the disk's latest write error, until a write succeeds or the engine is writable again."""
         refusal = self._store.refusal
         if refusal is None:
             return None
-        if refusal is not self._last:
-            self._last, self._checked_ns = refusal, now_ns
+        if refusal is not self._last_refusal:
+            self._last_refusal, self._checked_ns = refusal, now_ns
         elif now_ns - self._checked_ns > _DISK_CHECK_NS:
             self._checked_ns = now_ns
             engine = self._store.engine

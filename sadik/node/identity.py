@@ -28,11 +28,11 @@ from sadik.errors import CorruptRecord, InvalidRequest, StorageFull, WrongFormat
 from sadik.hashing.address_hash import DEFAULT, DEFAULT_LABEL, address_hash, hash_with, name_in
 from sadik.hashing.digest import BLAKE3
 from sadik.ids import NodeId, node_of
-from sadik.members.bootstrap import NodeFacts, away_ms, chosen_placement
+from sadik.members.bootstrap import NodeInfo, away_ms, chosen_placement
 from sadik.parts import INSTALLED, Parts
 from sadik.shell import quoted
 from sadik.storage.engine import Engine
-from sadik.storage.log_files import NO_ROOM
+from sadik.storage.log_files import DISK_FULL_ERRNOS
 from sadik.storage.segment_file import replace_file
 
 log = logging.getLogger("sadik.birth")
@@ -123,8 +123,8 @@ class IdentityRecord(msgspec.Struct, frozen=True):
         node, hash_name = NodeId(self.node_id), name_in(self.hash_label)
         return Identity(self.cluster, self.cluster_id, node, actor, self.directory_id, hash_name)
 
-    def for_membership(self, config: NodeConfig, actor: int) -> NodeFacts:
-        return NodeFacts(
+    def for_membership(self, config: NodeConfig, actor: int) -> NodeInfo:
+        return NodeInfo(
             cluster=self.cluster,
             cluster_id=self.cluster_id,
             node=NodeId(self.node_id),
@@ -472,7 +472,7 @@ def write(files: Files, directory: str, record: IdentityRecord) -> None:
     try:
         replace_file(files, directory, FILE_NAME, data)
     except OSError as error:
-        if error.errno in NO_ROOM:
+        if error.errno in DISK_FULL_ERRNOS:
             raise StorageFull(f"no room for {directory}/{FILE_NAME}: {error}") from error
         raise
 

@@ -81,7 +81,7 @@ class CoordinatorInstruments:
             "sadik_hedged_reads_total",
             "Reads passed to a primary and then also done from here, because the primary was slow or lost.",
         ).child
-        self.far_reads = registry.counter(
+        self.remote_reads = registry.counter(
             "sadik_far_reads_total",
             "Reads that had to ask other sites, because a nearer replica did not answer in time.",
         ).child

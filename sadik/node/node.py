@@ -59,10 +59,10 @@ from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.joining import Joined
 from sadik.node.keyspace.failback import Failback
 from sadik.node.keyspace.pauses import WritePauses
-from sadik.node.keyspace.stand_in_repair import StandInRepair
+from sadik.node.keyspace.stand_in_repair import FallbackSiteRepair
 from sadik.node.load import REWRITE_BYTES, LoadMonitor
 from sadik.node.pace import AdmissionController, Pace
-from sadik.node.purging.doubted_keys import end_doubt
+from sadik.node.purging.doubted_keys import accept_lost_regions
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.leader import ProofLeader
 from sadik.node.purging.partial import PartialProofs
@@ -118,7 +118,7 @@ class Node:
         self.instruments = CoordinatorInstruments(environment.registry)
         self.admission = AdmissionController(self.clock, self.instruments.operations)
         self.load = LoadMonitor(self.clock, environment.usage, environment.registry)
-        self._directory, self._worker, self._joins = directory, environment.worker, bool(seed_state)
+        self._directory, self._worker, self._is_joining = directory, environment.worker, bool(seed_state)
         self._features: list[Feature] = []
         self._retentions: list[Retention] = []
         self._workers: list[BackgroundWorker] = []
@@ -254,7 +254,7 @@ class Node:
             instruments=self.instruments,
         )
         self.prefetcher = Prefetcher(store, peers, lambda: batches.view)
-        self.barrier = Barrier(peers, hints, lambda: batches.quorums.flying)
+        self.barrier = Barrier(peers, hints, lambda: batches.quorums.in_flight)
         store.run_context = ContextOperations(store, self.contexts, config.limits).run
         batches.may_forward_contexts = lambda: members.links_have_level(levels.CONTEXT_OPERATIONS)
         older = OlderNodes(batches, self.routing, self.buckets, peers)
@@ -295,7 +295,7 @@ class Node:
             self.trees,
             oversized=self.oversized,
             merge=lambda items: bytes(store.merge_items(items)),
-            without_forgotten=self.collector.without_forgotten,
+            without_purgeable=self.collector.without_purgeable,
             hasher=self.buckets.hasher,
         )
         self.exchange: Exchanges = Exchanges(
@@ -313,7 +313,9 @@ class Node:
             secure=lambda: self.sync.secure(store.ticket_last),
             pace=Pace(self.admission),
             refill=self._refill,
-            end_doubt=lambda: end_doubt(store, members.proofs, self.proofs, Pace(self.admission)),
+            accept_lost_regions=lambda: accept_lost_regions(
+                store, members.proofs, self.proofs, Pace(self.admission)
+            ),
         )
         self.takeover = Takeover(
             config.peers,
@@ -364,7 +366,7 @@ class Node:
             clock=clock,
             entropy=self.entropy,
             layout=lambda: members.state.layout.mark,
-            before_removal=self.fallback.keep_hinted,
+            before_removal=self.fallback.copy_into_hints,
         )
         self.moves = MoveService(
             members=members,
@@ -391,7 +393,7 @@ class Node:
     def _build_purging(self) -> None:
         self._horizon = Horizon(self.config.limits.horizon_ms, self.config.peers.exchange_interval_ms)
         pace = Pace(self.admission, share_min=maintenance.CATCH_UP_SHARE)
-        records = self.store, self.hints, self._delivery.primaries_of, self.collector.without_forgotten
+        records = self.store, self.hints, self._delivery.primaries_of, self.collector.without_purgeable
         self.proofs: ProofParticipant = ProofParticipant(
             members=self.members,
             peers=self.peers,
@@ -421,11 +423,11 @@ class Node:
             self.meter,
             self.config.limits.request_timeout_ms,
             running=lambda: {self.id, *self.members.linked(), *self.batches.routes.indirect},
-            give_back=self.takeover.give_back,
+            finish_failback=self.takeover.finish_failback,
         )
         self.add_features(self.pauses)
         self.add_workers(Failback(self.batches, self.buckets, self.takeover, self.pauses))
-        self.add_workers(StandInRepair(self.takeover, self.exchange))
+        self.add_workers(FallbackSiteRepair(self.takeover, self.exchange))
 
     def _subscribe(self) -> None:
         self.buckets.on_change.subscribe(self._on_bucket)
@@ -443,7 +445,7 @@ class Node:
         """Adopt the stored layout, and record whether the disk may lack acknowledged writes."""
         view, is_backup = self.members.view, self._directory.is_from_backup()
         # If a joining node is already in the layout that its seed has sent, it has lost its disk.
-        is_lost = self._joins and view.me >= 0
+        is_lost = self._is_joining and view.me >= 0
         self.exchange.is_empty = is_lost or self.cluster_state.stored.get(_REFILL) == b"1"
         self._on_view(view)
         if not (is_backup or self.config.storage.accept_old_copy):
@@ -520,7 +522,7 @@ class Node:
         start(maintenance.hint_expiry_job(self.hints, admission))
         self.members.set_addresses(peer=peer, resp=resp, http=http)
         self.members.start()
-        if self._joins:
+        if self._is_joining:
             # The layout that the seed has sent is not durable yet.
             self.sync.sync_soon()
             if self.exchange.is_empty:

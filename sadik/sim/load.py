@@ -21,7 +21,7 @@ import numpy as np
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.causality.context import decode_hint
 from sadik.client.answers import Reply, read_reply
-from sadik.client.connection import Connection, Greeting, Lost, NotReached
+from sadik.client.connection import Connection, Handshake, Lost, NotReached
 from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, encode
 from sadik.kernels import digest
@@ -473,7 +473,7 @@ class Client:
     async def _connect(self, address: Address) -> Connection | Lost:
         connection = self._connections.get(address)
         if connection is None or connection.closed:
-            greeting = Greeting(self._bucket, None)
+            greeting = Handshake(self._bucket, None)
             try:
                 connection = await Connection.open(address, greeting, _LIMITS, lambda closed: None)
             except NotReached as error:

@@ -534,12 +534,12 @@ class Testbed:
     async def settle(self) -> None:
         """Wait until all nodes serve and all hints are delivered. Then let each node repair its data."""
 
-        def is_calm() -> bool:
+        def is_settled() -> bool:
             return self.cluster.is_ready() and not any(
                 machine.node.hints.statistics().present for machine in self.nodes
             )
 
-        await self.cluster.wait_until(is_calm, "all hints are delivered", _COMMIT_S)
+        await self.cluster.wait_until(is_settled, "all hints are delivered", _COMMIT_S)
         for machine in self.nodes:
             await self.cluster.act(machine, _repair, _COMMIT_S)
 

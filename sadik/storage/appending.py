@@ -113,7 +113,7 @@ class Appender:
         flags: Buffer,
     ) -> int:
         writer = self._writer
-        if writer.look_due:
+        if writer.needs_space_check:
             self._check_free_space()
         tail, seq = writer.tail, self._log.seq_next
         try:
@@ -135,7 +135,7 @@ class Appender:
         log, writer = self._log, self._writer
         several(removed, "digests")
         several(system, "system values")
-        if writer.look_due:
+        if writer.needs_space_check:
             self._check_free_space()
         try:
             records = _encode_step(log, batch, removed, system, writer)
@@ -243,7 +243,7 @@ class Appender:
     ) -> tuple[SegmentWriter, bytes]:
         """Encode records for a segment that has room for them. Returns its writer and the records."""
         writer = self._writer
-        if writer.look_due:
+        if writer.needs_space_check:
             self._check_free_space()
         if isinstance(writer, SegmentWriter):
             with suppress(OverflowError):
@@ -286,7 +286,7 @@ class Appender:
         """Check the free disk space again. The first write after each sync does this."""
         writer = self._writer
         assert isinstance(writer, SegmentWriter), "only segments are synced"
-        writer.look_due = False
+        writer.needs_space_check = False
         self._set_limit(writer, writer.tail, self._log.free_bytes(1 << 62))
 
     def _set_limit(self, writer: SegmentWriter, tail: int, free: int) -> None:
@@ -300,7 +300,7 @@ class Appender:
         """Append a sync mark to the active segment, if the finished sync has covered it."""
         active = self._writer
         if self.failed is None and isinstance(active, SegmentWriter) and active in covered:
-            active.look_due = True
+            active.needs_space_check = True
             # Without a mark, the next open would mistake corruption of the last records for a torn write.
             try:
                 active.write_mark()
@@ -328,7 +328,7 @@ class Appender:
         self._no_segment.limit = -1
         if isinstance(self._writer, SegmentWriter):
             self._writer.limit = -1
-            self._writer.look_due = False
+            self._writer.needs_space_check = False
 
     def close(self) -> None:
         self.is_closed = True

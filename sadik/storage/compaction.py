@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 from sadik.errors import StorageError, StorageFailed
 from sadik.kernels import segment
 from sadik.storage.log_files import (
-    NO_ROOM,
+    DISK_FULL_ERRNOS,
     Damage,
     Log,
     SegmentWriter,
@@ -471,7 +471,7 @@ class Compactor:
         except (StorageError, OSError) as error:
             # The disk is full or has failed. The finished copies are valid, and a later job takes the rest.
             self._retry_round = log.next_round()
-            if isinstance(error, OSError) and error.errno not in NO_ROOM:
+            if isinstance(error, OSError) and error.errno not in DISK_FULL_ERRNOS:
                 victims[len(done)].evacuated = victims[len(done)].damaged
         if target.writer is not None:
             target.writer.segment.compared = removals is not None

@@ -28,8 +28,8 @@ from sadik.errors import CorruptRecord, SadikError, StorageError, StorageFailed,
 from sadik.kernels import segment
 from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics
 from sadik.storage.installed import EngineSetup
-from sadik.storage.log_directory import lock_directory, sync_way_to
-from sadik.storage.log_files import NO_ROOM
+from sadik.storage.log_directory import lock_directory, sync_parent_directories
+from sadik.storage.log_files import DISK_FULL_ERRNOS
 from sadik.storage.record_engine import (
     SYSTEM_NAME_BYTES_MAX,
     Record,
@@ -46,11 +46,11 @@ RECORDS: Final = b"r"
 MEMBERS: Final = b"m"
 COUNTS: Final = b"c"
 SYSTEM: Final = b"s"
-FACTS: Final = b"f"
+METADATA: Final = b"f"
 
 RecordReader = Callable[[bytes], bytes | None]
 
-_FORMAT_KEY: Final = FACTS + b"format"
+_FORMAT_KEY: Final = METADATA + b"format"
 # CRC-32 of digest and all that follows it, space, flags, length of the name.
 _HEADER: Final = struct.Struct("<IIBI")
 _CHECKED_HEADER: Final = struct.Struct("<IBI")
@@ -58,7 +58,7 @@ _COUNT: Final = struct.Struct("<QQQ")
 _SPACE: Final = struct.Struct(">I")
 _TABLE_END: Final = b"\xff" * SYSTEM_NAME_BYTES_MAX
 _MARGIN_BYTES: Final = 1 << 20
-_DISK_FULL_TEXTS: Final = tuple(os.strerror(code) for code in NO_ROOM)
+_DISK_FULL_TEXTS: Final = tuple(os.strerror(code) for code in DISK_FULL_ERRNOS)
 
 
 class KeyValueEngine(RecordEngine, ABC):
@@ -161,7 +161,7 @@ class Tables(RecordStore):
                 # durable.
                 self._engine.flush()
                 self._files.sync_directory(directory)
-                sync_way_to(self._files, directory)
+                sync_parent_directories(self._files, directory)
             except SadikError:
                 raise
             except Exception as error:

@@ -24,8 +24,8 @@ from sadik.storage.engine import Statistics
 from sadik.storage.installed import EngineSetup
 from sadik.storage.key_value_engine import (
     COUNTS,
-    FACTS,
     MEMBERS,
+    METADATA,
     RECORDS,
     SYSTEM,
     KeyValueEngine,
@@ -185,10 +185,10 @@ class _LmdbTables(Tables):
     def _check_format(self) -> None:
         """Check the format, and only then open the databases, because opening them writes."""
         environment, databases = self._engine._environment, self._engine._databases
-        databases[FACTS] = environment.open_db()
+        databases[METADATA] = environment.open_db()
         if not self._stored_version() and environment.stat()["entries"]:
             raise WrongFormat(f"{self._directory} holds another program's LMDB database")
-        is_indexed = self._engine.read(FACTS + _INDEXED_KEY) == _encode_transaction_id(
+        is_indexed = self._engine.read(METADATA + _INDEXED_KEY) == _encode_transaction_id(
             environment.info()["last_txnid"]
         )
         if self._stored_version() != FORMAT_VERSION:

@@ -8,7 +8,7 @@ from typing import Final
 
 from sadik.env.files import Files, Lock
 from sadik.errors import DirectoryLocked, StorageError, WrongFormat
-from sadik.storage.log_files import NO_ROOM, Log
+from sadik.storage.log_files import DISK_FULL_ERRNOS, Log
 from sadik.storage.manifest import read_manifest
 from sadik.storage.recovery import LogRecovery
 from sadik.storage.segment_file import replace_file, segment_number
@@ -40,7 +40,7 @@ def lock_directory(files: Files, directory: str) -> Lock:
         raise StorageError(f"{directory} cannot be opened: {error}") from error
 
 
-def sync_way_to(files: Files, directory: str) -> None:
+def sync_parent_directories(files: Files, directory: str) -> None:
     """Sync all parent directories, so that the path to a directory is durable. Raises OSError."""
     parent = directory.rstrip("/")
     while parent not in ("", ".", "/"):
@@ -75,7 +75,7 @@ def recover(log: Log) -> LogRecovery:
                 log.write_manifest(log.manifest(), log.system.values())
             _write_format(files, directory)
         except OSError as error:
-            if version == 0 or error.errno not in NO_ROOM:
+            if version == 0 or error.errno not in DISK_FULL_ERRNOS:
                 raise StorageError(f"{directory} cannot be opened: {error}") from error
     return recovery
 
@@ -108,5 +108,5 @@ def _read_format(files: Files, directory: str) -> int:
 def _write_format(files: Files, directory: str) -> None:
     """Durably write the FORMAT file with the present version. Raises OSError."""
     # The parent directories come first, because an open that finds a FORMAT file does not sync them.
-    sync_way_to(files, directory)
+    sync_parent_directories(files, directory)
     replace_file(files, directory, FORMAT_FILE, _FORMAT_WORD + b"%d\n" % FORMAT_VERSION)

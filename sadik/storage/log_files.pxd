@@ -10,4 +10,4 @@ cdef class Log:
 cdef class LogTail:
     cdef public object codec, handle, write_at
     cdef public int64_t tail, limit
-    cdef public bint look_due
+    cdef public bint needs_space_check

@@ -64,7 +64,7 @@ NOWHERE: Final = -1
 """The handle of a system value that is in no segment, but only in the manifest."""
 WHOLE_STEP: Final = 1 << 62
 """A background job that yields this many bytes ends the current step."""
-NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class Damage(NamedTuple):
@@ -420,7 +420,7 @@ class LogTail:
 
     def __init__(self, codec: segment.Codec, handle: int, write_at: Callable[[Buffer, int], int]) -> None:
         self.codec, self.handle, self.write_at = codec, handle, write_at
-        self.tail, self.limit, self.look_due = DATA_START, -1, False
+        self.tail, self.limit, self.needs_space_check = DATA_START, -1, False
 
 
 class SegmentWriter(LogTail):
@@ -433,7 +433,8 @@ class SegmentWriter(LogTail):
         room: The segment's capacity in bytes, which is the size of its memory map.
         idle_end: The end of the last sync mark that has no unsynced record before it.
         limit: A write that ends beyond this offset must first check the space in the segment and on the disk.
-        look_due: A sync has finished since the last write, so the next write checks the free disk space.
+        needs_space_check: A sync has finished since the last write, so the next write checks the free disk
+            space.
         write_at: ``File.write_at`` of this file.
     """
 
@@ -481,7 +482,7 @@ class SegmentWriter(LogTail):
                 with suppress(OSError):
                     log.files.remove(path)
                 log.directory_changed = True
-            if isinstance(error, ValueError) or error.errno in NO_ROOM:
+            if isinstance(error, ValueError) or error.errno in DISK_FULL_ERRNOS:
                 raise StorageFull(f"no room for a new segment: {error}") from error
             raise StorageError(f"cannot make a new segment: {error}") from error
         log.directory_changed = log.manifest_due = True
@@ -513,7 +514,7 @@ class SegmentWriter(LogTail):
             return StorageFailed(
                 f"{self.file.path}: {error}, and the roll-back failed: {second}", maybe_applied=True
             )
-        if error.errno in NO_ROOM:
+        if error.errno in DISK_FULL_ERRNOS:
             return StorageFull(f"{self.file.path}: {error}")
         return StorageError(f"{self.file.path}: {error}")
 

@@ -8,4 +8,4 @@ cdef class LossWatch:
     cdef object _engine, _known
     cdef Log _log
 
-    cpdef bint has_news(self) except -1
+    cpdef bint has_new_losses(self) except -1

@@ -18,7 +18,7 @@ class LossWatch:
         self._log = engine._log if type(engine) is LogEngine else None
         self.accept()
 
-    def has_news(self) -> bool:
+    def has_new_losses(self) -> bool:
         """Whether the engine has lost data since the latest ``accept``."""
         return (self._engine.losses if self._log is None else self._log.losses) != self._known
 

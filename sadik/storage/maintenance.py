@@ -21,7 +21,7 @@ from sadik.env.files import File
 from sadik.errors import StorageError, StorageFailed
 from sadik.storage.compaction import WAIT, Compactor, CopyTarget, NeededRemovals
 from sadik.storage.engine import Statistics
-from sadik.storage.log_files import NO_ROOM, WHOLE_STEP, Log, close_quietly, number_of
+from sadik.storage.log_files import DISK_FULL_ERRNOS, WHOLE_STEP, Log, close_quietly, number_of
 from sadik.storage.recovery import Tail
 from sadik.storage.segment_file import DATA_START, RecordRun, Segment, SpanReader, walk, write_whole
 from sadik.storage.snapshot import write_snapshot
@@ -178,7 +178,7 @@ class Maintenance:
                 try:
                     for piece in walk(SpanReader(file), tail.segment.codec, tail.start, tail.stop):
                         if isinstance(piece, RecordRun):
-                            target = self._with_room(target, len(piece.data))
+                            target = self._with_capacity(target, len(piece.data))
                             moved = target.copy(tail.segment, piece, NeededRemovals(0, tail.hides))
                             yield len(piece.data) + moved
                 finally:
@@ -192,7 +192,7 @@ class Maintenance:
         if target.writer is not None:
             log.seal(target.writer)
 
-    def _with_room(self, target: CopyTarget, length: int) -> CopyTarget:
+    def _with_capacity(self, target: CopyTarget, length: int) -> CopyTarget:
         """Return ``target`` if ``length`` more bytes fit. Otherwise seal it, and return a new one."""
         if target.writer is not None:
             if target.writer.tail + length <= target.room:
@@ -268,7 +268,7 @@ def _rewrite(file: File, tail: Tail) -> bool:
             if isinstance(piece, RecordRun):
                 write_whole(file, piece.data[: piece.scan.stop - piece.base], piece.base)
     except OSError as error:
-        if error.errno not in NO_ROOM:
+        if error.errno not in DISK_FULL_ERRNOS:
             raise
         return False
     return True

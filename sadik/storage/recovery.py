@@ -85,7 +85,7 @@ class Hole:
     seq_high: int | None
 
 
-class Doubt(NamedTuple):
+class LostRegion(NamedTuple):
     """An unreadable region whose keys are unknown, which makes all older keys unverified.
 
     Attributes:
@@ -135,7 +135,7 @@ class LogRecovery:
         listed: The segments that the manifest requires, by salt.
         headers: The headers from the manifest for files that have lost theirs, by number.
         seq_beyond: The first sequence number of the LOG segment after the one being read, or None.
-        doubts: The unreadable regions whose keys are unknown.
+        lost_regions: The unreadable regions whose keys are unknown.
         lost_bytes: The size of all unreadable parts. Sequence numbers that they may hold are not used again.
         refused: A read has failed with an I/O error.
     """
@@ -150,7 +150,7 @@ class LogRecovery:
     headless: list[tuple[int, int, bool, frozenset[int], int | None]] = field(default_factory=list)
     claims: dict[int, tuple[int, int | None]] = field(default_factory=dict)
     seq_beyond: int | None = None
-    doubts: list[Doubt] = field(default_factory=list)
+    lost_regions: list[LostRegion] = field(default_factory=list)
     lost_bytes: int = 0
     refused: bool = False
     seq_max: int = 0
@@ -200,7 +200,7 @@ class LogRecovery:
         if self.manifest is not None:
             self._restore_system(self.manifest)
         log.run = self._next_run()
-        self._doubt_losses()
+        self._mark_unverified_keys()
         for source in log.segments.values():
             if not source.holes:
                 source.seq_after = source.seq_after or log.seq_next
@@ -239,7 +239,7 @@ class LogRecovery:
             last + 1 + max([0, *(distance for distance in apart if distance < RUNS_APART_MAX)])
         ) & 0xFFFFFFFF
 
-    def _doubt_losses(self) -> None:
+    def _mark_unverified_keys(self) -> None:
         """Make keys unverified for each unreadable region whose loss has not been accepted."""
         log = self.log
         entry = log.system.get(system_digest(ACCEPTED_LOSS))
@@ -251,9 +251,9 @@ class LogRecovery:
             log.manifest_doubt_below = self.manifest.doubt_below
         if below := log.manifest_doubt_below:
             log.foreign += 1
-            self.doubts.append(Doubt(Region(0, 0, below), below, listed=False))
-        log.unknown = [lost.region for lost in self.doubts]
-        unaccepted = [lost for lost in self.doubts if lost.region not in accepted]
+            self.lost_regions.append(LostRegion(Region(0, 0, below), below, listed=False))
+        log.unknown = [lost.region for lost in self.lost_regions]
+        unaccepted = [lost for lost in self.lost_regions if lost.region not in accepted]
         log.index.doubt_below = max((lost.seq_after or log.seq_next for lost in unaccepted), default=0)
         log.system_doubt_below = max(
             (lost.seq_after or log.seq_next for lost in unaccepted if not lost.listed), default=0
@@ -320,7 +320,7 @@ class LogRecovery:
             if is_corrupt or same_run:
                 log.foreign += 1
                 log.damage(Damage(number, 0, size, "the segment's header is unreadable"))
-                self.doubts.append(Doubt(Region(number, 0, size), seq_beyond, listed=False))
+                self.lost_regions.append(LostRegion(Region(number, 0, size), seq_beyond, listed=False))
             else:
                 log.torn_bytes += size
 
@@ -399,25 +399,25 @@ class LogRecovery:
             # It may have grown since the manifest was written.
             self.lost_bytes += SEGMENT_BYTES_LIMIT
         if not covered:
-            self.doubt(source, Hole(source.size, proven, low, high))
+            self.record_hole(source, Hole(source.size, proven, low, high))
 
-    def doubt(self, made: Segment, hole: Hole) -> bool:
+    def record_hole(self, source: Segment, hole: Hole) -> bool:
         """Note that a hole may have held newer records of any key. False if it held no record."""
         high = hole.seq_high
-        if made.header.kind == COPY:
-            high = made.header.seq_first
+        if source.header.kind == COPY:
+            high = source.header.seq_first
         elif high is not None and high <= hole.seq_low:
             # The sequence numbers on both sides are consecutive, so the hole held only a sync mark.
             return False
-        listed = self.listed.get(made.header.salt)
+        listed = self.listed.get(source.header.salt)
         is_listed = (
             listed is not None
             and self.manifest is not None
             and self.manifest.whole
-            and (listed.seq_after > 0 or hole.stop <= listed.end <= made.size)
+            and (listed.seq_after > 0 or hole.stop <= listed.end <= source.size)
         )
-        region = Region(made.number, hole.start, hole.stop)
-        self.doubts.append(Doubt(region, high if high is not None else self.seq_beyond, is_listed))
+        region = Region(source.number, hole.start, hole.stop)
+        self.lost_regions.append(LostRegion(region, high if high is not None else self.seq_beyond, is_listed))
         return True
 
     def take(self, source: Segment, entries: bytes) -> None:
@@ -494,14 +494,14 @@ class _SegmentScan:
     """Reads one segment. Proven records go to the index, and the others wait for a later proof."""
 
     def __init__(
-        self, recovery: LogRecovery, made: Segment, reader: SpanReader, proven: int, seq_after: int | None
+        self, recovery: LogRecovery, source: Segment, reader: SpanReader, proven: int, seq_after: int | None
     ) -> None:
         self.recovery = recovery
-        self.made = made
+        self.source = source
         self.reader = reader
         self.proven = proven
         self.seq_after = seq_after
-        self.seq_next = made.header.seq_first
+        self.seq_next = source.header.seq_first
         self.held: list[bytes] = []
         self.released = 0
         self.holes: list[Hole] = []
@@ -509,7 +509,7 @@ class _SegmentScan:
 
     def run(self, start: int) -> None:
         """Walk from ``start`` to the end of the records."""
-        recovery, source = self.recovery, self.made
+        recovery, source = self.recovery, self.source
         self.stop = start
         waiting: Hole | None = None
         for piece in walk(self.reader, source.codec, start, source.end):
@@ -537,7 +537,7 @@ class _SegmentScan:
         if scan.footer >= 0:
             # Stray bytes follow this footer. They do not count, because a sealed segment gets no records.
             self.proven = max(self.proven, scan.footer)
-            self.made.end = min(self.made.end, scan.footer)
+            self.source.end = min(self.source.end, scan.footer)
 
     def _index_proven(self) -> None:
         """Pass the waiting records that are now proven to the index. This looks at all waiting records."""
@@ -545,14 +545,14 @@ class _SegmentScan:
         keep: list[bytes] = []
         for entries in self.held:
             split = count_below(entries, self.proven) * segment.INDEX_ENTRY_BYTES
-            self.recovery.take(self.made, entries[:split])
+            self.recovery.take(self.source, entries[:split])
             if split < len(entries):
                 keep.append(entries[split:])
         self.held = keep
 
     def _judge_holes(self) -> None:
         """Count each hole as corruption or as a torn write, and drop the torn records."""
-        recovery, source, log = self.recovery, self.made, self.recovery.log
+        recovery, source, log = self.recovery, self.source, self.recovery.log
         self._index_proven()
         for hole in self.holes:
             refused = self.reader.failed_within(hole.start, hole.stop)
@@ -560,7 +560,7 @@ class _SegmentScan:
                 if hole.seq_high is None and hole.start < self.proven:
                     hole.seq_high = self.seq_after
                 source.damaged = True
-                source.holes |= recovery.doubt(source, hole)
+                source.holes |= recovery.record_hole(source, hole)
                 reason = "the disk refused to read it" if refused else "no record header passes its check"
                 log.damage(Damage(source.number, hole.start, hole.stop - hole.start, reason))
             else:

@@ -32,7 +32,7 @@ PAIRS_MAX: Final = {"vector clocks": 1 << 16, "vector clocks, 10 pairs": 10}
 DOTTED: Final = "dotted version vectors"
 WRITES: Final = 2000
 """The number of writes in each repetition."""
-STANDS_IN: Final = 0.1
+FALLBACK_SHARE: Final = 0.1
 MISSES: Final = 0.25
 TURNS: Final = 101
 
@@ -96,7 +96,7 @@ def _rewrite(seed: str, work: tuple[int, str, int]) -> tuple[int, int, float]:
 
 def _draw_coordinator(servers: int, rng: Random) -> int:
     """Draw the server that coordinates the next write."""
-    if servers > REPLICAS and rng.random() < STANDS_IN:
+    if servers > REPLICAS and rng.random() < FALLBACK_SHARE:
         return int(rng.integers(REPLICAS, servers))
     return int(rng.integers(REPLICAS))
 

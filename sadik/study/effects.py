@@ -20,7 +20,7 @@ _SAFE_LINK_SHARE: Final = 0.1
 
 def why_not_comparable(setting: Setting, name: str) -> str:
     """The reason why a field's value gives the default's results, with a remedy; empty if it may not."""
-    is_undisturbed, workload = _is_calm(setting), setting.workload
+    is_undisturbed, workload = _is_undisturbed(setting), setting.workload
     match name:
         case "replica_selection":
             return _why_idle(setting, setting.policies().replica_selection, ReplicaSelection)
@@ -48,7 +48,7 @@ def why_not_comparable(setting: Setting, name: str) -> str:
     return ""
 
 
-def _is_calm(setting: Setting) -> bool:
+def _is_undisturbed(setting: Setting) -> bool:
     """Return True if the layout stays the same, and nothing can stop or demote a node."""
     link = setting.link
     return not (
@@ -86,7 +86,7 @@ def _why_idle(setting: Setting, policy: object, base: type) -> str:
 
 
 def _why_never_decided(setting: Setting, method: str) -> str:
-    is_undisturbed, is_exact = _is_calm(setting), setting.bucket == "exact"
+    is_undisturbed, is_exact = _is_undisturbed(setting), setting.bucket == "exact"
     match method:
         case "rank" | "select" | "repairs" if is_exact:
             return "with bucket=exact, whose leaders answer all reads; set bucket=plain"

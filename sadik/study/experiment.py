@@ -35,7 +35,15 @@ _TIME_STEPS: Final = 10
 """The number of intervals in the table ``over_time``."""
 _MARGIN: Final = 1.05
 """Two statistics count as equal if they differ by at most this factor."""
-_RANKED_FIGURES: Final = ("read_mean_ms", "write_mean_ms", "stale", "failed", "sent_bytes", "lost", "doubled")
+_RANKED_STATISTICS: Final = (
+    "read_mean_ms",
+    "write_mean_ms",
+    "stale",
+    "failed",
+    "sent_bytes",
+    "lost",
+    "doubled",
+)
 
 PLOTS: Final = (
     Plot(
@@ -125,7 +133,7 @@ ANOMALIES: Final[Mapping[str, Figure]] = {
     "doubled": partial(_audited_share, "doubled", "given"),
 }
 """The additional statistics that are reported when the workload is an application."""
-_GROUP_FIGURES: Final = ("mean_ms", "read_mean_ms", "write_mean_ms", "stale", "failed")
+_GROUP_STATISTICS: Final = ("mean_ms", "read_mean_ms", "write_mean_ms", "stale", "failed")
 
 
 class Experiment:
@@ -289,7 +297,7 @@ def _beats(
     difference that exceeds ``_MARGIN`` and is statistically significant.
     """
     better = []
-    for name in filter(own.__contains__, _RANKED_FIGURES):
+    for name in filter(own.__contains__, _RANKED_STATISTICS):
         own_value, other_value = own[name].value, other[name].value
         if own_value is None or other_value is None:
             continue
@@ -325,7 +333,7 @@ def _grouped_table(
         for part in sorted({part for pair in sides for side in pair for part in side}):
             loads = [Load(*(side.get(part, Answers()) for side in pair)) for pair in sides]
             estimates = {
-                title: FIGURES[title]([Outcome(load, 0) for load in loads]) for title in _GROUP_FIGURES
+                title: FIGURES[title]([Outcome(load, 0) for load in loads]) for title in _GROUP_STATISTICS
             }
             rows.append((name, part, *estimates.values()))
-    return Table(("setting", column, *_GROUP_FIGURES), rows)
+    return Table(("setting", column, *_GROUP_STATISTICS), rows)

@@ -104,7 +104,7 @@ PLOTS: Final = (
     ),
 )
 _SITE_COLUMNS: Final = ("read_p50_ms", "read_p999_ms", "write_p50_ms", "write_p999_ms", "stale")
-_FIGURES: Final = (
+_RESULT_COLUMNS: Final = (
     *(*_SITE_COLUMNS, "bytes_between", "cut_failed", "cut_stale", "others_failed", "others_stale"),
     *("read_mean_ms", "read_p99_ms", "write_mean_ms", "write_p99_ms"),
 )
@@ -132,7 +132,7 @@ def run(options: Options) -> Table:
     by_nodes: list[tuple[int, str, *tuple[Estimate, ...]]] = []
     curves: list[Sequence[Cell | Estimate]] = []
     for (case, quorum, nodes), runs in zip(points, found, strict=True):
-        estimates = _figures(runs)
+        estimates = _estimates(runs)
         if case is chosen and quorum in BY_NODES:
             by_nodes.append((nodes, quorum, *estimates))
         if nodes != NODES:
@@ -144,7 +144,7 @@ def run(options: Options) -> Table:
                     len(case.names),
                     quorum,
                     name,
-                    *_site_figures([repetition.loads[site] for repetition in runs]),
+                    *_site_estimates([repetition.loads[site] for repetition in runs]),
                 )
             )
         if case is chosen:
@@ -152,10 +152,10 @@ def run(options: Options) -> Table:
             curves += [
                 (quorum, at, whole.reads.quantile_ms(at), whole.writes.quantile_ms(at)) for at in CHANCES
             ]
-    table = Table(("sites", "quorum", *_FIGURES), rows)
+    table = Table(("sites", "quorum", *_RESULT_COLUMNS), rows)
     parts = {
         "by_site": Table(("sites", "quorum", "site", *_SITE_COLUMNS), by_site),
-        "by_nodes": Table(("nodes", "quorum", *_FIGURES), sorted(by_nodes, key=lambda row: row[0])),
+        "by_nodes": Table(("nodes", "quorum", *_RESULT_COLUMNS), sorted(by_nodes, key=lambda row: row[0])),
         "chosen": table.select(sites=len(chosen.names)),
         "distribution": Table(("quorum", "share", "read_ms", "write_ms"), curves),
     }
@@ -165,11 +165,11 @@ def run(options: Options) -> Table:
     return Table(table.columns, table.rows, [note, *failures, *skipped_lines(options.input)], parts)
 
 
-def _figures(runs: Sequence[_SiteMeasurement]) -> list[Estimate]:
-    """The cells of the columns ``_FIGURES``."""
+def _estimates(runs: Sequence[_SiteMeasurement]) -> list[Estimate]:
+    """The cells of the columns ``_RESULT_COLUMNS``."""
     whole = [Load.sum(repetition.loads) for repetition in runs]
     estimates = [
-        *_site_figures(whole),
+        *_site_estimates(whole),
         ratio_of([repetition.bytes_between for repetition in runs], request_counts(whole)),
     ]
     for loads in (
@@ -180,7 +180,7 @@ def _figures(runs: Sequence[_SiteMeasurement]) -> list[Estimate]:
     return estimates + latencies_ms(whole, None, 0.99)
 
 
-def _site_figures(loads: Sequence[Load]) -> list[Estimate]:
+def _site_estimates(loads: Sequence[Load]) -> list[Estimate]:
     """The cells of the columns ``_SITE_COLUMNS``."""
     return [*latencies_ms(loads, 0.5, 0.999), stale_share(loads)]
 

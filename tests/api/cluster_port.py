@@ -77,7 +77,7 @@ class SlotCluster(Cluster):
     async def calm(self) -> None:
         """Let so much time pass that nodes send MOVED again."""
         ports = [life.server.cluster for life in self.lives.values() if life.server is not None]
-        await self.wait_until(lambda: all([port.is_calm() for port in ports]))  # noqa: C419
+        await self.wait_until(lambda: all([port.is_map_settled() for port in ports]))  # noqa: C419
 
 
 def keys_at(owners: list[str], name: str) -> Iterator[bytes]:

@@ -15,7 +15,7 @@ from typing import Any
 
 from sadik.api.full_node import FullNode
 from sadik.api.resp.connection import RespConnection
-from sadik.api.resp.information import ServerFacts
+from sadik.api.resp.information import ServerInfo
 from sadik.api.resp.server import RespServer
 from sadik.commands.instruments import RespInstruments
 from sadik.comms.dial import Dial
@@ -384,7 +384,7 @@ async def settle(server: RespServer) -> None:
 
 def resp_server(node: FullNode, clock: Clock, node_id: str, quotas: Quotas | None = None) -> RespServer:
     """The RESP server of a node. It does not listen yet."""
-    facts = ServerFacts(
+    facts = ServerInfo(
         node_id=node_id, cluster="c", started_ms=clock.wall_ms(), run_id="0" * 40, data_directory=DIRECTORY
     )
     return RespServer(
@@ -502,7 +502,7 @@ def run_with_secret(story: Callable[[World], Awaitable[None]]) -> None:
 
 
 async def add_user(world: World, name: str, **rights: tuple[bytes, ...]) -> None:
-    kept = await world.server.logins.keep_password(PASSWORD)
+    kept = await world.server.logins.hash_password(PASSWORD)
     await world.server.logins.store(Account(name, 0, kept, **rights))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.api.disk import ROOM_BYTES, Disk, disk_of, export_disk
+from sadik.api.disk import HEADROOM_BYTES, Disk, disk_of, export_disk
 from sadik.config import NodeConfig, StorageConfig
 from sadik.metrics import Registry, expose
 from sadik.sim.runtime.files import SimFiles
@@ -20,7 +20,7 @@ GIB = 1 << 30
         # A tenth of a large disk is much.
         (500 * GIB, 10_000 * GIB, 100 * GIB, False),
         (50 * GIB, 10_000 * GIB, 100 * GIB, True),
-        (ROOM_BYTES, 10_000 * GIB, 0, False),
+        (HEADROOM_BYTES, 10_000 * GIB, 0, False),
         (0, 0, 0, False),
     ],
 )

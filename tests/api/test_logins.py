@@ -130,11 +130,11 @@ def test_good_password_is_hashed_once() -> None:
             return await slow(password, salt, passes)
 
         known._slow = counted  # type: ignore[method-assign]
-        await known.store(Account("ann", 0, await known.keep_password(PASSWORD)))
+        await known.store(Account("ann", 0, await known.hash_password(PASSWORD)))
         found = await asyncio.gather(*(known.log_in(b"ann", PASSWORD, f"h{n}:1") for n in range(2000)))
         assert {user.name for user in found if user} == {"ann"}
         assert hashed == 2
-        await known.store(Account("ann", 0, await known.keep_password(b"another password")))
+        await known.store(Account("ann", 0, await known.hash_password(b"another password")))
         assert await known.log_in(b"ann", PASSWORD, "h:1") is None
         assert await known.log_in(b"ann", b"another password", "h2:1") is not None
         assert hashed == 5
@@ -144,7 +144,7 @@ def test_good_password_is_hashed_once() -> None:
 
 def test_password_is_hashed_as_owasp_asks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
-    kept = asyncio.run(logins(SECRET).keep_password(PASSWORD))
+    kept = asyncio.run(logins(SECRET).hash_password(PASSWORD))
     key = hashlib.scrypt(PASSWORD, salt=kept[:16], n=1 << 14, r=8, p=5, dklen=32)
     assert kept == kept[:16] + key + b"\5"
 
@@ -154,7 +154,7 @@ def test_password_hash_of_one_pass_stays_valid() -> None:
 
     async def story() -> None:
         new, salt = logins(SECRET), bytes(range(16))
-        kept = {"old": salt + await new._slow(PASSWORD, salt, 1), "new": await new.keep_password(PASSWORD)}
+        kept = {"old": salt + await new._slow(PASSWORD, salt, 1), "new": await new.hash_password(PASSWORD)}
         passes: list[int] = []
         slow = new._slow
 
@@ -181,7 +181,7 @@ def test_whoever_fails_waits_longer_each_time() -> None:
         pauses: list[float] = []
         clock = HandClock(EPOCH_MS)
         known = logins(SECRET, clock=clock, pauses=pauses)
-        await known.store(Account("ann", 0, await known.keep_password(PASSWORD)))
+        await known.store(Account("ann", 0, await known.hash_password(PASSWORD)))
         for _ in range(7):
             assert await known.log_in(b"ann", b"a guess", "10.0.0.1:5000") is None
         assert pauses == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
@@ -203,7 +203,7 @@ def test_guesses_side_by_side_are_no_faster() -> None:
         gate = asyncio.Event()
         known = logins(SECRET)
         known._pause = lambda seconds: gate.wait()  # type: ignore[assignment,return-value]
-        await known.store(Account("ann", 0, await known.keep_password(PASSWORD)))
+        await known.store(Account("ann", 0, await known.hash_password(PASSWORD)))
         assert await known.log_in(b"ann", PASSWORD, "h:1") is not None
         assert await known.log_in(b"ann", b"guess 0", "h:1") is None
         wrong = [asyncio.ensure_future(known.log_in(b"ann", b"guess %d" % n, "h:1")) for n in range(15)]
@@ -227,7 +227,7 @@ def test_users_come_to_all_nodes_and_rights_hold_there() -> None:
         async with cluster(3, secret=SECRET) as one:
             first = one.connect("n1")
             known = one.lives["n1"].server.logins  # type: ignore[union-attr]
-            await known.store(Account("ann", 0, await known.keep_password(PASSWORD), write=(b"a",)))
+            await known.store(Account("ann", 0, await known.hash_password(PASSWORD), write=(b"a",)))
             client = one.connect("n3")
             await one.wait_until(lambda: one.node("n3").users.account("ann") is not None, within_s=1)
             assert await client.call(b"AUTH", b"ann", PASSWORD) == OK

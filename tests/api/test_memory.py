@@ -32,7 +32,7 @@ def test_the_limit_stays_within_the_system(
     monkeypatch.setattr(platforms, "allowed_bytes", lambda: 1000 * MIB)
     monkeypatch.setattr(platforms, "private_bytes", lambda: 40 * MIB)
     monkeypatch.setattr(platforms, "resource_limit_bytes", lambda threads: ulimit and ulimit * MIB)
-    assert budget_of(asked and asked * MIB).beside(0) == pytest.approx(expected * MIB)
+    assert budget_of(asked and asked * MIB).effective_limit(0) == pytest.approx(expected * MIB)
 
 
 def test_no_limit_is_promised_without_a_measure(monkeypatch: pytest.MonkeyPatch) -> None:

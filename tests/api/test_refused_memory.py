@@ -321,5 +321,5 @@ async def test_missing_permission():
     }
     async with Nodes(1, "plain", secret=SECRET) as nodes:
         logins = nodes.server("n1").logins
-        await logins.store(Account("reader", 0, await logins.keep_password(PASSWORD), read=(b"0",)))
+        await logins.store(Account("reader", 0, await logins.hash_password(PASSWORD), read=(b"0",)))
         await check(nodes, refusals)

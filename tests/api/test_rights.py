@@ -69,7 +69,7 @@ ENDS = (
     "client|kill",
 )
 """They change who or where their connection is; other tests are about them."""
-SILENT = ("client|reply", "monitor", *(row.name for row in COMMANDS.values() if row.confirms))
+SILENT = ("client|reply", "monitor", *(row.name for row in COMMANDS.values() if row.changes_subscriptions))
 
 
 def rows() -> Iterator[Command]:
@@ -105,7 +105,7 @@ def calls_of(command: Command) -> Iterator[list[bytes]]:
 async def serving() -> AsyncIterator[World]:
     """A node with the users, and the same keys in both buckets."""
     async with running(configuration(secret=SECRET)) as world:
-        kept = await world.server.logins.keep_password(PASSWORD.encode())
+        kept = await world.server.logins.hash_password(PASSWORD.encode())
         for account in USERS.values():
             world.node.users.put(
                 Account(**{**{f: getattr(account, f) for f in account.__struct_fields__}, "password": kept})

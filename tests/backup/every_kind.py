@@ -95,8 +95,8 @@ async def fill(nodes: Nodes, rng: random.Random, bucket: str, *, has_large: bool
 
     Some buckets get their properties only when they have keys.
     """
-    is_converted = rng.random() < 0.3
-    if not is_converted:
+    is_converting = rng.random() < 0.3
+    if not is_converting:
         await give_properties(nodes, bucket)
     clients = [await client_of(nodes, name, bucket) for name in nodes.names]
     if rng.random() < 0.5:
@@ -106,7 +106,7 @@ async def fill(nodes: Nodes, rng: random.Random, bucket: str, *, has_large: bool
     for number in range(max(map(len, steps.values()))):
         commands = [words for key, some in steps.items() for words in on(key, some[number : number + 1])]
         assert [one for one in await rng.choice(clients).pipeline(commands) if isinstance(one, Error)] == []
-    if is_converted:
+    if is_converting:
         await give_properties(nodes, bucket)
     # These are siblings in a plain bucket.
     for name in nodes.names[:2]:

@@ -100,14 +100,14 @@ def test_a_pattern_another_bucket_and_a_dry_run(step, tmp_path):
             assert (ran.code, cause in ran.err) == (2, True)
 
 
-@pytest.mark.parametrize("is_converted", [False, True])
-def test_replicas_that_differ_and_hints_are_merged(step, tmp_path, is_converted):
+@pytest.mark.parametrize("is_converting", [False, True])
+def test_replicas_that_differ_and_hints_are_merged(step, tmp_path, is_converting):
     """One replica has missed a flush and a delete, and some writes exist only as hints."""
     backup, keys = tmp_path / "backup", [f"key{number}" for number in range(40)]
     with cluster(step, 5, 1) as nodes:
         client = step(client_of(nodes, "n1", "b"))
         step(done(client, [["SET", f"flushed{number}", 1] for number in range(10)]))
-        if is_converted:
+        if is_converting:
             assert step(send(nodes, "n1", "PATCH", "/v1/buckets/b", {"tags": True})).status == 200
         assert sadik(step, nodes, "backup", str(tmp_path / "first")).code == 0
         step(done(client, [["FLUSHDB"], *(["SADD", key, "a", "b"] for key in keys)]))

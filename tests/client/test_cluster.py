@@ -127,7 +127,9 @@ def test_node_that_others_call_down_is_asked_last():
                 assert [len(node.commands) for node in nodes] == [0, 2, 0]
                 lay_out(nodes, [[0, 1]], version=2, down=[0, 1])
                 await until(
-                    lambda: session.statistics().layout_version == 2 or session._cluster._surprised.set()
+                    lambda: (
+                        session.statistics().layout_version == 2 or session._cluster._refresh_requested.set()
+                    )
                 )
                 await session.put(KEY, b"x")
                 assert [len(node.commands) for node in nodes] == [0, 2, 1]
@@ -384,7 +386,7 @@ def test_write_without_an_answer_is_unknown_at_the_deadline():
                 (pool,) = [
                     one for one in session._cluster._pools.values() if one.address.port == nodes[0].port
                 ]
-                await until(lambda: asyncio.get_running_loop().time() > pool._shunned_until)
+                await until(lambda: asyncio.get_running_loop().time() > pool._backoff_until)
                 await session.put(b"later", b"x")
                 assert nodes[1].keys == [b"next", b"later"]
 

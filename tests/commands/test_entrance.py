@@ -6,7 +6,7 @@ import pytest
 
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.admission import answered, job_of
-from sadik.commands.entrance import Entrance
+from sadik.commands.entrance import AdmissionControl
 from sadik.commands.job import Pipeline, ReplyBudget
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, OK, Failure
@@ -43,7 +43,7 @@ class Gate:
         self.load = LoadMonitor(SimpleNamespace(monotonic_ns=now_ns), lambda: (0, 0), Registry())
         self.submitted = []
         server = SimpleNamespace(node=self, drop_if_timed_out=lambda session, begun_ns, is_queued: is_queued)
-        self.entrance = Entrance(server, NodeConfig(), self.submitted.append)
+        self.entrance = AdmissionControl(server, NodeConfig(), self.submitted.append)
 
     def passes(self, pipeline):
         return self.entrance.passes(pipeline, pipeline.jobs[0])

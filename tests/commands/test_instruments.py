@@ -87,9 +87,9 @@ def test_failed_operations_of_a_batch_are_counted() -> None:
             replies = await client.wait(4)
             assert [reply[:9] for reply in replies] == [b"-STORAGE "] * 3 + [b"$-1\r\n"]
             assert world.server.instruments.errors() == {"STORAGE": 3}
-            figures = world.server.instruments.figures
-            assert (figures["set"].calls, figures["set"].failed) == (3, 3)
-            assert (figures["get"].calls, figures["get"].failed) == (1, 0)
+            command_stats = world.server.instruments.command_stats
+            assert (command_stats["set"].calls, command_stats["set"].failed) == (3, 3)
+            assert (command_stats["get"].calls, command_stats["get"].failed) == (1, 0)
             assert (world.server.instruments.hits.value, world.server.instruments.misses.value) == (0, 1)
             assert world.server.instruments.ok_replies.value == 1
 

@@ -20,7 +20,7 @@ def test_a_commit_ends_as_soon_as_it_and_the_earlier_ones_on_its_keys_are_acknow
         ended = []
         commits = [order.add(used, ended.append) for used in keys]
         for count, number in enumerate(acknowledged, 1):
-            commits[number].on_told(number)
+            commits[number].on_replicated(number)
             assert sorted(ended) == [i for i in range(5) if needed[i] <= {*acknowledged[:count]}]
         assert all(needed[number] <= {*ended[:count]} for count, number in enumerate(ended, 1))
 
@@ -28,9 +28,9 @@ def test_a_commit_ends_as_soon_as_it_and_the_earlier_ones_on_its_keys_are_acknow
 def test_a_new_commit_waits_for_the_second_one_after_the_first_has_ended():
     order, ended = CommitOrder(), []
     first, second = (order.add([b"k"], ended.append) for _ in range(2))
-    first.on_told(1)
+    first.on_replicated(1)
     third = order.add([b"k"], ended.append)
-    third.on_told(3)
+    third.on_replicated(3)
     third.cancel()
     assert ended == [1]
     second.cancel()

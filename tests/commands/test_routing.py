@@ -222,7 +222,11 @@ def test_command_whose_keys_are_on_several_nodes_counts_once() -> None:
         one, client, _, near, far, _ = scene
         await client.call(b"MSET", near, b"v", far, b"v")
         assert await in_exec(client, b"DEL", near, far) == b":2\r\n"
-        assert [life.server.instruments.figures["del"].calls for life in one.lives.values()] == [1, 0, 0]
+        assert [life.server.instruments.command_stats["del"].calls for life in one.lives.values()] == [
+            1,
+            0,
+            0,
+        ]
 
     play(story)
 

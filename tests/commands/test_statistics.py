@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sadik.commands.statistics import CommandFigures
+from sadik.commands.statistics import CommandStatistics
 from sadik.metrics.instruments import CounterChild
 from tests.api.resp_harness import decode
 from tests.api.resp_node import Client, World, command, run_with_client
@@ -35,7 +35,7 @@ def test_client_list_tells_who_is_busy() -> None:
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), min_size=1, max_size=30))
 def test_percentiles_are_close(observed: list[tuple[int, int]]) -> None:
     """Never too low, and at most an eighth too high."""
-    figures = CommandFigures(CounterChild())
+    figures = CommandStatistics(CounterChild())
     for microseconds, count in observed:
         figures.observe(microseconds, count)
     every = sorted(microseconds for microseconds, count in observed for _ in range(count))

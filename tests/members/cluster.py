@@ -16,7 +16,7 @@ from sadik.comms.transport import Identity
 from sadik.config import ClusterConfig
 from sadik.errors import ProtocolError, StorageError, StorageFull
 from sadik.ids import NodeId
-from sadik.members.bootstrap import JoinAnswer, NodeFacts, SeedLinks, join
+from sadik.members.bootstrap import JoinAnswer, NodeInfo, SeedLinks, join
 from sadik.members.layout_change import LayoutChange
 from sadik.members.membership import Membership
 from sadik.members.summary import TableSummary
@@ -136,7 +136,7 @@ class Runner:
         node = NodeId(name)
         self.disk = Disk() if disk is None else disk
         entropy = SeededEntropy(port)
-        facts = NodeFacts(
+        facts = NodeInfo(
             cluster="test",
             cluster_id=CLUSTER_ID,
             node=node,

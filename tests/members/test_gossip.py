@@ -42,7 +42,7 @@ def meet(asker: Gossip, answerer: Gossip, here: NodeId = HERE, there: NodeId = T
         answer = answerer.message(here)
         sizes += [len(question), len(answer)]
         learned = asker.learn(there, decoded(answer, GossipMessage))
-        quiet = 0 if learned.is_news else quiet + 1
+        quiet = 0 if learned.has_progress else quiet + 1
         if learned.agrees or quiet == QUIET_MAX:
             return sizes
 

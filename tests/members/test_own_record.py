@@ -6,7 +6,7 @@ import pytest
 
 from sadik.errors import WrongFormat
 from sadik.ids import NodeId
-from sadik.members.bootstrap import NodeFacts
+from sadik.members.bootstrap import NodeInfo
 from sadik.members.own_record import OwnRecord
 from sadik.members.state import (
     MemberTable,
@@ -18,7 +18,7 @@ from tests.members.layouts import member, removed
 
 def own_record(table: MemberTable, directory: int) -> OwnRecord:
     """A run of amber that begins with this table."""
-    facts = NodeFacts(
+    facts = NodeInfo(
         cluster="test",
         cluster_id="c" * 32,
         node=NodeId("amber"),

@@ -35,7 +35,7 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
             if not sent or self.view.alone:
                 give_up(asked, reason, sent=sent)
                 return
-            part = self._part_of(asked.flight, asked.index)
+            part = self._sub_batch(asked.flight, asked.index)
             part.deadline_ns = self.deadline_ns()
             asked.flight.open -= 1
             self.run(part, quorum.CLIENT)

@@ -196,12 +196,12 @@ def exact_stamps_are_the_wall_clock() -> Iterator[None]:
 @mutant("A1", caught_by=("A1",), profiles=_EXACT)
 def a_transaction_is_several_steps() -> Iterator[None]:
     """The commands of MULTI run one by one, as if their keys had several owners."""
-    obstacle = transactions._obstacle
+    obstacle = transactions._non_atomic_command
 
     def always(job: Any) -> Any:
         return obstacle(job) if job.watched else job.command
 
-    with replaced(transactions, "_obstacle", always):
+    with replaced(transactions, "_non_atomic_command", always):
         yield
 
 

@@ -37,7 +37,7 @@ def a_flush_needs_no_quorum() -> Iterator[None]:
 @contextmanager
 def a_takeover_raises_no_fence() -> Iterator[None]:
     """The failed update of an earlier coordinator may outrank the acknowledged ones of the next."""
-    with replaced(FencedBackdating, "_move", lambda self, fence, changes: None):
+    with replaced(FencedBackdating, "_set_fence", lambda self, fence, changes: None):
         yield
 
 
@@ -61,5 +61,5 @@ def a_paused_node_runs_old_input() -> Iterator[None]:
 @contextmanager
 def a_stand_in_reads_only_its_own_site() -> Iterator[None]:
     """The successor of a lost home ignores a site that has more of the home's writes."""
-    with replaced(selection, "is_stand_in", lambda targets, local, sites, ranks: sites != sites):
+    with replaced(selection, "is_fallback_quorum", lambda targets, local, sites, ranks: sites != sites):
         yield

@@ -201,7 +201,7 @@ def a_flush_is_answered_before_others_have_it() -> Iterator[None]:
         await self._answer(self._me, order)
 
     with (
-        replaced(BucketFlusher, "_order_flush", unheard),
+        replaced(BucketFlusher, "_send_flush_timestamp", unheard),
         replaced(Membership, "local_change", Membership._apply_changes),
     ):
         yield
@@ -211,12 +211,12 @@ def a_flush_is_answered_before_others_have_it() -> Iterator[None]:
 def a_node_that_was_away_never_hears_of_a_flush() -> Iterator[None]:
     """Gossip brings the properties of buckets, but not their flushes. A node that was down brings back the
     values that all others have flushed."""
-    merge = BucketRegistry._merge_one
+    merge = BucketRegistry._merge_entry
 
     def forgetful(self: BucketRegistry, entry: Any) -> bool:
         return merge(self, msgspec.structs.replace(entry, floor=0))
 
-    with replaced(BucketRegistry, "_merge_one", forgetful):
+    with replaced(BucketRegistry, "_merge_entry", forgetful):
         yield
 
 
@@ -227,7 +227,7 @@ def scan_looks_at_its_own_disk_alone() -> Iterator[None]:
     def own(self: BucketLister, view: View, bucket: bytes, wanted: Any, width: int) -> dict[int, list[int]]:
         return {view.me: wanted.tolist()}
 
-    with replaced(BucketLister, "_shares", own):
+    with replaced(BucketLister, "_assign_partitions", own):
         yield
 
 

@@ -33,7 +33,7 @@ PROTOCOLS = {
     ),
     "failback": Protocol(
         "node/keyspace/failback.py node/takeover/stand_ins.py "
-        "node/takeover/service.py::enable_stand_ins,_on_stand_in,ready_to_return,give_back,_follow_marks "
+        "node/takeover/service.py::enable_stand_ins,_on_stand_in,ready_to_return,finish_failback,_follow_marks "
         "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing.py::skipped "
         "node/quorums/selection.py::joint_quorums,serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "

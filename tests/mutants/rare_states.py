@@ -107,14 +107,14 @@ def a_restore_believes_the_first_copy_of_a_key() -> Iterator[None]:
 @mutant("users", claims=(_USERS,))
 def an_old_token_stays_valid() -> Iterator[None]:
     """A user gets a new token. The nodes add it to their table of tokens, and keep the old one there."""
-    keep = UserRegistry._keep
+    keep = UserRegistry._index_account
 
     def add(self: UserRegistry, account: Account) -> None:
         before = dict(self._tokens)
         keep(self, account)
         self._tokens = before | self._tokens
 
-    with replaced(UserRegistry, "_keep", add):
+    with replaced(UserRegistry, "_index_account", add):
         yield
 
 

@@ -64,7 +64,7 @@ def a_silent_fallback_is_taken_to_keep_its_hint() -> Iterator[None]:
 
 @contextmanager
 def _no_hint_where(is_forgotten: Callable[[ReplicaRequest], bool]) -> Iterator[None]:
-    lose = UnansweredRequests._lose
+    lose = UnansweredRequests._abandon
 
     def forget(self: UnansweredRequests, request: int, reason: str, *, sent: bool = True) -> None:
         if not is_forgotten(self._asked[request]):
@@ -73,7 +73,7 @@ def _no_hint_where(is_forgotten: Callable[[ReplicaRequest], bool]) -> Iterator[N
         with replaced(MissedWrites, "keep", lambda *arguments: None):
             lose(self, request, reason, sent=sent)
 
-    with replaced(UnansweredRequests, "_lose", forget):
+    with replaced(UnansweredRequests, "_abandon", forget):
         yield
 
 

@@ -119,7 +119,7 @@ def any_replica_counts() -> Iterator[None]:
     def anywhere(choice: Any, rule: Any) -> Any:
         return selection.coordinators(rule.targets)
 
-    with replaced(routing.Choice, "coordinators", anywhere):
+    with replaced(routing.RoutingInputs, "coordinators", anywhere):
         yield
 
 
@@ -129,7 +129,7 @@ def an_increment_is_answered_with_those_behind_it() -> Iterator[None]:
     replicas merge both increments before they answer, and the first client is told the sum of both."""
     with (
         replaced(mailbox, "_AHEAD_OF", {}),
-        replaced(read_repair, "_is_in_step", lambda *arguments: False),
+        replaced(read_repair, "_differs_by_own_writes", lambda *arguments: False),
         replaced(merged_reads, "_without_later_increments", lambda batch, i, merged: merged),
     ):
         yield

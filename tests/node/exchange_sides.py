@@ -26,7 +26,7 @@ from sadik.node.pace import AdmissionController, Pace
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
 from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison, PageCopier
-from sadik.node.repair.exchange_messages import Begin, decode_question
+from sadik.node.repair.exchange_messages import Begin, decode_exchange_request
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.holdings import ExchangeStore
 from sadik.node.repair.oversized import OversizedSets
@@ -140,13 +140,13 @@ class Side:
         self.store.trees = self.trees
         self.layout = 7
         self.facts = b"facts"
-        self.without_forgotten: Callable[[bytes, bytes], bytes] = lambda name, stored: stored
+        self.without_purgeable: Callable[[bytes, bytes], bytes] = lambda name, stored: stored
         self.holdings = ExchangeStore(
             self.engine,
             self.buckets.get,
             self.trees,
             self.merge,
-            lambda name, stored, by_age=False: self.without_forgotten(name, stored),
+            lambda name, stored, by_age=False: self.without_purgeable(name, stored),
             OversizedSets(self.engine, 64 << 20),
         )
         self.answers = ExchangeResponder(self.holdings, self.begin)
@@ -239,7 +239,7 @@ class Talk:
         return self.progress
 
     async def _call(self, payload: bytes) -> bytes:
-        reply = self.asked.answers.answer(decode_question(payload))
+        reply = self.asked.answers.answer(decode_exchange_request(payload))
         self.questions.append(payload)
         self.payloads += [payload, reply]
         return self.distort(reply)
@@ -376,7 +376,7 @@ class ExchangeCluster:
                 secure=partial(asyncio.sleep, 0),
                 pace=Pace(AdmissionController(HandClock(), lambda: 0)),
                 refill=lambda *exchange: None,
-                end_doubt=partial(_accept_loss, side.engine),
+                accept_lost_regions=partial(_accept_loss, side.engine),
                 **options,
             )
         self.show(self.layout, self.names)

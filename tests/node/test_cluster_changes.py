@@ -139,7 +139,7 @@ def test_a_delete_reaches_a_node_that_cannot_take_its_hints() -> None:
             await one.collect(7)
             disk = one.disks["n3"]
             disk.capacity_bytes = 100 << 20
-            disk.open("/filler", create=True).write_at(bytes(disk.room_bytes() - 2000), 0)
+            disk.open("/filler", create=True).write_at(bytes(disk.unused_bytes() - 2000), 0)
             await one.heal()
             # Their clocks have jumped by hours: each coordinates again once it has heard the others'.
             healthy = [one.node(name).health for name in ("n1", "n2")]

@@ -35,7 +35,7 @@ def test_partitions_do_not_move_away_from_hints_that_wait() -> None:
             replies = await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys], bucket=ONE))
             assert all(reply.ok for reply in replies)
             disk.capacity_bytes = 100 << 20
-            disk.open("/filler", create=True).write_at(bytes(disk.room_bytes() - 600), 0)
+            disk.open("/filler", create=True).write_at(bytes(disk.unused_bytes() - 600), 0)
             await one.restart("n2")
             await one.pass_s(5)
             assert not one.no_hints()
@@ -153,7 +153,7 @@ def test_expired_values_make_room_beside_living_ones_whose_old_entries_go() -> N
                     count += 1
             one.set_clocks(7.5)
             await one.pass_s(300)
-            assert min(disk.room_bytes() for disk in one.disks.values()) > 4 << 20
+            assert min(disk.unused_bytes() for disk in one.disks.values()) > 4 << 20
             assert await client.call(b"SET", KEY, bytes(50_000)) == b"+OK\r\n"
 
     run(story())

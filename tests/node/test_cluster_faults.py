@@ -85,7 +85,7 @@ def test_a_cluster_full_of_expired_values_makes_room_by_itself() -> None:
             assert count > 50
             # Collection looks once a minute.
             await one.pass_s(150)
-            assert min(disk.room_bytes() for disk in one.disks.values()) > 4 << 20
+            assert min(disk.unused_bytes() for disk in one.disks.values()) > 4 << 20
             assert await client.call(b"SET", b"k", bytes(50_000)) == b"+OK\r\n"
 
     run(story())

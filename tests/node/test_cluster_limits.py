@@ -99,7 +99,7 @@ def test_what_others_have_sent_counts_while_the_last_one_has_not_answered() -> N
             assert replies[0].ok
             theirs = {
                 id(one): len(one)
-                for flight in flights.quorums.flying
+                for flight in flights.quorums.in_flight
                 for sets in (flight.merged, *flight.theirs.values())
                 for one in sets.values()
                 if one

@@ -132,10 +132,10 @@ def born_on(files: SimFiles) -> IdentityRecord:
     )
 
 
-@pytest.mark.parametrize("room_bytes", [0, 1, 100])
-def test_a_full_disk_is_told_as_one_and_can_be_founded_once_there_is_room(room_bytes: int) -> None:
+@pytest.mark.parametrize("unused_bytes", [0, 1, 100])
+def test_a_full_disk_is_told_as_one_and_can_be_founded_once_there_is_room(unused_bytes: int) -> None:
     """A system first ends the write early, and has no room for the next: room is what is missing."""
-    files = SimFiles(capacity_bytes=room_bytes, directories=["/data"])
+    files = SimFiles(capacity_bytes=unused_bytes, directories=["/data"])
     with pytest.raises(StorageFull, match=r"no room for /data/BIRTH"):
         born_on(files)
     assert not files.exists("/data/BIRTH")

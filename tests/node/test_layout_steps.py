@@ -318,7 +318,7 @@ def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(befo
                 reply.ok for reply in await one.answer(one.submit("n1", [(SET, it, it) for it in keys]))
             )
             fetcher, held = one.node("n2").moves._fetcher, asyncio.Event()
-            bring = fetcher.bring
+            fetch_partitions = fetcher.fetch_partitions
 
             async def change_first(version, n, *arguments):
                 if n == before and not held.is_set():
@@ -326,9 +326,9 @@ def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(befo
                     old.buckets.set_properties(BUCKET, BucketProperties(n=after))
                     await one.wait_until(lambda: copies(one) == {after})
                     await one.pass_s(60 if restarts else 2)
-                return await bring(version, n, *arguments)
+                return await fetch_partitions(version, n, *arguments)
 
-            fetcher.bring = change_first
+            fetcher.fetch_partitions = change_first
             await change_layout(one, {"action": "replace", "node": "n1", "with": "n2"})
             await held.wait()
             if restarts:

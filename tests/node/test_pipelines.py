@@ -68,9 +68,9 @@ class Model:
             case b"SETNX":
                 return b":0\r\n" if value is not None else self.put(key, rest[0]) and b":1\r\n"
             case b"PERSIST":
-                is_there = key in self.expiring
+                must_be_visible = key in self.expiring
                 self.expiring.discard(key)
-                return b":%d\r\n" % is_there
+                return b":%d\r\n" % must_be_visible
         raise AssertionError(name)
 
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from sadik.client import Client, Limits, SyncClient
-from sadik.client.connection import Connection, Greeting
+from sadik.client.connection import Connection, Handshake
 from sadik.client.replies import encode
 from sadik.settings import Address
 from sadik.sim.clients.http_client import over_http
@@ -52,7 +52,7 @@ SCENARIOS = {
 
 async def connect(sites, names):
     addresses = [sites.cluster.nodes[name].address for name in names]
-    connections = cycle([await Connection.open(at, Greeting(b"0", None), Limits(), id) for at in addresses])
+    connections = cycle([await Connection.open(at, Handshake(b"0", None), Limits(), id) for at in addresses])
     return lambda *words: next(connections).ask(encode(words))
 
 

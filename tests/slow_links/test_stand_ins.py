@@ -55,7 +55,7 @@ def test_a_stand_in_reads_a_home_that_takes_no_writes():
             strike(sites, ["n1"], "cut", is_over=True)
             await asyncio.sleep(3)
             home = sites.cluster.nodes["n1"].node
-            home.health._memory_trouble = home.store.memory.error
+            home.health._memory_problem = home.store.memory.error
             with patch.object(home.store, "merge", side_effect=StorageError("the disk is full")):
                 await asyncio.sleep(1)
                 assert serving(sites) == {"z1"}

@@ -38,7 +38,7 @@ def test_small_segments_are_left_alone_where_no_two_fit_into_one() -> None:
         engine = open_log(files, segment_bytes=4 << 20)
         engine.put_many([(digest(number), b"n", bytes(40_000)) for number in range(first, first + 5)])
         engine.close()
-    files.capacity_bytes -= files.room_bytes() - 300_000
+    files.capacity_bytes -= files.unused_bytes() - 300_000
     engine = open_log(files, segment_bytes=4 << 20)
     settle(engine)
     assert engine.statistics().details["compacted_bytes"] == 0

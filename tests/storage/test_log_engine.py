@@ -143,9 +143,9 @@ def test_keys_can_be_deleted_on_a_full_disk() -> None:
             dead_batch(engine, range(deleted, deleted + 2), dead * 2)
             deleted += 2
     assert deleted > 50
-    assert 9_000 < files.room_bytes() < 11_000
+    assert 9_000 < files.unused_bytes() < 11_000
     settle(engine)
-    assert files.room_bytes() > 40_000
+    assert files.unused_bytes() > 40_000
     engine.put(digest(count), b"n", b"room again")
 
 

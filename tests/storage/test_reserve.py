@@ -42,7 +42,7 @@ def test_room_for_compaction_is_the_same_after_each_open(capacity, expected) -> 
     assert all(reserve == expected for reserve in kept)
     engine = LogEngine.open(DIRECTORY, files=files, partitions=4, segment_bytes_max=1 << 20)
     settle(engine, 50)
-    assert files.room_bytes() > 5_000_000
+    assert files.unused_bytes() > 5_000_000
     engine.put(digest(turn), b"n", b"room again")
 
 

@@ -45,7 +45,7 @@ from sadik.api.http import (
 from sadik.api.http.connection import HttpConnection
 from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.limits import METADATA_BYTES_MAX, HttpLimits
-from sadik.api.http.paths import OF_DATA, Route, Target, escape, parse_query, resolve
+from sadik.api.http.paths import DATA_ROUTES, Route, Target, escape, parse_query, resolve
 from sadik.api.http.problems import ProblemError
 from sadik.api.http.transfers import ByteBudget, Reservation, body_bytes, read_body, send
 from sadik.api.logins import Logins
@@ -148,7 +148,7 @@ class Application:
                     await connection.admit(is_write=is_write, is_cancellable=is_cancellable)
                     user = await self._authorize(request, target)
                     self._check_request(request, target)
-                    self._take(request, target, user)
+                    self._charge_quota(request, target, user)
                     response = await self._answer_and_audit(request, target, reservation, user)
                     large = request.method == "GET" and route in _LARGE_ANSWERS
                     if large and not reservation.take(body_bytes(response)):
@@ -234,7 +234,7 @@ class Application:
         if route not in (*_ROUTES_IGNORING_QUERY, *_ROUTES_PARSING_QUERY, *_KEY_ROUTES) and target.query:
             raise InvalidRequest(f"{route.template} takes no query parameters")
 
-    def _take(self, request: web.BaseRequest, target: Target, user: User) -> None:
+    def _charge_quota(self, request: web.BaseRequest, target: Target, user: User) -> None:
         """Charge a data request to the quotas of its user and bucket, before it runs.
 
         A POST is counted later, by its body (``_charge_body``).
@@ -266,7 +266,7 @@ class Application:
             allowance.take(elements, grows=grows)
 
     def _allowance(self, target: Target, user: User) -> Allowance | None:
-        if self._quotas is None or target.route not in OF_DATA:
+        if self._quotas is None or target.route not in DATA_ROUTES:
             return None
         return self._quotas.allowance(user.name, target.bucket)
 

@@ -27,7 +27,7 @@ from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
 from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.limits import HEADERS_MAX, PIPELINE_MAX, HttpLimits
 from sadik.api.http.probes import ProbeConnection, Probes
-from sadik.api.http.problems import ProblemError, answer_of, busy, render
+from sadik.api.http.problems import ProblemError, busy, raw_response, render
 from sadik.env.sockets import wait_before_close_ns
 from sadik.env.tracebacks import drop_traceback
 from sadik.node.coordinator.waking import Waking
@@ -213,7 +213,7 @@ class HttpConnection(web.RequestHandler):
         if transport is None or transport.is_closing():
             return
         self._connections.instruments.count_problem(problem)
-        transport.write(answer_of(problem))
+        transport.write(raw_response(problem))
         if self._connections.lingering >= _LINGERING_MAX:
             transport.close()
             return

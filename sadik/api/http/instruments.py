@@ -7,7 +7,7 @@ from typing import Final
 
 from aiohttp import web
 
-from sadik.api.http.paths import OF_DATA, Route
+from sadik.api.http.paths import DATA_ROUTES, Route
 from sadik.api.http.problems import ProblemError
 from sadik.api.http.transfers import body_bytes
 from sadik.commands.client_errors import ClientErrors
@@ -17,7 +17,7 @@ from sadik.metrics import SECONDS, HistogramChild, Registry
 
 _METHODS: Final = ("GET", "HEAD", "PUT", "PATCH", "POST", "DELETE")
 _CLASSES: Final = ("1xx", "2xx", "3xx", "4xx", "5xx")
-_CLIENT_ROUTES: Final = (None, *OF_DATA, Route.BUCKETS, Route.BUCKET)
+_CLIENT_ROUTES: Final = (None, *DATA_ROUTES, Route.BUCKETS, Route.BUCKET)
 
 
 class HttpInstruments:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import cast
 
 from sadik.api.http.openapi_parts import BODY_ERRORS, JSON, Json, get_and_head, problems, reference, responses
-from sadik.api.http.paths import OF_DATA, Route
+from sadik.api.http.paths import DATA_ROUTES, Route
 from sadik.features.access.rights import Level
 
 
@@ -33,5 +33,5 @@ def add_refusals(document: Json) -> None:
         for method, permission in route.methods.items():
             if permission.level > Level.NONE:
                 operations[method.lower()]["responses"].update(problems("403"))
-            if route in OF_DATA:
+            if route in DATA_ROUTES:
                 operations[method.lower()]["responses"].update(problems("429"))

@@ -123,39 +123,39 @@ async def answer(
     """
     if administration is None:
         raise _no_cluster()
-    steer = partial(whole_node.steer, administration)
+    run_at_first_process = partial(whole_node.run_at_first_process, administration)
     match route:
         case Route.OVERVIEW | Route.HISTORY:
             if overview is None:
                 raise _no_cluster()
             return await overview.shared() if route is Route.OVERVIEW else overview.history.document()
         case Route.MEMBERS:
-            return await steer("members")
+            return await run_at_first_process("members")
         case Route.REMOVE:
             removal = decode(body, Removal)
             with conflicts():
-                return await steer("remove", removal.node)
+                return await run_at_first_process("remove", removal.node)
         case Route.LAYOUT:
-            return await steer("layout")
+            return await run_at_first_process("layout")
         case Route.TOKENS:
             return await administration.tokens()
         case Route.PLAN:
-            return await steer("plan", user.may(Right.READ_ALL))
+            return await run_at_first_process("plan", user.may(Right.READ_ALL))
         case Route.STAGE if query and (method, query) != ("DELETE", b"force=1"):
             raise InvalidRequest(f"{route.template} takes no query parameters, except force=1 with DELETE")
         case Route.STAGE if method == "DELETE":
             with conflicts():
-                return await steer("revert", bool(query))
+                return await run_at_first_process("revert", bool(query))
         case Route.STAGE:
-            return await steer("stage", msgspec.to_builtins(decode(body, Change)))
+            return await run_at_first_process("stage", msgspec.to_builtins(decode(body, Change)))
         case Route.COMMIT:
             order = decode(body, CommitOrder)
             with conflicts():
-                return await steer("commit", order.version, order.force, order.plan)
+                return await run_at_first_process("commit", order.version, order.force, order.plan)
         case Route.MOVES if method == "POST":
-            return await steer("limit_moves", decode(body, MovesOrder).bytes_per_second_max)
+            return await run_at_first_process("limit_moves", decode(body, MovesOrder).bytes_per_second_max)
         case Route.MOVES:
-            return await steer("moves")
+            return await run_at_first_process("moves")
         case Route.HINTS:
             return await whole_node.hints(administration)
         case Route.HINTS_WAIT:

@@ -84,7 +84,7 @@ class Route(Enum):
         self.methods = methods
 
 
-OF_DATA: Final = (
+DATA_ROUTES: Final = (
     *(Route.LINES, Route.KEYS, Route.VALUE),
     *(Route.COUNTER, Route.SET, Route.HASH, Route.SORTED_SET, Route.LIST),
 )

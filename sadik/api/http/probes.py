@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from typing import Final, cast
 
-from sadik.api.http.problems import ProblemError, answer_of, loading
+from sadik.api.http.problems import ProblemError, loading, raw_response
 
 CONNECTIONS_MAX: Final = 32
 """The most probe connections at one time. Their descriptors come from ``descriptors.RESERVE``."""
@@ -41,7 +41,7 @@ class Probes:
         self.linger_s = linger_s
         self.open = 0
         self._is_ready = is_ready
-        self._refusal = answer_of(refusal)
+        self._refusal = raw_response(refusal)
         self._on_refused = on_refused
 
     def refuse(self) -> bytes:
@@ -57,7 +57,7 @@ class Probes:
         if match is None or not _HEAD_END.search(head):
             return b""
         if match[2] == b"ready" and not self._is_ready():
-            answer = answer_of(loading())
+            answer = raw_response(loading())
         else:
             body = b'{"status":"ok"}' if match[2] == b"health" else b'{"status":"ready"}'
             answer = (

@@ -173,7 +173,7 @@ def _retry() -> dict[str, str]:
     return {"Retry-After": str(_RETRY_S)}
 
 
-def answer_of(problem: ProblemError) -> bytes:
+def raw_response(problem: ProblemError) -> bytes:
     """The bytes of a whole HTTP response with an error, for a connection that then closes."""
     body = document(problem)
     lines = [

@@ -14,7 +14,7 @@ from sadik.api.http.connection import ConnectionSet, HttpConnection
 from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.limits import HttpLimits
 from sadik.api.http.probes import ProbeConnection, Probes
-from sadik.api.http.problems import ProblemError, answer_of, busy
+from sadik.api.http.problems import ProblemError, busy, raw_response
 from sadik.api.http.typed_routes import CommandRunner
 from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from sadik.features.access.quotas import Quotas
     from sadik.features.operations.administration import Administration
 
-_TLS_REQUIRED: Final = answer_of(
+_TLS_REQUIRED: Final = raw_response(
     ProblemError(400, "ERR", "this node speaks TLS: ask it by https, and not by http")
 )
 

@@ -98,7 +98,7 @@ async def _changes_of(logins: Logins, order: UserOrder) -> tuple[dict[str, Any],
     if password is None and (order.new_password or order.action == "add"):
         password = generated["password"] = logins.draw()[0]
     if password is not None:
-        changes["password"] = await logins.keep_password(password.encode())
+        changes["password"] = await logins.hash_password(password.encode())
     if order.new_token:
         generated["token"], changes["token"] = logins.draw()
     return changes, generated

@@ -56,7 +56,7 @@ def serve(administration: Administration, about: StatusDocuments, registry: Regi
     processes.serve("leave", administration.leave)
 
 
-async def steer(administration: Administration, name: str, *arguments: object) -> Document:
+async def run_at_first_process(administration: Administration, name: str, *arguments: object) -> Document:
     """Run a request about members or layout at the node's first process.
 
     Each of an operator's requests may reach a different process. A commit must not miss the change that was

@@ -141,10 +141,10 @@ class RecentHistory:
         rows = self._rows[numbers % _ROWS] * is_known[:, None]
         times = rows[:, _TIMES:]
 
-        def curve(values: npt.NDArray[Any], is_there: npt.NDArray[np.bool_]) -> list[float | None]:
+        def curve(values: npt.NDArray[Any], must_be_visible: npt.NDArray[np.bool_]) -> list[float | None]:
             return [
                 value if there else None
-                for value, there in zip(values.tolist(), is_there.tolist(), strict=True)
+                for value, there in zip(values.tolist(), must_be_visible.tolist(), strict=True)
             ]
 
         has_requests = times.any(axis=1)

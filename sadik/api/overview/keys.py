@@ -51,6 +51,6 @@ def keys_of(layout: Layout, stored: Mapping[NodeId, Sequence[tuple[Copies, int]]
 @lru_cache(maxsize=64)
 def _replica_counts(layout: Layout, copies: Copies, nodes: frozenset[NodeId]) -> tuple[int, int]:
     """The number of partitions with a replica on ``nodes``, and the number of these replicas."""
-    is_there = np.array([name in nodes for name in layout.names], dtype=np.bool_)
-    replicas = is_there[owners_of(layout, copies)].sum(axis=1)
+    must_be_visible = np.array([name in nodes for name in layout.names], dtype=np.bool_)
+    replicas = must_be_visible[owners_of(layout, copies)].sum(axis=1)
     return int(np.count_nonzero(replicas)), int(replicas.sum())

@@ -34,7 +34,7 @@ from sadik.api.overview.refusals import cluster_refusals, node_refusals
 from sadik.api.overview.report import NodeReport, report
 from sadik.api.overview.sites import site_findings, sites_of
 from sadik.api.overview.summary import Predictions, exact_buckets, report_document, total
-from sadik.api.overview.troubles import TroubleLimits, troubles
+from sadik.api.overview.troubles import HealthLimits, troubles
 from sadik.api.overview.usage import bucket_documents, queue_documents
 from sadik.api.overview.whole_reports import whole_entries
 from sadik.api.resp.cluster_port import ClusterPort
@@ -192,7 +192,7 @@ class OverviewService:
             "troubles": troubles(
                 nodes,
                 moves,
-                TroubleLimits(
+                HealthLimits(
                     limits.clock_offset_max_ms, self._node.config.peers.hint_age_ms, limits.horizon_ms
                 ),
                 self._clock.wall_ms(),

@@ -18,7 +18,7 @@ from sadik.node.instruments import CoordinatorInstruments
 EVERY_S: Final = 1.0
 RATE_SAMPLES: Final = 10
 """Rates and percentiles cover this many seconds: few enough to follow changes, and enough for a p99."""
-LOOKS_MAX: Final = 60
+SAMPLES_MAX: Final = 60
 
 
 class RecentLoad(msgspec.Struct, frozen=True):
@@ -78,7 +78,7 @@ class CounterSampler:
         self._quorums = quorums
         self._requests = requests
         self._errors = errors
-        self._samples: deque[_CounterSample] = deque(maxlen=LOOKS_MAX + 1)
+        self._samples: deque[_CounterSample] = deque(maxlen=SAMPLES_MAX + 1)
         self._timer: asyncio.TimerHandle | None = None
         self.on_look: Callable[[], None] = lambda: None
 

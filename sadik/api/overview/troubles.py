@@ -88,7 +88,7 @@ _MINUTE_MS: Final = 60_000
 _DAY_MS: Final = 86_400_000
 
 
-class TroubleLimits(NamedTuple):
+class HealthLimits(NamedTuple):
     """The node's options that findings are measured against."""
 
     clock_offset_max_ms: int
@@ -99,7 +99,7 @@ class TroubleLimits(NamedTuple):
 def troubles(
     nodes: Sequence[Mapping[str, Any]],
     moves: Mapping[str, Any],
-    limits: TroubleLimits,
+    limits: HealthLimits,
     now_ms: int,
     replicas: int = 1,
     exact: Sequence[Mapping[str, Any]] = (),

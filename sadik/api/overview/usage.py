@@ -79,7 +79,7 @@ def longest_queues(node: FullNode) -> list[QueueLength]:
         (record,) = node.store.records([(bucket, key)]).values()
         # A deleted collection stays in the cache until its next use.
         if record.readable and record.view.kind == queue.kind and record.view.bottom <= queue.floor:
-            names = _shown(bucket.name), _shown(key)
+            names = _display_name(bucket.name), _display_name(key)
             if queue.kind == typed.LIST:
                 lengths.append(QueueLength(*names, "list", len(queue), []))
                 continue
@@ -95,11 +95,11 @@ def _groups(stream: kernel.CollectionIndex) -> list[GroupLag]:
         group, progress = name[len(streams.GROUPS) :], streams.merged_progress([value])
         unread = streams.ranks_of_ids(stream, progress.cursor + 1)
         pending = streams.ranks_under(stream, streams.group_prefix(group) + streams.BY_ID)
-        lags.append(GroupLag(_shown(group), streams.count_of(unread), streams.count_of(pending)))
+        lags.append(GroupLag(_display_name(group), streams.count_of(unread), streams.count_of(pending)))
     return lags
 
 
-def _shown(name: bytes) -> str:
+def _display_name(name: bytes) -> str:
     return quote(name[:_NAME_BYTES_MAX], safe="")
 
 

@@ -13,11 +13,11 @@ cdef int _PAUSE_CLIENTS_MIN, _SKIPPED_WAITS_MAX
 cdef class BatchWindow:
     cdef public object _timer
     cdef public dict awaited
-    cdef public double _usual_s
+    cdef public double _average_latency_s
     cdef object _turn, _has_others, _clock, _loop, _pause
     cdef bint _waits, _is_gathered
     cdef double _until_s
-    cdef long long _answered_ns, _pace_ns, _paced_since_ns, _paced_clients
+    cdef long long _answered_ns, _client_gap_ns, _sample_start_ns, _sample_clients
     cdef int _waits_to_skip, _waits_to_skip_next
     cdef public ReadyQueue ready_queue
     cdef public long long arrived_ns

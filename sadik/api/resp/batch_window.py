@@ -77,20 +77,20 @@ class BatchWindow:
         self._until_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self.awaited: dict[Hashable, int] = {}
-        self._usual_s = 0.0
+        self._average_latency_s = 0.0
         self._answered_ns = 0
         self._pause = pause
         # The estimated time between the arrivals of two clients' requests. It sets the length of a pause.
-        self._pace_ns = 0
+        self._client_gap_ns = 0
         # The start of the current wait, and the number of clients that it waits for. They give the next
         # sample of that estimate.
-        self._paced_since_ns = self._paced_clients = 0
+        self._sample_start_ns = self._sample_clients = 0
         self._waits_to_skip = 0
         self._waits_to_skip_next = 1
 
     def take(self) -> list[resp.ClientBuffer]:
         """Begin a turn, and return the client buffers with input."""
-        self._waits, self._paced_clients = False, 0
+        self._waits, self._sample_clients = False, 0
         if self.ready_queue.missing:
             # Slow clients must not delay the others.
             self._waits_to_skip = self._waits_to_skip_next
@@ -124,7 +124,7 @@ class BatchWindow:
         took_s = (now_ns - arrived_ns) / 1e9
         if requests is not None:
             self.awaited.pop(requests, None)
-            self._usual_s += (min(took_s, _GATHER_MAX_S) - self._usual_s) / 8
+            self._average_latency_s += (min(took_s, _GATHER_MAX_S) - self._average_latency_s) / 8
         elif took_s > self._answer_wait_s():
             # These clients are out of step with the others, so the next turn does not wait for them.
             return
@@ -142,7 +142,7 @@ class BatchWindow:
 
     def _answer_wait_s(self) -> float:
         """How long to wait for replies: about twice the usual latency. Earlier turns would be small."""
-        return min(max(_GATHER_S, 2 * self._usual_s), _GATHER_MAX_S)
+        return min(max(_GATHER_S, 2 * self._average_latency_s), _GATHER_MAX_S)
 
     def _awaits(self, now_ns: int) -> bool:
         """Whether replies are expected soon. Stops waiting for requests that are overdue."""
@@ -168,17 +168,19 @@ class BatchWindow:
     def _on_all_input(self) -> None:
         """Begin the turn: every client that it waits for has sent something."""
         self._waits_to_skip_next = max(self._waits_to_skip_next // 2, 1)
-        if self._paced_clients:
-            gap_ns = (monotonic_ns(self._clock) - self._paced_since_ns) // self._paced_clients
-            self._pace_ns = gap_ns if gap_ns < self._pace_ns else (3 * self._pace_ns + gap_ns) // 4
+        if self._sample_clients:
+            gap_ns = (monotonic_ns(self._clock) - self._sample_start_ns) // self._sample_clients
+            self._client_gap_ns = (
+                gap_ns if gap_ns < self._client_gap_ns else (3 * self._client_gap_ns + gap_ns) // 4
+            )
         self._end_wait()
 
     def _wait_for_clients(self, now_ns: int) -> None:
         self._wait(_GATHER_S)
         missing = self.ready_queue.missing
         if missing >= _PAUSE_CLIENTS_MIN and self._pause is not None:
-            self._paced_since_ns, self._paced_clients = now_ns, missing
-            if missing * self._pace_ns // 2 >= _PAUSE_MIN_NS:
+            self._sample_start_ns, self._sample_clients = now_ns, missing
+            if missing * self._client_gap_ns // 2 >= _PAUSE_MIN_NS:
                 self._loop.call_soon(self._pause_for_clients, missing + 1)
 
     def _pause_for_clients(self, missing_before: int) -> None:
@@ -187,7 +189,7 @@ class BatchWindow:
         Does nothing if none of them sent anything during the previous pause.
         """
         missing = self.ready_queue.missing
-        pause_ns = min(missing * self._pace_ns // 2, _PAUSE_MAX_NS)
+        pause_ns = min(missing * self._client_gap_ns // 2, _PAUSE_MAX_NS)
         if self._waits and _PAUSE_CLIENTS_MIN <= missing < missing_before and pause_ns >= _PAUSE_MIN_NS:
             self._pause(pause_ns / 1e9)  # type: ignore[misc]
             self._loop.call_soon(self._pause_for_clients, missing)

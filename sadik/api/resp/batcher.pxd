@@ -6,7 +6,7 @@ from sadik.api.resp.batch_window cimport BatchWindow
 from sadik.api.resp.pipelines cimport Pipelines
 from sadik.commands.instruments cimport RespInstruments
 from sadik.commands.request_queue cimport RequestQueue
-from sadik.commands.statistics cimport CommandFigures
+from sadik.commands.statistics cimport CommandStatistics
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native cimport resp
 from sadik.kernels.native.batch cimport Batch
@@ -21,7 +21,7 @@ cdef object _NEED_INPUT, _COMMAND, _SKIPPED
 cdef class BatchRuns(Runs):
     cdef public int64_t arrived_ns
     cdef public Py_ssize_t unanswered
-    cdef public bint in_flight, is_far
+    cdef public bint in_flight, is_cross_site
 
 
 @cython.final
@@ -52,7 +52,7 @@ cdef class Batcher:
     @cython.locals(instruments=RespInstruments)
     cpdef _answer_bucket(self, BatchRuns runs, Batch batch, numbers, bucket)
     @cython.locals(
-        instruments=RespInstruments, statistics=CommandFigures, took_ns=int64_t, took_us=int64_t,
+        instruments=RespInstruments, statistics=CommandStatistics, took_ns=int64_t, took_us=int64_t,
         total=int64_t, count=int64_t
     )
     cpdef _count(self, BatchRuns runs, counts)

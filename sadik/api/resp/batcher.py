@@ -82,13 +82,13 @@ class BatchRuns(resp.Runs):
         arrived_ns: Monotonic time at which the turn's first input came.
         unanswered: The number of runs without an answer.
         in_flight: The turn has ended before the last answer.
-        is_far: Some operations wait for another site.
+        is_cross_site: Some operations wait for another site.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.arrived_ns = self.unanswered = 0
-        self.in_flight = self.is_far = False
+        self.in_flight = self.is_cross_site = False
 
 
 class Batcher:
@@ -275,7 +275,7 @@ class Batcher:
         runs.unanswered = len(runs.lanes)
         runs.wait()
         begun_ns = monotonic_ns(self._clock)
-        runs.is_far = self._submit(batch, runs.stops, partial(self._answer, runs))
+        runs.is_cross_site = self._submit(batch, runs.stops, partial(self._answer, runs))
         took_us = (monotonic_ns(self._clock) - begun_ns) // 1000
         if self._instruments.slow_log.takes(took_us):
             self._log_slow(runs, batch, took_us)
@@ -284,7 +284,7 @@ class Batcher:
         if runs.unanswered:
             runs.in_flight = True
             # Requests with local quorums must not queue behind those that wait for another site.
-            if not runs.is_far:
+            if not runs.is_cross_site:
                 self.window.on_sent(runs)
                 self._queue.enter(runs, batch.count, batch.used + len(batch.values))
 
@@ -342,7 +342,7 @@ class Batcher:
         took_ns = monotonic_ns(self._clock) - runs.arrived_ns
         took_us = took_ns // 1000
         for name, count in counts:
-            statistics = instruments.figures[name]
+            statistics = instruments.command_stats[name]
             statistics.observe(took_us, count)
             total += count
         instruments.latency.observe(took_ns / 1e9, total)
@@ -352,11 +352,11 @@ class Batcher:
     ) -> None:
         """Finish answered runs, and resume the connections that have more work waiting."""
         runs.unanswered -= len(numbers)
-        if runs.in_flight and (runs.is_far or not runs.unanswered):
+        if runs.in_flight and (runs.is_cross_site or not runs.unanswered):
             self._queue.leave(runs)
             is_all = len(numbers) == len(runs.lanes)
             buffers = runs.lanes if is_all else [runs.lanes[number] for number in numbers]
-            awaited = None if runs.is_far else runs
+            awaited = None if runs.is_cross_site else runs
             self.window.on_answered(awaited, buffers, runs.arrived_ns, monotonic_ns(self._clock))
         for connection in needing_attention:
             if connection.queued_bytes and self._waking.is_timeout(connection.waited_ns, True):

@@ -31,7 +31,7 @@ from sadik.kernels import digest
 
 _HEAD_BYTES: Final = 512
 """The first key of some input is looked for only within this many bytes."""
-_REACH_BYTES: Final = 4096
+_LOOKAHEAD_BYTES: Final = 4096
 """A key is not marked if it recurs beyond this offset: too many commands would bypass the fast path."""
 _PAUSE_NS: Final = 500_000_000
 """The minimum time between two marks. One mark is not enough: redis-py reloads its map after five MOVED."""
@@ -76,8 +76,8 @@ class ClusterConnection(RespConnection):
         "_marks",
         "_own_slots",
         "_pipeline_ticks",
+        "_slow_path_until",
         "_tail",
-        "_watched",
         "port",
     )
 
@@ -96,7 +96,7 @@ class ClusterConnection(RespConnection):
         # The end of the last piece of input, because the text of a mark may begin there.
         self._tail = b""
         # The offset in the input stream up to which commands bypass the fast path.
-        self._watched = 0
+        self._slow_path_until = 0
 
     def begin(self, session: Session) -> None:
         session.cluster = self
@@ -147,7 +147,7 @@ class ClusterConnection(RespConnection):
 
     def _is_watching(self) -> bool:
         """True if the unparsed input may hold a command on a marked key."""
-        return self.buffer.received - self.buffer.buffered() < self._watched
+        return self.buffer.received - self.buffer.buffered() < self._slow_path_until
 
     def _is_drained(self) -> bool:
         """True if no input and no command waits. The next input then begins a new command."""
@@ -159,7 +159,7 @@ class ClusterConnection(RespConnection):
             if self.buffer.waiting:
                 # The client does not wait for its replies, so several commands come together by chance.
                 self._pipeline_ticks = max(self._pipeline_ticks - _OVERLAP_TICKS, 0)
-            elif data.find(_NEXT_COMMAND, 0, _REACH_BYTES) >= 0:
+            elif data.find(_NEXT_COMMAND, 0, _LOOKAHEAD_BYTES) >= 0:
                 self._pipeline_ticks = _PIPELINE_TICKS
             if not (self._own_slots and self._own_slots[digest.key_slot(key)]):
                 self._mark_if_foreign(key, data)
@@ -177,9 +177,9 @@ class ClusterConnection(RespConnection):
         slot_map, text = self.slot_map(), _search_text(key)
         self._own_slots = slot_map.own_slots
         # Two nodes with different maps could send a client back and forth.
-        if self._own_slots[slot] or not self.port.is_calm() or not self._is_drained():
+        if self._own_slots[slot] or not self.port.is_map_settled() or not self._is_drained():
             return
-        if data.find(text, _REACH_BYTES) < 0:
+        if data.find(text, _LOOKAHEAD_BYTES) < 0:
             self._marks[slot] = _MarkedSlot(slot_map.master_of(slot), now_ns, {text})
             self._marked_ns = now_ns
 
@@ -207,8 +207,8 @@ class ClusterConnection(RespConnection):
 
     def _watch(self, end: int) -> None:
         """Make the commands that begin before the input offset ``end`` bypass the fast path."""
-        if end > self._watched:
-            self._watched = end
+        if end > self._slow_path_until:
+            self._slow_path_until = end
             self.apply_session()
 
 

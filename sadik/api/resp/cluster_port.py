@@ -33,7 +33,7 @@ from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.routing import Rule
+from sadik.node.coordinator.routing import RoutingRule
 from sadik.settings import Address
 
 _ASK_MS: Final = 1000
@@ -93,7 +93,7 @@ class ClusterPort:
         self._linked_ms: dict[NodeId, int] = {}
         self._withdrawn: set[NodeId] = set()
         self._asking: StandingRequest[_PortRequest, bytes] | None = None
-        self._maps: dict[tuple[Rule, str, int | None, bytes], SlotMap] = {}
+        self._maps: dict[tuple[RoutingRule, str, int | None, bytes], SlotMap] = {}
         self._view: View | None = None
         self._degraded: object = None
         self._changed_ns = 0
@@ -124,7 +124,7 @@ class ClusterPort:
         targets, ranks = rule.targets, np.array(rule.ranks)
         partition = (properties.partition or 0) if properties.together else None
         strong_bucket = self._exact.buckets.get(bucket)
-        order = None if strong_bucket is None else strong_bucket.owner_order
+        order = None if strong_bucket is None else strong_bucket.leader_order
         cache_key = (
             rule._replace(leader=None),
             host,
@@ -175,7 +175,7 @@ class ClusterPort:
             self._view, self._degraded = routes.view, degraded
             self._on_change()
 
-    def is_calm(self) -> bool:
+    def is_map_settled(self) -> bool:
         """True if the map has not changed for ``_MAP_SETTLE_NS``. The other nodes then have the same map."""
         self.look()
         return self._clock.monotonic_ns() - self._changed_ns >= _MAP_SETTLE_NS

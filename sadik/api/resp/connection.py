@@ -301,9 +301,9 @@ class RespConnection(asyncio.BaseProtocol):
         """Pause the connection's input for some seconds."""
         if not self.rests:
             self.rests = True
-            asyncio.get_running_loop().call_later(seconds, self._end_rest)
+            asyncio.get_running_loop().call_later(seconds, self._end_throttle)
 
-    def _end_rest(self) -> None:
+    def _end_throttle(self) -> None:
         self.rests = False
         if not self.buffer.waiting:
             self.resume()

@@ -27,7 +27,7 @@ _CLUSTER: Final = (
 
 
 @dataclass(slots=True)
-class ServerFacts:
+class ServerInfo:
     """Constants of a running server; ``resp_port`` is known once it listens."""
 
     node_id: str
@@ -55,7 +55,7 @@ def settings(config: NodeConfig) -> dict[str, str]:
 
 
 def sections(
-    server_info: ServerFacts,
+    server_info: ServerInfo,
     instruments: RespInstruments,
     node: FullNode,
     clients: int,
@@ -156,14 +156,14 @@ def sections(
                 f"usec_per_call={stats.microseconds / max(stats.calls, 1):.2f},"
                 f"rejected_calls={stats.rejected},failed_calls={stats.failed}"
             )
-            for name, stats in instruments.figures.items()
+            for name, stats in instruments.command_stats.items()
         },
         "Errorstats": error_counts(instruments, with_invented=False),
         "Latencystats": {
             f"latency_percentiles_usec_{name}": ",".join(
                 f"p{share:g}={stats.percentile(share / 100):.3f}" for share in (50, 99, 99.9)
             )
-            for name, stats in instruments.figures.items()
+            for name, stats in instruments.command_stats.items()
             if stats.calls
         },
         "Cluster": cluster,

@@ -87,7 +87,7 @@ class Monitors:
         self._peers: Peers | None = None
         self._wanted: set[Scope] = set()
         """The scopes that this node wants from the others."""
-        self._telling: StandingRequest[MonitorScopes, None] | None = None
+        self._scope_announcer: StandingRequest[MonitorScopes, None] | None = None
 
     def watches(self, bucket: bytes) -> bool:
         """Whether a monitor sees the commands in a bucket."""
@@ -100,8 +100,8 @@ class Monitors:
         sees_all = session.user.may(Right.OPERATE) and session.bucket in DATABASES
         self._monitors[session.id] = _Monitor(None if sees_all else session.bucket, bool(session.cluster))
         self._update()
-        if self._telling is not None:
-            await self._telling.until_told()
+        if self._scope_announcer is not None:
+            await self._scope_announcer.until_told()
         self._flush()
         session.is_monitor = True
 
@@ -114,8 +114,8 @@ class Monitors:
     def _update(self) -> None:
         """After the monitors have changed, update the other nodes, the executor's tap and the connections."""
         self._wanted = {monitor.scope for monitor in self._monitors.values() if not monitor.is_local}
-        if self._telling is not None:
-            self._telling.refresh()
+        if self._scope_announcer is not None:
+            self._scope_announcer.refresh()
         watched = {monitor.scope for monitor in self._monitors.values()}.union(*self._remote_scopes.values())
         if watched == self._watched:
             return
@@ -191,7 +191,7 @@ class Monitors:
         self._peers = peers
         peers.on_batch(Kind.MONITORED, self._on_lines)
         peers.watch(lambda peer: None, lambda node, reason: self._set_remote_scopes(node, set()))
-        self._telling = StandingRequest(
+        self._scope_announcer = StandingRequest(
             peers,
             Endpoint(peers, Kind.MONITOR, MonitorScopes, NoneType, self._on_scopes, timeout_ms=_TELL_MS),
             lambda node: MonitorScopes(sorted(self._wanted, key=repr)),
@@ -200,8 +200,8 @@ class Monitors:
 
     def stop(self) -> None:
         """Stop sending to other nodes."""
-        if self._telling is not None:
-            self._telling.stop()
+        if self._scope_announcer is not None:
+            self._scope_announcer.stop()
         for node in list(self._remote_scopes):
             self._set_remote_scopes(node, set())
 

@@ -100,7 +100,7 @@ class Pipelines:
         self._clock = clock
         # A batch of GETs has the same limit. A client must not be cut off for a single reply.
         self._reply_bytes_max = config.resp.output_bytes_max // 2
-        self._done, self._on_spent = self._answer, self._hold_back
+        self._done, self._on_spent = self._answer, self._on_budget_spent
 
     def run(
         self, commands: Sequence[ReceivedCommand], window: BatchWindow, arrived_ns: int, loading: bool
@@ -219,7 +219,9 @@ class Pipelines:
         for at in range(client.sent, pipeline.at):
             job = pipeline.jobs[at]
             if is_on or (
-                job.command is not None and job.command.confirms and not isinstance(job.reply, Failure)
+                job.command is not None
+                and job.command.changes_subscriptions
+                and not isinstance(job.reply, Failure)
             ):
                 parts.append(encode(job.reply, protocol))
         job = pipeline.jobs[-1]
@@ -239,16 +241,16 @@ class Pipelines:
             return False
         return pipeline.jobs[pipeline.at - 1].inner is None
 
-    def _hold_back(self, pipeline: Pipeline) -> None:
+    def _on_budget_spent(self, pipeline: Pipeline) -> None:
         """Send the replies so far, and run the remaining commands once the client has read them."""
         client = pipeline.owner
         data = self._encoded(pipeline, client)
         for job in pipeline.jobs[: pipeline.at]:
             if not isinstance(job.reply, Failure):
                 job.reply = None
-        self._executor.spawn(self._send_and_go_on(pipeline, client.connection, data))
+        self._executor.spawn(self._send_and_continue(pipeline, client.connection, data))
 
-    async def _send_and_go_on(self, pipeline: Pipeline, connection: RespConnection, data: bytes) -> None:
+    async def _send_and_continue(self, pipeline: Pipeline, connection: RespConnection, data: bytes) -> None:
         if self._is_long(pipeline, data):
             await connection.send_in_parts(data)
         else:
@@ -371,7 +373,7 @@ def _next_command(connection: RespConnection, buffer: resp.ClientBuffer) -> list
 
 
 def _confirms(command: Command | None) -> bool:
-    return command is not None and command.confirms
+    return command is not None and command.changes_subscriptions
 
 
 def _begins_subscriptions(pipeline: Pipeline) -> bool:

@@ -38,9 +38,9 @@ class ProcessSubscriptions:
         self._unsent: dict[NodeId, dict[Subscription, str]] = {}
         self._calling: set[NodeId] = set()
         # By process, an event that is set once the call with the latest change has ended.
-        self._told: dict[NodeId, asyncio.Event] = {}
+        self._synced: dict[NodeId, asyncio.Event] = {}
         self._next: dict[NodeId, asyncio.Event] = {}
-        self._theirs: dict[NodeId, dict[Subscription, str]] = {}
+        self._remote_subscriptions: dict[NodeId, dict[Subscription, str]] = {}
         self._users: dict[tuple[int, bytes], Counter[str]] = {}
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
 
@@ -50,10 +50,12 @@ class ProcessSubscriptions:
             self._queue(process, subscription, user)
 
     def remove_process(self, process: NodeId) -> None:
-        self.take(process, [(subscription, "") for subscription in self._theirs.get(process, ())])
+        self.take(
+            process, [(subscription, "") for subscription in self._remote_subscriptions.get(process, ())]
+        )
         self._unsent.pop(process, None)
         self._next.pop(process, None)
-        if synced := self._told.pop(process, None):
+        if synced := self._synced.pop(process, None):
             synced.set()
 
     # This process's subscriptions.
@@ -65,17 +67,17 @@ class ProcessSubscriptions:
 
     @property
     def is_told(self) -> bool:
-        return all(synced.is_set() for synced in self._told.values())
+        return all(synced.is_set() for synced in self._synced.values())
 
     async def until_told(self, timeout_s: float) -> None:
         """Wait until all processes have the changes so far."""
-        for synced in list(self._told.values()):
+        for synced in list(self._synced.values()):
             await woken(synced, timeout_s)
 
     def _queue(self, process: NodeId, subscription: Subscription, user: str) -> None:
         self._unsent[process][subscription] = user
         if process not in self._next:
-            self._told[process] = self._next[process] = asyncio.Event()
+            self._synced[process] = self._next[process] = asyncio.Event()
         if process not in self._calling:
             self._calling.add(process)
             asyncio.get_running_loop().call_soon(self._flush, process)
@@ -102,7 +104,7 @@ class ProcessSubscriptions:
 
     def take(self, process: NodeId, changes: Iterable[Change]) -> None:
         """Apply the subscription changes that another process has sent."""
-        remote = self._theirs.setdefault(process, {})
+        remote = self._remote_subscriptions.setdefault(process, {})
         for subscription, user in changes:
             kind, name, _ = subscription
             users = self._users.setdefault((kind, name), Counter())

@@ -135,7 +135,7 @@ class PubSub:
         self._name, self._node = name, node_of(name)
         self._order = order or MessageOrder(name)
         self.before_forward = self._order.tell
-        self._has_untold_events = self.serves_sentinel = False
+        self._has_unannounced_events = self.serves_sentinel = False
         self.is_first: Callable[[NodeId, EventId], bool] = lambda node, event: True
         self.after_input = after_input
         self._subscribers: set[int] = set()
@@ -268,16 +268,16 @@ class PubSub:
     ) -> None:
         """Publish a keyspace event of a key."""
         self._publish(PublishedMessage(channel, message, bucket, slot=digest.key_slot(key), ending=ending), 0)
-        if self.has_listeners and not self._has_untold_events:
-            self._has_untold_events = True
-            asyncio.get_running_loop().call_soon(self._tell_of_events)
+        if self.has_listeners and not self._has_unannounced_events:
+            self._has_unannounced_events = True
+            asyncio.get_running_loop().call_soon(self._announce_events)
 
-    def _tell_of_events(self) -> None:
+    def _announce_events(self) -> None:
         """Send all nodes the sequence number of this turn's last event.
 
         One of them may be the next coordinator of the keys, and its events must not overtake these.
         """
-        self._has_untold_events = False
+        self._has_unannounced_events = False
         self._order.tell_all()
 
     @property

@@ -38,7 +38,7 @@ from sadik.ids import NodeId
 
 log = logging.getLogger("sadik.resp")
 
-_LOOK_S: Final = 0.025
+_POLL_S: Final = 0.025
 """While messages are held back, the interval at which the node checks for demoted nodes."""
 
 
@@ -79,10 +79,10 @@ class MessageOrder:
         self._latest: dict[str, int] = {}
         self._learned: dict[str, int] = {}
         # The linked nodes that know this node's own number, and those that know all of ``_latest``.
-        self._told_own: set[str] = set()
-        self._told_all: set[str] = set()
+        self._knows_own_number: set[str] = set()
+        self._knows_all_numbers: set[str] = set()
         self._held: dict[str, deque[_HeldMessage]] = {}
-        self._called: set[str] = set()
+        self._probed: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None
 
     def connect(self, peers: Peers) -> None:
@@ -104,8 +104,8 @@ class MessageOrder:
         """Return the sequence number for a new message of this node, and the numbers that it follows."""
         self._number = self._latest[self._node] = self._number + 1
         after, self._learned = self._learned, {}
-        self._told_own = set(receivers)
-        self._told_all = set(self._told_own)
+        self._knows_own_number = set(receivers)
+        self._knows_all_numbers = set(self._knows_own_number)
         return self._number, after
 
     def tell(self, node: NodeId) -> None:
@@ -113,14 +113,14 @@ class MessageOrder:
 
         The messages that those commands publish then follow all messages that this node knows of.
         """
-        if self._latest and node not in self._told_all and self._peers is not None:
-            self._told_own.add(node)
-            self._told_all.add(node)
+        if self._latest and node not in self._knows_all_numbers and self._peers is not None:
+            self._knows_own_number.add(node)
+            self._knows_all_numbers.add(node)
             self._peers.send(node, Kind.NUMBERS, 0, (encode(MessageNumbers(self._latest)),))
 
     def tell_all(self) -> None:
         """Send NUMBERS to the nodes that do not know the number of this node's latest message."""
-        for node in sorted(self._received.keys() - self._told_own):
+        for node in sorted(self._received.keys() - self._knows_own_number):
             self.tell(NodeId(node))
 
     # The receiver.
@@ -136,7 +136,7 @@ class MessageOrder:
         for node, number in numbers.items():
             if node in self._received and number > self._latest.get(node, 0):
                 self._latest[node] = self._learned[node] = number
-                self._told_all.clear()
+                self._knows_all_numbers.clear()
 
     def add(
         self, node: str, number: int, after: Mapping[str, int], deliver: Callable[[], object], *, waits: bool
@@ -161,12 +161,12 @@ class MessageOrder:
                 continue
             for messages in self._held.values():
                 self._ask_for(messages[0].after)
-            if self._called.intersection(self._received):
+            if self._probed.intersection(self._received):
                 break
             # No probe is in flight, so the numbers are wrong or their nodes cannot be asked. Deliver anyway.
             self._deliver_first(next(iter(self._held)))
         if self._held and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_LOOK_S, self._on_timer)
+            self._timer = asyncio.get_running_loop().call_later(_POLL_S, self._on_timer)
 
     def _release_of(self, node: str) -> bool:
         """Deliver a node's messages up to the first that must wait; False if there is none to deliver."""
@@ -191,7 +191,7 @@ class MessageOrder:
 
     def _ask_for(self, numbers: Mapping[str, int]) -> None:
         for node, number in numbers.items():
-            if self._received.get(node, number) < number and node not in self._called:
+            if self._received.get(node, number) < number and node not in self._probed:
                 assert self._peers is not None
                 done = partial(self._on_reply, node, max(number, self._latest.get(node, 0)))
                 try:
@@ -200,10 +200,10 @@ class MessageOrder:
                     self._peers.ask(NodeId(node), Kind.LISTEN, b"", self._timeout_ms, done)
                 except SadikError:
                     continue
-                self._called.add(node)
+                self._probed.add(node)
 
     def _on_reply(self, node: str, number: int, outcome: bytes | Exception) -> None:
-        self._called.discard(node)
+        self._probed.discard(node)
         self._give_up(node, number)
         self.release()
 

@@ -144,7 +144,7 @@ class Sentinel:
         self._cluster_id = ""
         self._linked: set[NodeId] = set()
         self._own_state: _State | None = None
-        self._telling: StandingRequest[_State, None] | None = None
+        self._state_sender: StandingRequest[_State, None] | None = None
         self._states: dict[NodeId, _State] = {}
         self._announced: dict[str, Choice] = {}
         self._ticker: asyncio.TimerHandle | None = None
@@ -163,11 +163,11 @@ class Sentinel:
         self._cluster_id = cluster_id
         peers.watch(self._on_link_up, self._on_link_down)
         timeout_ms = self._config.limits.request_timeout_ms
-        self._telling = StandingRequest(
+        self._state_sender = StandingRequest(
             peers,
             Endpoint(peers, Kind.SENTINEL, _State, NoneType, self._on_state, timeout_ms=timeout_ms),
             lambda node: self._own_state if node in self._linked else None,
-            self._on_told,
+            self._on_state_sent,
         )
 
     def open(self, port: int) -> None:
@@ -186,7 +186,7 @@ class Sentinel:
 
     def _has_handed_over(self) -> bool:
         me = node_of(self._me)
-        is_calling = self._telling is not None and self._telling.is_calling
+        is_calling = self._state_sender is not None and self._state_sender.is_calling
         return not is_calling and not any(
             choice.node == me and self.candidates(name).keys() - {me}
             for name, choice in self._announced.items()
@@ -196,8 +196,8 @@ class Sentinel:
         self._is_stopped = True
         for client in list(self.port_clients.values()):
             client.close()
-        if self._telling is not None:
-            self._telling.stop()
+        if self._state_sender is not None:
+            self._state_sender.stop()
         if self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
@@ -307,7 +307,7 @@ class Sentinel:
                 election.decide(self.candidates(name), others, now_ns)
             if election.choice is not None:
                 self._announce(name, election.choice)
-        self._tell_others(self._address if has_quorum else "")
+        self._broadcast_state(self._address if has_quorum else "")
         self._release_clients(has_quorum, now_ns)
 
     def _voters(self, name: str) -> Iterator[tuple[NodeId, _State]]:
@@ -375,13 +375,13 @@ class Sentinel:
 
     # Other nodes.
 
-    def _tell_others(self, address: str) -> None:
+    def _broadcast_state(self, address: str) -> None:
         choices = {name: election.choice for name, election in self._elections.items()}
         self._own_state = _State(address, self._local_to, choices, self.port)
-        if self._telling is not None:
-            self._telling.refresh()
+        if self._state_sender is not None:
+            self._state_sender.refresh()
 
-    def _on_told(self, node: NodeId, state: _State, outcome: Exception | None) -> None:
+    def _on_state_sent(self, node: NodeId, state: _State, outcome: Exception | None) -> None:
         if isinstance(outcome, InvalidRequest):
             # A node of an earlier version is no Sentinel.
             self._states.setdefault(node, _State())

@@ -23,7 +23,7 @@ HOLD_NS: Final = 10_000_000_000
 
 Otherwise the clients of an overloaded cluster would go from node to node.
 """
-MEET_NS: Final = 3_000_000_000
+LINK_WAIT_NS: Final = 3_000_000_000
 """How long a node waits for a link to a master that it knows only from another node's choice.
 
 After a network partition, the links return one by one. Without the wait, each side would vote the other's
@@ -80,7 +80,7 @@ class Election:
         """Adopt the choice of another node if it ranks higher than the current one."""
         if self.choice is None or remote.rank > self.choice.rank:
             self._choose(Choice(remote.epoch, remote.node, remote.address), now_ns)
-            self._awaited_until_ns = now_ns + MEET_NS
+            self._awaited_until_ns = now_ns + LINK_WAIT_NS
 
     def decide(
         self, candidates: Mapping[NodeId, Candidate], others: Mapping[NodeId, Choice | None], now_ns: int

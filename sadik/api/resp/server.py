@@ -83,7 +83,7 @@ class RespServer:
         *,
         clock: Clock,
         instruments: RespInstruments,
-        facts: information.ServerFacts,
+        facts: information.ServerInfo,
         certificates: Certificates | None = None,
         logins: Logins,
         quotas: Quotas | None = None,
@@ -102,7 +102,7 @@ class RespServer:
         if quotas is not None:
             quotas.on_change.subscribe(self._on_limits)
         self._clock = clock
-        self._facts = facts
+        self._server_info = facts
         self._certificates = certificates
         self._ipv6_only = config.ipv6_only
         self.budget = ClientBudget(node.store.memory, node.limit_hits)
@@ -177,7 +177,7 @@ class RespServer:
         """Listen; returns the bound address. Raises OSError when that is not possible."""
         bound = await self._listen(lambda: RespConnection(self), self.limits.listen)
         self._ticker = asyncio.get_running_loop().call_later(_TICK_S, self._tick)
-        self._facts.resp_port = bound.port
+        self._server_info.resp_port = bound.port
         if self.limits.sentinel is not None:
             self.sentinel.port = (
                 await self._listen(lambda: SentinelConnection(self, self._new_session), self.limits.sentinel)
@@ -204,7 +204,7 @@ class RespServer:
     async def share(self, port: SharedPort) -> None:
         """Also listen on the port that all processes of the node share. Raises OSError."""
         await self._add(Listener(lambda: RespConnection(self), self._certificates, _TLS_REQUIRED)).share(port)
-        self._facts.resp_port = port.address.port
+        self._server_info.resp_port = port.address.port
         self.sentinel.open(port.address.port)
 
     async def stop(self, grace_s: float) -> None:
@@ -421,7 +421,7 @@ class RespServer:
     def information(self) -> dict[str, dict[str, str | int]]:
         """INFO sections in order: section name -> field -> value."""
         sections = information.sections(
-            self._facts,
+            self._server_info,
             self.instruments,
             self.node,
             len(self._connections),

@@ -52,7 +52,7 @@ class SlotMap:
         masters: The nodes that have a Redis Cluster port, including this node.
         degraded: Nodes that should not coordinate.
         partition: The partition of a ``together`` bucket. Its master gets all slots.
-        owner_order: For a strongly consistent bucket, each partition's replicas in order of leader
+        leader_order: For a strongly consistent bucket, each partition's replicas in order of leader
             preference.
     Attributes:
         masters: The nodes that are up, sorted by name.
@@ -69,9 +69,9 @@ class SlotMap:
         masters: Mapping[NodeId, Master],
         degraded: Collection[NodeId] = (),
         partition: int | None = None,
-        owner_order: npt.NDArray[np.uint16] | None = None,
+        leader_order: npt.NDArray[np.uint16] | None = None,
     ) -> None:
-        primaries = targets.primaries if owner_order is None else owner_order
+        primaries = targets.primaries if leader_order is None else leader_order
         up = {node for node, is_up in zip(view.nodes, view.up, strict=True) if is_up and node in masters}
         self.masters = [masters[node] for node in sorted({*up, me})]
         numbers = {master.node: number for number, master in enumerate(self.masters)}

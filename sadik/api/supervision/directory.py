@@ -88,7 +88,7 @@ class DataDirectory:
         """Release the lock in this process."""
         self._lock.release()
 
-    def note_born(self, number: int) -> None:
+    def note_opened(self, number: int) -> None:
         """Record that a process has opened its directory. Raises OSError."""
         self._listed |= {number} - {1}
         self._write()
@@ -113,7 +113,7 @@ class DataDirectory:
         files, root = self._files, self._root
         further = [directories.directory_of(root, number) for number in self.found]
         for path in (root, *further):
-            backup_mark.check_place(files, path)
+            backup_mark.check_location(files, path)
         if backup_mark.is_unchecked(files, root):
             for path in further:
                 if files.names(path) and not files.exists(f"{path}/{identity.FROM_BACKUP}"):

@@ -248,7 +248,7 @@ class Supervisor:
             return
         slot.has_opened = True
         try:
-            self._directory.note_born(slot.number)
+            self._directory.note_opened(slot.number)
         except OSError as error:
             # The directories themselves say which processes there are.
             log.warning("the list of processes cannot be stored: %s", error)

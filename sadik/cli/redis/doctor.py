@@ -19,7 +19,7 @@ from sadik.api.resp.commands.table import COMMANDS as TABLE
 from sadik.cli import tables
 from sadik.cli.backup import reporting_errors
 from sadik.cli.redis.scan import RedisScan
-from sadik.cli.redis.server import RedisSource, RedisSourceError, RedisUrl, figure_in, key_counts
+from sadik.cli.redis.server import RedisSource, RedisSourceError, RedisUrl, info_number, key_counts
 from sadik.cli.redis.survey import TOGETHER_ADVICE, KeySurvey
 from sadik.cli.session import people
 from sadik.client.replies import ErrorReply
@@ -116,7 +116,7 @@ def _examine(url: RedisUrl) -> tuple[str, Counter[str], list[Diagnosis]]:
         for address in redis.primaries() if info.get("cluster_enabled") == "1" else [url.address]:
             with closing(RedisSource(url, address)) as primary:
                 for name, statistics in primary.facts(b"commandstats").items():
-                    calls[name.removeprefix("cmdstat_")] += figure_in(statistics, "calls")
+                    calls[name.removeprefix("cmdstat_")] += info_number(statistics, "calls")
         if not (calls := +calls):
             raise redis.failure("has no statistics of commands in INFO commandstats")
         findings = [

@@ -55,11 +55,11 @@ class RedisImport:
         self._buckets: dict[int, bytes | None] = {}
         self._writer = KeyWriter(session, source.progress)
 
-    def run(self, *, checks_room: bool = True) -> bool:
+    def run(self, *, checks_capacity: bool = True) -> bool:
         """Import and report. Returns whether nothing was left out. Raises SadikError."""
         writer = self._writer
         with writer.running():
-            source = self._checked_keys() if checks_room else self._keys()
+            source = self._checked_keys() if checks_capacity else self._keys()
             for database, keys in groupby(source, attrgetter("db")):
                 if (bucket := self._bucket_of(database)) is not None:
                     writer.write(Destination(bucket, database), self._encoded(keys))
@@ -112,12 +112,12 @@ class RedisImport:
             yield from sample
             raise
         if survey.size / fraction > _SAMPLE_BYTES // 8:
-            self._check_room(survey, fraction)
+            self._check_capacity(survey, fraction)
         while sample:
             yield sample.popleft()
         yield from keys
 
-    def _check_room(self, sample: KeySurvey, fraction: float) -> None:
+    def _check_capacity(self, sample: KeySurvey, fraction: float) -> None:
         try:
             overview, layout = map(self._session.remote.get, ("/v1/overview", "/v1/layout"))
         except RemoteError:

@@ -172,7 +172,7 @@ class RedisSource:
         return slots
 
 
-def figure_in(line: str, name: str) -> int:
+def info_number(line: str, name: str) -> int:
     """One number of a line of INFO such as ``keys=3,expires=0``; 0 if the line lacks it."""
     text = dict(part.partition("=")[::2] for part in line.split(",")).get(name, "")
     return int(text) if text.isdecimal() else 0
@@ -181,7 +181,7 @@ def figure_in(line: str, name: str) -> int:
 def key_counts(info: dict[str, str]) -> dict[int, int]:
     """The number of keys in each database that INFO lists."""
     lines = {name[2:]: line for name, line in info.items() if name.startswith("db")}
-    return {int(number): figure_in(line, "keys") for number, line in lines.items() if number.isdecimal()}
+    return {int(number): info_number(line, "keys") for number, line in lines.items() if number.isdecimal()}
 
 
 def _reason(error: OSError) -> str:

@@ -199,7 +199,7 @@ async def _pop_list(
     async def put_back(key: bytes, values: Sequence[bytes]) -> bool:
         return await _put_back(call, [end[:1] + b"PUSH", key, *reversed(values)])
 
-    if (reply := call.job.unwanted) is not None:
+    if (reply := call.job.undelivered_reply) is not None:
         values = [reply[1]] if isinstance(reply[1], bytes) else reply[1]
         return NO_ARRAY if await put_back(reply[0], values) else reply
     pops = Pops(pop_any, partial(step, b"LLEN"), put_back)

@@ -20,7 +20,7 @@ _MISSING: Final = "ERR missing FIELDS argument"
 _NO_COUNT: Final = "ERR FIELDS requires at least numfields and one field argument"
 
 
-class FieldPlaces:
+class FieldPositions:
     """The positions of some fields among the arguments. Compiled, this costs far less than a ``range``."""
 
     def __init__(self, start: int, count: int, step: int) -> None:
@@ -29,9 +29,9 @@ class FieldPlaces:
     def at(self, number: int) -> int:
         return self.start + number * self.step
 
-    def after(self, count: int) -> FieldPlaces | None:
+    def after(self, count: int) -> FieldPositions | None:
         """Skip ``count`` fields. Returns the remaining fields, or None if no field remains."""
-        return FieldPlaces(self.at(count), self.count - count, self.step) if count < self.count else None
+        return FieldPositions(self.at(count), self.count - count, self.step) if count < self.count else None
 
 
 FieldArguments: TypeAlias = "tuple[FieldPlaces, bytes, int | None]"
@@ -50,7 +50,7 @@ def first_field(words: list[bytes]) -> int:
     return len(words)
 
 
-def parse_fields(words: list[bytes]) -> FieldPlaces:
+def parse_fields(words: list[bytes]) -> FieldPositions:
     """The positions of the fields in ``key FIELDS numfields field [field ...]``."""
     if option_word(words[2]) != b"FIELDS":
         raise CommandError("ERR Mandatory argument FIELDS is missing or not at the right position")
@@ -59,7 +59,7 @@ def parse_fields(words: list[bytes]) -> FieldPlaces:
         raise CommandError(refusal)
     if count != len(words) - 4:
         raise CommandError("ERR The `numfields` parameter must match the number of arguments")
-    return FieldPlaces(4, count, 1)
+    return FieldPositions(4, count, 1)
 
 
 def parse_hexpire(words: list[bytes], unit: bytes, now_ms: int) -> FieldArguments:
@@ -73,7 +73,7 @@ def parse_hexpire(words: list[bytes], unit: bytes, now_ms: int) -> FieldArgument
                 raise CommandError(_TWICE)
             if at + 2 >= len(words):
                 raise CommandError(_NO_COUNT)
-            positions = _places(words, at, 1, "ERR Parameter `numFields` should be greater than 0")
+            positions = _field_positions(words, at, 1, "ERR Parameter `numFields` should be greater than 0")
             at = positions.at(positions.count)
         elif word in (b"NX", b"XX", b"GT", b"LT"):
             has_several |= condition not in (b"", word)
@@ -99,7 +99,7 @@ def parse_options(words: list[bytes], now_ms: int, has_values: bool) -> FieldArg
                 raise CommandError(_TWICE)
             if at + 1 == len(words):
                 raise CommandError(_NO_COUNT)
-            positions = _places(words, at, 1 + has_values, "ERR invalid number of fields")
+            positions = _field_positions(words, at, 1 + has_values, "ERR invalid number of fields")
             at = positions.at(positions.count)
         elif word in UNITS or word == without_time:
             if has_timer:
@@ -119,14 +119,14 @@ def parse_options(words: list[bytes], now_ms: int, has_values: bool) -> FieldArg
     return positions, condition, when
 
 
-def _places(words: list[bytes], at: int, step: int, refusal: str) -> FieldPlaces:
+def _field_positions(words: list[bytes], at: int, step: int, refusal: str) -> FieldPositions:
     """The positions of the fields that follow the keyword FIELDS at position ``at``."""
     count = parse_integer(words[at + 1], refusal)
     if not 0 < count <= _COUNT_MAX:
         raise CommandError(refusal)
     if at + 2 + count * step > len(words):
         raise CommandError("ERR wrong number of arguments")
-    return FieldPlaces(at + 2, count, step)
+    return FieldPositions(at + 2, count, step)
 
 
 def _time(words: list[bytes], at: int, unit: bytes, now_ms: int) -> int:

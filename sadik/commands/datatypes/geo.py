@@ -68,7 +68,7 @@ def _option_count(arguments: list[bytes]) -> int:
     return at - 2
 
 
-def _parse_places(arguments: list[bytes]) -> tuple[frozenset[bytes], list[Point]]:
+def _parse_locations(arguments: list[bytes]) -> tuple[frozenset[bytes], list[Point]]:
     """The options and the points of a GEOADD."""
     first = 2 + _option_count(arguments)
     words = frozenset([option_word(word) for word in arguments[2:first]])
@@ -77,16 +77,16 @@ def _parse_places(arguments: list[bytes]) -> tuple[frozenset[bytes], list[Point]
     return words, [parse_point(arguments[at], arguments[at + 1]) for at in range(first, len(arguments), 3)]
 
 
-def _check_places(arguments: list[bytes]) -> RequestOptions:
+def _check_locations(arguments: list[bytes]) -> RequestOptions:
     """Reject an invalid GEOADD before it is split into parts. One with a single location is never split."""
     if len(arguments) > 5:
-        _parse_places(arguments)
+        _parse_locations(arguments)
     return DEFAULT
 
 
 def geoadd(call: Call) -> Reply:
     """GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]: as ZADD."""
-    words, points = _parse_places(call.arguments)
+    words, points = _parse_locations(call.arguments)
     check_kind(call.record, typed.SORTED)
     return put_scores(call, words, [score_at(point) for point in points])
 
@@ -132,7 +132,7 @@ ROWS: Final = (
         *("geoadd", -5, ("write", "denyoom"), "3.2.0", "Writes places.", geoadd),
         elements=(4, 3),
         combine=sum_replies,
-        options=_check_places,
+        options=_check_locations,
         skipped=_option_count,
     ),
     _row("geopos", -2, _READ, "3.2.0", "Longitude and latitude of places.", geopos, combine=mget_reply),

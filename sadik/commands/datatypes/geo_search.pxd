@@ -31,7 +31,7 @@ cdef class GeoSearch:
     @cython.locals(first=Py_ssize_t, stop=Py_ssize_t, passed=Py_ssize_t, page=list)
     cdef list _next_page(self, CollectionIndex collection)
     cdef _stored(self, tuple hit)
-    cdef _shown(self, tuple hit, protocol)
+    cdef _hit_reply(self, tuple hit, protocol)
 
 
 cpdef _order_at(CollectionIndex collection, rank)

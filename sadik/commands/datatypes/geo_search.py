@@ -158,7 +158,7 @@ class GeoSearch:
                 return Computation(self._steps(collection, [hits], protocol))(call)
         if self._destination is not None:
             return Replacement(self._destination, typed.SORTED, [self._stored(hit) for hit in hits])(call)
-        return Encoded(encode([self._shown(hit, protocol) for hit in hits], protocol))
+        return Encoded(encode([self._hit_reply(hit, protocol) for hit in hits], protocol))
 
     def _steps(
         self, collection: kernel.CollectionIndex, runs: list[list[Hit]], protocol: int
@@ -174,7 +174,7 @@ class GeoSearch:
             return Replacement(self._destination, typed.SORTED, (self._stored(hit) for hit in hits))
         parts = []
         while True:
-            part = [self._shown(hit, protocol) for hit in islice(hits, _STEP)]
+            part = [self._hit_reply(hit, protocol) for hit in islice(hits, _STEP)]
             parts.append(encode(part, protocol))
             if len(part) < _STEP:
                 return reply_handler(Encoded(join(parts)))
@@ -222,7 +222,7 @@ class GeoSearch:
         distance, score, name = hit
         return name, pack(distance / self._unit_m if self._stores_distances else score)
 
-    def _shown(self, hit: Hit, protocol: int) -> Reply:
+    def _hit_reply(self, hit: Hit, protocol: int) -> Reply:
         distance, score, name = hit
         details: list[Reply] = []
         if b"WITHDIST" in self._given:

@@ -16,7 +16,7 @@ from sadik.commands.arguments import check_value_bytes, default_expiry_ms
 from sadik.commands.call import ELEMENT_BYTES_MAX, Call, long_element_error
 from sadik.commands.command import Command, Handler, Partial
 from sadik.commands.datatypes.field_arguments import (
-    FieldPlaces,
+    FieldPositions,
     first_field,
     parse_fields,
     parse_hexpire,
@@ -71,31 +71,31 @@ def _change_expiry(call: Call, field: Record, when: int) -> int:
     return _CHANGED
 
 
-def _check_names(call: Call, positions: FieldPlaces) -> None:
+def _check_names(call: Call, positions: FieldPositions) -> None:
     for number in range(positions.count):
         if len(call.arguments[positions.at(number)]) > ELEMENT_BYTES_MAX:
             raise long_element_error()
 
 
-def _fields(call: Call, positions: FieldPlaces, size: int = 0) -> tuple[list[Record], int]:
+def _fields(call: Call, positions: FieldPositions, size: int = 0) -> tuple[list[Record], int]:
     """Open the records of the fields of one part. Returns them, and ``size`` plus their bytes."""
     transaction, fields = call.transaction, []
     for number in range(min(positions.count, _PART_FIELDS)):
         field = transaction.element(call.record, typed.HASH, call.arguments[positions.at(number)])
         if size and size + len(field.stored) > transaction.read_bytes_max:
-            raise transaction.store.too_much()
+            raise transaction.store.read_limit_error()
         size += len(field.stored)
         fields.append(field)
     return fields, size
 
 
-def _for_each(call: Call, positions: FieldPlaces, each: FieldHandler) -> Reply:
+def _for_each(call: Call, positions: FieldPositions, each: FieldHandler) -> Reply:
     """An array with the result of ``each`` for each field."""
     _check_names(call, positions)
     return _for_part(positions, each, 0, call)
 
 
-def _for_part(positions: FieldPlaces, each: FieldHandler, size: int, call: Call) -> Reply:
+def _for_part(positions: FieldPositions, each: FieldHandler, size: int, call: Call) -> Reply:
     check_kind(call.record, typed.HASH)
     mark = len(call.transaction.log)
     fields, size = _fields(call, positions, size)
@@ -167,7 +167,11 @@ def hsetex(call: Call) -> Reply:
 
 
 def _set_if(
-    positions: FieldPlaces, unchecked: FieldPlaces | None, must_exist: bool, when: int | None, call: Call
+    positions: FieldPositions,
+    unchecked: FieldPositions | None,
+    must_exist: bool,
+    when: int | None,
+    call: Call,
 ) -> Reply:
     """One part of HSETEX. It checks FNX or FXX for the ``unchecked`` fields first, and then writes."""
     check_kind(call.record, typed.HASH)

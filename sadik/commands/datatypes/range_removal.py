@@ -63,7 +63,7 @@ def sweep(
     total = sum(stop - first for first, stop in spans)
     if stage is RemovalProgress.OVER or total <= least:
         return None, RemovalProgress.OVER
-    latest, counts = _highest_floor(call, collection), [0] * len(spans)
+    latest, counts = _max_clear_timestamp(call, collection), [0] * len(spans)
     if not latest:
         return None, RemovalProgress.OVER
     for at, (first, stop) in enumerate(spans):
@@ -78,7 +78,7 @@ def sweep(
         # The surviving entries are newer, but the stream's state records before the range may be old.
         spans, total = [(spans[0][0], len(collection))], len(collection) - spans[0][0]
     may_renew = stage is RemovalProgress.NEW and total > MANY and 0 < len(collection) - total <= PART_ELEMENTS
-    if may_renew and _is_only_writer(call, collection) and _renew(call, collection, spans):
+    if may_renew and _is_only_writer(call, collection) and _rewrite_survivors(call, collection, spans):
         return counts, RemovalProgress.RENEWED
     return None, RemovalProgress.OVER
 
@@ -93,7 +93,7 @@ def _is_only_writer(call: Call, collection: kernel.CollectionIndex) -> bool:
     )
 
 
-def _renew(call: Call, collection: kernel.CollectionIndex, spans: Sequence[Ranks]) -> bool:
+def _rewrite_survivors(call: Call, collection: kernel.CollectionIndex, spans: Sequence[Ranks]) -> bool:
     """Rewrite the elements outside of ``spans``. Returns False if they are too large for one commit."""
     edges, size, survivors = [0, *(rank for span in spans for rank in span), len(collection)], 0, []
     for first, stop in zip(edges[::2], edges[1::2], strict=True):
@@ -107,7 +107,7 @@ def _renew(call: Call, collection: kernel.CollectionIndex, spans: Sequence[Ranks
     return True
 
 
-def _highest_floor(call: Call, collection: kernel.CollectionIndex) -> int:
+def _max_clear_timestamp(call: Call, collection: kernel.CollectionIndex) -> int:
     """The highest clear timestamp that is safe to write; 0 if none is."""
     if call.record.is_foreign or not collection.is_whole:
         return 0

@@ -155,7 +155,7 @@ async def smove_in_two_writes(call: Call) -> Reply:
     _, source, destination, member = call.arguments
     if call.replication.is_linearizable:
         raise cross_slot_error(call, "both sets", "; nothing was done")
-    async with call.server.waiting.turn_of(call.session.bucket, source, member):
+    async with call.server.waiting.lock_for(call.session.bucket, source, member):
         if not await run(call, b"SISMEMBER", source, member):
             return 0
         added = await run(call, b"SADD", destination, member)

@@ -4,7 +4,7 @@ cimport cython
 @cython.final
 cdef class LengthTable:
     cdef bytes _short, _long
-    cdef object _places, _ones, _block_rows
+    cdef object _match_masks, _ones, _block_rows
     cdef list _first_rows, _last_block
     cdef bint _is_swapped
 

@@ -39,7 +39,7 @@ class LengthTable:
     def __init__(self, first: bytes, second: bytes) -> None:
         self._is_swapped = len(first) > len(second)
         self._short, self._long = (second, first) if self._is_swapped else (first, second)
-        self._places = OnDemand(partial(_places_of, self._long))
+        self._match_masks = OnDemand(partial(_match_mask, self._long))
         self._block_rows = max(_BLOCK_CELLS // (len(self._long) + 1), 1)
         self._ones = _ones(len(self._long))
         self._first_rows = [self._ones]
@@ -59,7 +59,7 @@ class LengthTable:
         row, start = self._first_rows[block], block * self._block_rows
         rows = [row]
         for byte in self._short[start : start + self._block_rows]:
-            matches = row & self._places[byte]
+            matches = row & self._match_masks[byte]
             row = ((row + matches) | (row ^ matches)) & self._ones
             rows.append(row)
         return rows
@@ -102,7 +102,7 @@ def _ones(count: int) -> int:
     return (1 << count) - 1
 
 
-def _places_of(text: bytes, byte: int) -> int:
+def _match_mask(text: bytes, byte: int) -> int:
     """An integer whose bit i is set if ``text[i]`` is that byte."""
     return int(text.translate(b"0" * byte + b"1" + b"0" * (255 - byte))[::-1], 2)
 

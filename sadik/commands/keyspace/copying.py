@@ -172,7 +172,7 @@ async def _rename(call: Call, *options: bytes) -> bool:
         context = await run(call, b"SADIK.COPY", old, new, *options)
         if context is None:
             return False
-        with source.doubting(BOTH_KEYS_MAY_EXIST):
+        with source.reporting_unknown_outcome(BOTH_KEYS_MAY_EXIST):
             deleted = await run(call, b"SADIK.DEL", old, context)
             if deleted is not None or await run(call, b"TYPE", old) in _VALUES:
                 return True

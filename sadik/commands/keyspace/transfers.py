@@ -42,7 +42,7 @@ class TransferEnd:
         )
 
     @contextmanager
-    def doubting(self, state: str) -> Iterator[None]:
+    def reporting_unknown_outcome(self, state: str) -> Iterator[None]:
         """Extend any error to say that the outcome is unknown, and what ``state`` the keys are in."""
         try:
             yield
@@ -72,7 +72,7 @@ class TransferEnd:
         pages = _joined(self._key, pages)
         if await self._run(command, encode(pages[0]), *(() if replaces else (b"NX",))) is None:
             return False
-        with self.doubting(_INCOMPLETE):
+        with self.reporting_unknown_outcome(_INCOMPLETE):
             for page in pages[1:]:
                 await self._run(command, encode(page))
         return True
@@ -86,7 +86,7 @@ class TransferEnd:
         If a client has changed or removed an element meanwhile, the copy gets the same change, as if it had
         preceded the move. A string that has changed stays. Its copy is then removed, and the result is False.
         """
-        with self.doubting(BOTH_KEYS_MAY_EXIST):
+        with self.reporting_unknown_outcome(BOTH_KEYS_MAY_EXIST):
             if pages[0].kind:
                 if not await self._remove_elements(pages, copy) and pages[0].kind == typed.STREAM:
                     await self._move_rest(copy)

@@ -20,7 +20,7 @@ cdef class Interpreter:
     @cython.locals(size=Py_ssize_t, items=list)
     cdef tuple _items(self, list reply)
     @cython.locals(used=Py_ssize_t, wanted=Py_ssize_t)
-    cdef _make_room(self, Py_ssize_t size)
+    cdef _reserve_memory(self, Py_ssize_t size)
 
 
 @cython.locals(texts=list, at=Py_ssize_t)

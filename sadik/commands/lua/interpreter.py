@@ -141,12 +141,12 @@ class Interpreter:
     def limit_memory(self, bytes_max: int) -> None:
         """Set the memory of the next runs, and free the garbage of a large one."""
         self._bytes_max = bytes_max
-        self._make_room(0)
+        self._reserve_memory(0)
         self._limit(bytes_max // 1024)
 
     def compile(self, name: bytes, source: bytes) -> str | None:
         """Keep a script under a name. Returns the compiler's error, or None."""
-        self._make_room(len(source))
+        self._reserve_memory(len(source))
         failure = self._compile(name, source)
         return None if failure is None else failure.decode("latin-1")
 
@@ -169,7 +169,7 @@ class Interpreter:
             size += len(word) + 64
         for word in arguments:
             size += len(word) + 64
-        self._make_room(size)
+        self._reserve_memory(size)
         self._host, self._host_call, self._failure = host, host.call, None
         self._protocol, self._begun_ns = 2, self._now_ns()
         try:
@@ -195,7 +195,7 @@ class Interpreter:
 
     def overtime(self) -> str | None:
         """The timeout error if the current run has exceeded its time, or None."""
-        self._make_room(0)
+        self._reserve_memory(0)
         return self._too_long if self._is_late() else None
 
     def _load(self, name: str, *arguments: Any) -> Any:
@@ -203,7 +203,7 @@ class Interpreter:
         text = Path(__file__).with_name(f"{name}.lua").read_bytes()
         return self._lua.eval("assert(loadstring(...))", text, f"={name}".encode())(*arguments)
 
-    def _make_room(self, size: int) -> None:
+    def _reserve_memory(self, size: int) -> None:
         """Allow Lua the memory of one run and ``size`` more bytes, beyond its present use.
 
         Call this before passing a value to Lua: an allocation failure at that point would abort the process.
@@ -244,12 +244,12 @@ class Interpreter:
         if reply is OK:
             return None, _OK
         if isinstance(reply, bytes):
-            self._make_room(len(reply))
+            self._reserve_memory(len(reply))
             return reply if len(reply) <= _LONG_BYTES else (reply, _AS_IS)
         if isinstance(reply, list) and (items := self._items(reply)) is not None:
             return items
         text = encode(reply, self._protocol)
-        self._make_room(len(text))
+        self._reserve_memory(len(text))
         return text, _RESP
 
     def _items(self, reply: list[Reply]) -> tuple[object, ...] | None:
@@ -265,7 +265,7 @@ class Interpreter:
             if not isinstance(text, bytes) or (size := size + len(text)) > _LONG_BYTES:
                 return None
             items.append(text)
-        self._make_room(size)
+        self._reserve_memory(size)
         return tuple(items)
 
     def _set_protocol(self, protocol: int) -> None:
@@ -284,11 +284,11 @@ class Interpreter:
         self._host.keep_alive()  # type: ignore[union-attr]
 
     def _without_tail_calls(self, compiled: bytes) -> bytes:
-        self._make_room(len(compiled))
+        self._reserve_memory(len(compiled))
         return without_tail_calls(compiled)
 
     def _sha1(self, text: bytes) -> bytes:
-        self._make_room(0)
+        self._reserve_memory(0)
         return sha1(text)
 
     def _log(self, level: int, text: bytes) -> None:

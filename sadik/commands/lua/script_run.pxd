@@ -14,7 +14,7 @@ cdef Py_ssize_t _ASKS_BEFORE_GUESSING
 
 
 @cython.final
-cdef class Confinement:
+cdef class CommitScope:
     cdef Call _call
     cdef object _bucket, _first, _home, _outer
     cdef dict _groups
@@ -32,10 +32,10 @@ cdef class ScriptRun:
     cdef ScriptStore _scripts
     cdef Admission _admission
     cdef Session _session
-    cdef Confinement _confinement
+    cdef CommitScope _commit_scope
     cdef list _keys, _later, _lines
     cdef Py_ssize_t _used_first, _log_first, _size_max, _kept_bytes
-    cdef set _listed, _questions
+    cdef set _listed, _fetched_listings
     cdef dict _deferred_deletes, _last_replies
     cdef bint _read_only
 

@@ -52,7 +52,7 @@ _ASKS_BEFORE_GUESSING: Final = 2
 """After this many round trips to replicas, a script's runs guess missing values (``ScriptRun._guess``)."""
 
 
-class Confinement:
+class CommitScope:
     """Restricts a script or an EXEC to keys that can change in one commit (``commit_group``).
 
     In a strongly consistent bucket this applies to reads too, because only the records of one partition are
@@ -137,9 +137,9 @@ class ScriptRun:
         # The script's commands must change nothing in the client's session.
         self._session = self._scripts.session
         self._session.user, self._session.bucket = self._call.session.user, self._call.session.bucket
-        self._confinement = Confinement(call, keys[0] if keys else None)
+        self._commit_scope = CommitScope(call, keys[0] if keys else None)
         self._later: list[list[bytes]] = []
-        self._questions: set[Hashable] = set()
+        self._fetched_listings: set[Hashable] = set()
         self._kept_bytes = 0
         # Keys that KEYS, SCAN or RANDOMKEY has returned. They exist, so a delete need not read them.
         self._listed: set[bytes] = set()
@@ -154,16 +154,16 @@ class ScriptRun:
         """The script's reply. Raises ``CommandError`` if the script has failed."""
         call, job, transaction = self._call, self._call.job, self._call.transaction
         interpreter = self._scripts.interpreter
-        for key in () if self._confinement.is_free else self._keys:
-            self._confinement.claim(key)
+        for key in () if self._commit_scope.is_free else self._keys:
+            self._commit_scope.claim(key)
         savepoint = len(transaction.log)
         job.begun_ms = job.begun_ms or call.now_ms
         transaction.on_progress = self._check_progress
-        self._confinement.begin()
+        self._commit_scope.begin()
         try:
             reply, failed = interpreter.run(name, self._keys, arguments, self, call.session.protocol)
         finally:
-            self._confinement.end()
+            self._commit_scope.end()
             transaction.on_progress = None
             if self._lines:
                 self._write_lines()
@@ -226,12 +226,12 @@ class ScriptRun:
         if not command.uses_data:
             return self._call_keyless(nested)
         transaction = call.transaction
-        if nested.writes and not self._confinement.takes(nested.keys):
-            if command.name in _DELETES and not all(map(self._confinement.is_home, nested.keys)):
+        if nested.writes and not self._commit_scope.takes(nested.keys):
+            if command.name in _DELETES and not all(map(self._commit_scope.is_home, nested.keys)):
                 return self._delete(nested.keys)
             try:
                 for key in nested.keys if command.moves else nested.written:
-                    self._confinement.claim(key)
+                    self._commit_scope.claim(key)
             except CommandError as failure:
                 return refusal(failure)
         blanks = transaction.blanks
@@ -272,8 +272,8 @@ class ScriptRun:
             run = partial(call.server.executor.execute, self._session, [nested.arguments], is_part=True)
             request_key = self._session.protocol, *nested.arguments
             (reply,) = call.fetched(request_key, run)
-            if request_key not in self._questions:
-                self._questions.add(request_key)
+            if request_key not in self._fetched_listings:
+                self._fetched_listings.add(request_key)
                 self._check_kept([nested.arguments, reply])
             listed = unwrapped(reply)
             if isinstance(listed, list | bytes):
@@ -304,13 +304,13 @@ class ScriptRun:
         savepoint, on_key = len(transaction.log), transaction.on_key
         try:
             for key in keys:
-                is_listed = key in self._listed and not self._confinement.is_home(key)
+                is_listed = key in self._listed and not self._commit_scope.is_home(key)
                 transaction.is_blind, transaction.on_key = is_listed, None if is_listed else on_key
                 record = transaction.key(key)
                 if not record.changed if is_listed else record.exists:
                     count += 1
                     record.delete()
-                    if not self._confinement.is_home(key):
+                    if not self._commit_scope.is_home(key):
                         self._deferred_deletes[record] = None
         except Misrouted:
             raise

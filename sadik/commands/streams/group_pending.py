@@ -88,7 +88,7 @@ def _summary(group: ConsumerGroup) -> Reply:
 
 
 @dataclass
-class _ClaimTerms:
+class _ClaimOptions:
     """The options of XCLAIM and XAUTOCLAIM. A negative ``deliveries`` increments the delivery count."""
 
     consumer: bytes
@@ -100,7 +100,7 @@ class _ClaimTerms:
     ids_only: bool = False
 
 
-def _claim_id(group: ConsumerGroup, number: int, terms: _ClaimTerms) -> tuple[list[Reply], bool]:
+def _claim_id(group: ConsumerGroup, number: int, terms: _ClaimOptions) -> tuple[list[Reply], bool]:
     """Claim the entries with an id. Returns their replies, and whether a deleted entry was pending."""
     with_id = group.pending_with(number)
     # Both sides of a network partition may have delivered an entry. The later delivery wins.
@@ -121,9 +121,9 @@ def _claim_id(group: ConsumerGroup, number: int, terms: _ClaimTerms) -> tuple[li
     return claimed, bool(latest)
 
 
-def _parse_claim(call: Call) -> tuple[list[int], _ClaimTerms]:
+def _parse_claim(call: Call) -> tuple[list[int], _ClaimOptions]:
     idle_ms = parse_integer(call.arguments[4], "ERR Invalid min-idle-time argument for XCLAIM")
-    terms, numbers = _ClaimTerms(call.arguments[3], idle_ms, call.now_ms), []
+    terms, numbers = _ClaimOptions(call.arguments[3], idle_ms, call.now_ms), []
     for text in call.arguments[5:]:
         try:
             numbers.append(parse_id(text))
@@ -167,17 +167,17 @@ def claim(call: Call) -> Reply:
     return _claim_part(numbers, 0, terms, call)
 
 
-def _claim_part(numbers: list[int], first: int, terms: _ClaimTerms, call: Call) -> Reply:
+def _claim_part(numbers: list[int], first: int, terms: _ClaimOptions, call: Call) -> Reply:
     group, stop = require_group(call, call.record, call.arguments[2]), first + PART_ELEMENTS
     claimed = [reply for number in numbers[first:stop] for reply in _claim_id(group, number, terms)[0]]
     group.touch(terms.consumer, bool(claimed))
     return Partial(claimed, partial(_claim_part, numbers, stop, terms)) if stop < len(numbers) else claimed
 
 
-def _parse_auto_claim(call: Call) -> tuple[int, int, _ClaimTerms]:
+def _parse_auto_claim(call: Call) -> tuple[int, int, _ClaimOptions]:
     """The first id, the count and the other options."""
     idle_ms = parse_integer(call.arguments[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")
-    terms, count = _ClaimTerms(call.arguments[3], idle_ms, call.now_ms), _CLAIMED_DEFAULT
+    terms, count = _ClaimOptions(call.arguments[3], idle_ms, call.now_ms), _CLAIMED_DEFAULT
     low, rest = parse_bound(call.arguments[5], False), iter(call.arguments[6:])
     for word in map(option_word, rest):
         if word == b"JUSTID":

@@ -55,8 +55,8 @@ class GroupTrim(NamedTuple):
                 group.release_all(id_in(entry[0]))
         if first >= stop or len(gone) >= most:
             return len(gone), None
-        return len(gone), self._replace(most=most - len(gone), low=number + 1).go_on
+        return len(gone), self._replace(most=most - len(gone), low=number + 1).continue_trim
 
-    def go_on(self, call: Call) -> Reply:
+    def continue_trim(self, call: Call) -> Reply:
         removed, rest = self.remove_part(call)
         return removed if rest is None else Partial(removed, rest)

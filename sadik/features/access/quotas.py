@@ -31,7 +31,7 @@ from sadik.features.access.users import UserRegistry
 from sadik.ids import NodeId
 from sadik.metrics.registry import Registry
 from sadik.node.background import BackgroundJob
-from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.node import Node
 from sadik.node.pace import Pace
@@ -46,11 +46,11 @@ _SHARE_MIN: Final = 0.5
 """The minimum share of time for the usage exchange. It is high, because limits matter most under load."""
 _REFILL_S: Final = 0.1
 """An exhausted quota refills for this long before requests pass again, because tiny batches are costly."""
-_FORGET_NS: Final = 5_000_000_000
+_DEMAND_EXPIRY_NS: Final = 5_000_000_000
 """The last reported demand of a node that has stopped reporting expires after this time."""
 _FULL_REPORT_EVERY: Final = 10
 """One in this many messages has all byte counts, because a message with only the changes may be lost."""
-_ROOM_MAX: Final = 1 << 30
+_REQUESTS_UNLIMITED: Final = 1 << 30
 _ALLOWANCES_MAX: Final = 1 << 16
 
 
@@ -177,16 +177,16 @@ class Allowance:
         limits_requests: One of the quotas limits the request rate.
     """
 
-    __slots__ = ("_clock", "_count", "_quotas", "_rated", "limits_requests")
+    __slots__ = ("_clock", "_count", "_quotas", "_rate_limited", "limits_requests")
 
     def __init__(
         self, quotas: Sequence[Quota], clock: Clock, count: Callable[[Quota, str, int], None]
     ) -> None:
         self._quotas = quotas
-        self._rated = [quota for quota in quotas if quota.requests_max]
+        self._rate_limited = [quota for quota in quotas if quota.requests_max]
         self._clock = clock
         self._count = count
-        self.limits_requests = bool(self._rated)
+        self.limits_requests = bool(self._rate_limited)
 
     @property
     def is_full(self) -> bool:
@@ -196,7 +196,9 @@ class Allowance:
     def room(self) -> int:
         """Return the number of requests that the token buckets admit now."""
         now_ns = self._clock.monotonic_ns()
-        return max(0, int(min((quota.left(now_ns) for quota in self._rated), default=_ROOM_MAX)))
+        return max(
+            0, int(min((quota.left(now_ns) for quota in self._rate_limited), default=_REQUESTS_UNLIMITED))
+        )
 
     def take(self, count: int = 1, *, grows: bool = False) -> None:
         """Admit ``count`` requests and charge them to the quotas. Raises the same errors as ``check``."""
@@ -223,15 +225,15 @@ class Allowance:
 
     def charge(self, count: int) -> None:
         """Charge admitted requests to the quotas."""
-        for quota in self._rated:
+        for quota in self._rate_limited:
             quota.take(count)
 
     def refuse(self, count: int) -> TooManyRequests:
         """Record rate-limited requests in the demand and in the metrics, and return their error."""
-        for quota in self._rated:
+        for quota in self._rate_limited:
             quota.asked += count
         now_ns = self._clock.monotonic_ns()
-        exhausted = min(self._rated, key=lambda quota: quota.left(now_ns))
+        exhausted = min(self._rate_limited, key=lambda quota: quota.left(now_ns))
         self._count(exhausted, "requests", count)
         return exhausted.throttled()
 
@@ -297,7 +299,7 @@ class Quotas:
             return {}
         use = {}
         if quota.requests_max:
-            use["requests_per_second"] = round(quota.wanted + sum(self._wanted_elsewhere(key)))
+            use["requests_per_second"] = round(quota.wanted + sum(self._remote_demands(key)))
         if quota.bytes_max:
             use["bytes"] = quota.held
         return {"use": use}
@@ -344,7 +346,11 @@ class Quotas:
             if limits[1]:
                 quota = self._quotas[b"b" + name]
                 slack = (
-                    _VOLATILE_SLACK if keeps_some_keys(properties) else math.inf if properties.evict else 1.0
+                    _VOLATILE_SLACK
+                    if evicts_only_volatile(properties)
+                    else math.inf
+                    if properties.evict
+                    else 1.0
                 )
                 changed |= quota.slack != slack
                 quota.buckets[name], quota.slack = None, slack
@@ -426,18 +432,20 @@ class Quotas:
             del self._held[node]
         for key, quota in self._quotas.items():
             if quota.requests_max:
-                quota.share = fair_share(quota.requests_max, self._wanted_elsewhere(key))
+                quota.share = fair_share(quota.requests_max, self._remote_demands(key))
             if quota.bytes_max:
                 was_full = quota.is_full
                 known = [node for node in holders if key in self._held.get(node, ())]
                 quota.held = sum(self._held[node][key] for node in known)
                 if quota.held and len(known) < len(holders):
                     # Some nodes have not reported yet, so extrapolate from the nodes that have.
-                    quota.held = round(quota.held / self._share_on(quota, [holders[node] for node in known]))
+                    quota.held = round(
+                        quota.held / self._replica_share_of(quota, [holders[node] for node in known])
+                    )
                 changed |= quota.is_full != was_full
         return changed
 
-    def _share_on(self, quota: Quota, numbers: Sequence[int]) -> float:
+    def _replica_share_of(self, quota: Quota, numbers: Sequence[int]) -> float:
         """Return the largest fraction of any key's replicas that is on the nodes ``numbers``; 1 if none.
 
         An average would overstate the usage of buckets that live on these nodes, and reject their writes.
@@ -452,9 +460,9 @@ class Quotas:
             share = max(share, int(replica_count) / max(1, targets.n))
         return share or 1.0
 
-    def _wanted_elsewhere(self, key: bytes) -> list[int]:
+    def _remote_demands(self, key: bytes) -> list[int]:
         """Return the recently reported demands of the other nodes for one quota."""
-        since_ns = self._clock.monotonic_ns() - _FORGET_NS
+        since_ns = self._clock.monotonic_ns() - _DEMAND_EXPIRY_NS
         return [wanted[key] for at_ns, wanted in self._wanted.values() if at_ns > since_ns and key in wanted]
 
     def _on_use(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:

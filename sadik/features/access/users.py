@@ -139,7 +139,7 @@ class UserRegistry:
                     record = msgspec.msgpack.decode(value, type=_AccountRecord)
                     check_account(record)
                 self._timestamps[record.name] = record.field_timestamps()
-                self._keep(record.account())
+                self._index_account(record.account())
 
     def account(self, name: str) -> Account | None:
         """Return a user's record, or None if the user does not exist or was removed."""
@@ -245,11 +245,11 @@ class UserRegistry:
         encoded = msgspec.msgpack.encode((*astuple(account), timestamps))
         ticket = self._engine.system_put(_PREFIX + account.name.encode(), encoded)
         self._timestamps[account.name] = timestamps
-        self._keep(account)
+        self._index_account(account)
         self.on_change(account.name)
         return ticket
 
-    def _keep(self, account: Account) -> None:
+    def _index_account(self, account: Account) -> None:
         """Put a record into the in-memory lookup tables and into the summary that gossip compares."""
         name, known = account.name, self._accounts.get(account.name)
         if known is not None and known.token:

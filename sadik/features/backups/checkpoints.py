@@ -145,7 +145,7 @@ class Checkpoints:
         engine, sync = self._parts[part]
         name = self._entropy.random_bytes(8).hex()
         if isinstance(engine, LogEngine):
-            pinned = await self._hold_log(part, engine, sync)
+            pinned = await self._pin_log(part, engine, sync)
         elif isinstance(engine, KeyValueEngine):
             directory = f"{self._directory}/{copies.DIRECTORY}/{name}"
             copy = copies.EngineCopy(
@@ -191,7 +191,7 @@ class Checkpoints:
                     raise StorageError(f"this node's files cannot be read: {error}") from error
         return pinned.document(checkpoint)
 
-    async def _hold_log(self, part: str, engine: LogEngine, sync: SyncService) -> _PinnedCheckpoint:
+    async def _pin_log(self, part: str, engine: LogEngine, sync: SyncService) -> _PinnedCheckpoint:
         """Create a checkpoint of a log engine, wait until it is durable, and list its files."""
         checkpoint = engine.checkpoint()
         pinned = _PinnedCheckpoint(checkpoint, part, self._directory)

@@ -55,7 +55,7 @@ ByBucket = dict[bytes, list[int]]
 REASONS_KEPT: Final = 8
 _RESTORED: Final = b"restored:"
 """The prefix of the system table entries that name, by digest, the clusters restored here."""
-_AT_ONCE: Final = 8
+_CONCURRENT_PARTITIONS: Final = 8
 """The number of strongly consistent partitions that are restored concurrently."""
 _REFUSALS: Final = {
     replica.INVALID: "takes it for no version set",
@@ -176,14 +176,17 @@ class RestoreService:
             bucket = self._store.buckets.get(name)
             if bucket.is_exact:
                 mismatched += len(numbers)
-                reasons.append(f"{_shown_bucket(name)} is exact here, and plain in the backup")
+                reasons.append(f"{_format_bucket(name)} is exact here, and plain in the backup")
                 continue
-            for node, index in self._shares(batch, np.array(numbers, np.int32), bucket) if numbers else ():
+            for node, index in (
+                self._group_by_replica(batch, np.array(numbers, np.int32), bucket) if numbers else ()
+            ):
                 shares.setdefault(node, array("i")).frombytes(index.tobytes())
             live.update(live_keys(batch, numbers, now_ms))
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
         merges = [
-            self._save(node, packets.pass_sets(batch, index, EXCHANGE)) for node, index in shares.items()
+            self._merge_on_replica(node, packets.pass_sets(batch, index, EXCHANGE))
+            for node, index in shares.items()
         ]
         refused: dict[bytes, str] = {}
         for (node, sent), statuses in zip(shares.items(), await wait_all(merges), strict=True):
@@ -192,7 +195,7 @@ class RestoreService:
                 if status > replica.KNOWN:
                     live.discard(i)
                     refused.setdefault(batch.name(i), f"node {node} {_REFUSALS.get(status, 'refuses it')}")
-        reasons += [f"{_shown_key(name)}: {reason}" for name, reason in refused.items()]
+        reasons += [f"{_format_key(name)}: {reason}" for name, reason in refused.items()]
         newer = await self._count_newer(batch, live, shares)
         document = _document(
             batch.count, live=len(live) - newer, refused=mismatched + len(refused), reasons=reasons
@@ -211,7 +214,7 @@ class RestoreService:
                 requests[node] = BackedUpKeys(b"".join(map(batch.digest, numbers)), stamps)
         return await self._newer.count(requests)
 
-    async def _save(self, node: NodeId, packet: bytes) -> bytes:
+    async def _merge_on_replica(self, node: NodeId, packet: bytes) -> bytes:
         """Merge a packet on one replica. Returns a status per version set, or none if all succeeded."""
         if node != self._me:
             return await self._peers.call(
@@ -249,17 +252,17 @@ class RestoreService:
         for name, numbers in buckets.items():
             if not self._store.buckets.get(name).is_exact:
                 refused += len(numbers)
-                reasons.append(f"{_shown_bucket(name)} is plain here, and exact in the backup")
+                reasons.append(f"{_format_bucket(name)} is plain here, and exact in the backup")
                 continue
             for piece in pieces_of(_item(batch, i) for i in numbers):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
                 live += completes_live_key(piece, now_ms)
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
         partitions = list(shares)
-        for first in range(0, len(partitions), _AT_ONCE):
+        for first in range(0, len(partitions), _CONCURRENT_PARTITIONS):
             restores = [
                 self._exact.restore(*partition, shares[partition])
-                for partition in partitions[first : first + _AT_ONCE]
+                for partition in partitions[first : first + _CONCURRENT_PARTITIONS]
             ]
             kept += sum(await wait_all(restores))
         document = _document(batch.count, live=max(0, live - kept), refused=refused, reasons=reasons)
@@ -278,7 +281,7 @@ class RestoreService:
             buckets.setdefault(name, []).extend(range(first, stop))
         return batch, buckets
 
-    def _shares(
+    def _group_by_replica(
         self, batch: columns.Batch, numbers: NDArray[np.int32], bucket: Bucket
     ) -> list[tuple[NodeId, NDArray[np.int32]]]:
         """Return each live replica with its records. Anti-entropy later repairs the other replicas.
@@ -329,11 +332,11 @@ def _document(records: int, *, live: int, refused: int, reasons: list[str]) -> d
     return {"keys": records, "live": live, "hidden": 0, "refused": refused, "reasons": reasons[:REASONS_KEPT]}
 
 
-def _shown_bucket(name: bytes) -> str:
+def _format_bucket(name: bytes) -> str:
     return f"bucket {repr(name)[1:]}"
 
 
-def _shown_key(name: bytes) -> str:
+def _format_key(name: bytes) -> str:
     """Format a key and its bucket for a message."""
     bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : key_bytes(name)]
     return f"key {key[:100]!r} of bucket {bucket!r}".replace(" b'", " '")

@@ -19,7 +19,7 @@ import numpy as np
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.features.caches.recency import Recency
 from sadik.kernels import typed, versions
-from sadik.node.buckets.properties import keeps_some_keys, policy_of
+from sadik.node.buckets.properties import evicts_only_volatile, policy_of
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import digest_in, has_value, key_bytes
 from sadik.node.ranges import LAST_DIGEST, range_of
@@ -33,7 +33,7 @@ _SAMPLES: Final = 4
 _PAGE_KEYS_MIN: Final = 32
 _PAGE_KEYS_MAX: Final = 1024
 _PAGE_BYTES: Final = 16 << 20
-_WEIGHED_MAX: Final = 2048
+_MEASURED_ELEMENTS_MAX: Final = 2048
 """The hand takes no further key of a page once the chosen collections have this many elements."""
 
 
@@ -80,7 +80,7 @@ class ClockHand:
         """Whether the hand has found keys with a TTL, but too few to choose among them."""
         return bool(self._sample)
 
-    def give_way(self, taken: Iterable[bytes]) -> None:
+    def jump_if_overlapping(self, taken: Iterable[bytes]) -> None:
         """Jump to a random position if another node's hand has evicted keys of the latest page.
 
         A hand moves faster through a range that another hand has just thinned out. Without the jump, the
@@ -114,7 +114,7 @@ class ClockHand:
         stored = engine.count_bytes(bucket.space) + element_bytes
         count = _SAMPLES * (1 + wanted_bytes * engine.count(bucket.space) // max(stored, 1))
         page = self._next_page(min(max(count, self._scanned, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
-        dead_bytes, flushed_at, needs_ttl = 0, bucket.floor, keeps_some_keys(bucket.properties)
+        dead_bytes, flushed_at, needs_ttl = 0, bucket.floor, evicts_only_volatile(bucket.properties)
         scanned = len(page)
         if needs_ttl:
             is_lasting = versions.is_lasting_value
@@ -132,7 +132,7 @@ class ClockHand:
                 live.append(entry)
             elif entry.digest in awaiting_purge:
                 continue
-            elif element_bytes and self._weigh(entry)[0]:
+            elif element_bytes and self._measure_elements(entry)[0]:
                 if not needs_ttl:
                     garbage.append(entry)
             elif is_flushed:
@@ -196,14 +196,14 @@ class ClockHand:
         cold: list[Entry] = []
         with_elements: set[bytes] = set()
         for entry in garbage + coldest:
-            if weighed >= _WEIGHED_MAX or (size >= wanted_bytes and len(cold) >= len(garbage)):
+            if weighed >= _MEASURED_ELEMENTS_MAX or (size >= wanted_bytes and len(cold) >= len(garbage)):
                 break
             cold.append(entry)
             size += _size_of(entry)
-            if has_elements and (weight := self._weigh(entry))[0]:
+            if has_elements and (weight := self._measure_elements(entry))[0]:
                 with_elements.add(entry.digest)
                 weighed, size = weighed + weight[0], size + weight[1]
-                if weight[0] == _WEIGHED_MAX:
+                if weight[0] == _MEASURED_ELEMENTS_MAX:
                     # The collection may have more elements than were measured, and free enough bytes alone.
                     size = max(size, wanted_bytes)
         return EvictionChoice(flushed, cold, with_elements, size, len(flushed) + len(cold) + weighed)
@@ -234,10 +234,10 @@ class ClockHand:
             return []
         return [Entry(digest, bucket.space, 0, name, b"")]
 
-    def _weigh(self, key: Entry) -> tuple[int, int]:
+    def _measure_elements(self, key: Entry) -> tuple[int, int]:
         """Return the number and the bytes of a key's elements, reading at most one page of them."""
         space = self._bucket.space | ELEMENTS
-        page = self._engine.scan(*range_of(key.digest), _WEIGHED_MAX, _PAGE_BYTES, space)
+        page = self._engine.scan(*range_of(key.digest), _MEASURED_ELEMENTS_MAX, _PAGE_BYTES, space)
         return len(page), sum(map(_size_of, page))
 
 

@@ -22,7 +22,7 @@ from sadik.features.collections.remote_copies import RemoteCopies, Unread
 from sadik.features.transactions.interface import ONE_NODE, Replication
 from sadik.features.transactions.transaction import Transaction
 from sadik.ids import NodeId
-from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import Item, has_value
 from sadik.node.data.records import Record
@@ -44,7 +44,7 @@ async def confirmed_tombstones(
     batches, copies = core.batches, RemoteCopies()
     routes, space, answered = batches.routes, bucket.space, asyncio.Event()
     options, deadline_ns = _read_quorum(core, bucket), batches.deadline_ns()
-    while batches.routes is routes and bucket.space == space and keeps_some_keys(bucket.properties):
+    while batches.routes is routes and bucket.space == space and evicts_only_volatile(bucket.properties):
         if bucket.stops_writes:
             break
         with closing(replication.begin(bucket, options, copies)) as transaction:

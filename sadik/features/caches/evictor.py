@@ -41,7 +41,7 @@ from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
 from sadik.node.background import BackgroundWorker
-from sadik.node.buckets.properties import keeps_some_keys, policy_of
+from sadik.node.buckets.properties import evicts_only_volatile, policy_of
 from sadik.node.buckets.registry import Bucket
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.node import Node
@@ -75,11 +75,11 @@ _GROW_BELOW: Final = 0.75
 _HOLD_AT: Final = 0.8
 """Caches stop growing here, because the index keeps an evicted key until compaction."""
 _SHRINK_AT: Final = 0.92
-_SECOND_FACTOR: Final = 1.05
+_SHRINK_FACTOR: Final = 1.05
 """Above ``_SHRINK_AT``, the size of a cache is divided by this factor every second."""
 
 _OVERSHOOT_BYTES_MAX: Final = 1 << 18
-_ROOM_BYTES_MIN: Final = 1 << 20
+_MEMORY_CAP_MIN: Final = 1 << 20
 _PAUSE_BYTES_MIN: Final = 1 << 14
 _PAUSE_NS: Final = 2_000_000_000
 """Writes are paused for at most this long, because eviction may be waiting for a node that hangs."""
@@ -98,15 +98,15 @@ class _CacheState:
     """The state of eviction for one cache on this node.
 
     Attributes:
-        basis: The inputs from which ``part``, ``helpers`` and ``share`` were last computed.
+        share_inputs: The inputs from which ``part``, ``evicting_replicas`` and ``share`` were last computed.
         part: The fraction of the bucket's partitions that this node holds.
-        helpers: About how many replicas, including this one, evict the same keys. It is 0 if too few nodes
-            are up for a write, and then this node evicts nothing.
+        evicting_replicas: About how many replicas, including this one, evict the same keys. It is 0 if too
+            few nodes are up for a write, and then this node evicts nothing.
         share: This node's part of the limit, in bytes.
         ceiling: Writes are paused while the cache has more bytes than this. After the limit was lowered, the
             ceiling follows the shrinking cache down.
         paused_ns: When the current pause of writes began.
-        pressed_until_ns: Until this time, the node evicts an extra ``_HEADROOM``.
+        headroom_until_ns: Until this time, the node evicts an extra ``_HEADROOM``.
         written: The number of operations in batches with writes since the latest step.
         room: An upper bound on ``share``, in bytes, while the node is short of memory.
         excludes: The cache purges its tombstones without one unreachable node.
@@ -119,13 +119,13 @@ class _CacheState:
 
     bucket: Bucket
     hand: ClockHand
-    basis: object = None
+    share_inputs: object = None
     part: float = 0.0
-    helpers: int = 0
+    evicting_replicas: int = 0
     share: float = 0.0
     ceiling: float = math.inf
     paused_ns: int = 0
-    pressed_until_ns: int = 0
+    headroom_until_ns: int = 0
     written: int = 0
     key_count: int = 0
     room: float = math.inf
@@ -167,7 +167,7 @@ class Evictor(BackgroundWorker):
         self._has_changed = True
         self._key_count = 0
         self._settling: asyncio.Task[None] | None = None
-        self._second = self._told_at = 0
+        self._second = self._reported_tick = 0
         self._uses = UseReporter(self._buckets.caches, lambda: core.batches.view, self._replicas.tell)
         self._replicas.on_buried.subscribe(self._on_buried)
         self._replicas.on_used.subscribe(lambda digests: self._recency.note(digests))
@@ -208,16 +208,18 @@ class Evictor(BackgroundWorker):
             if not self._store.changes.is_evicting and (cache := self._caches.get(bucket.name)) is not None:
                 self._active[bucket.name] = cache
                 cache.written += len(memoryview(digests)) // DIGEST_BYTES
-                if not bucket.is_braked:
-                    self._brake(cache)
+                if not bucket.is_write_throttled:
+                    self._apply_backpressure(cache)
 
     def _on_buried(self, node: NodeId, request: Bury) -> None:
         """Move the clock hand away from another node's. Only the node with the smaller id jumps."""
         if node > self._core.id and (cache := self._caches.get(request.bucket)) is not None:
-            cache.hand.give_way(digest for digest, _, _ in request.items if digest not in cache.nominated)
+            cache.hand.jump_if_overlapping(
+                digest for digest, _, _ in request.items if digest not in cache.nominated
+            )
 
     async def _run(self) -> None:
-        while self._buckets.caches or self._caches or self._tombstones.leaving:
+        while self._buckets.caches or self._caches or self._tombstones.awaiting_purge:
             self._wake.clear()
             await self._step()
             await asyncio.sleep(_REST_S)
@@ -226,8 +228,8 @@ class Evictor(BackgroundWorker):
 
     def _on_error(self, error: Exception) -> float:
         for cache in self._caches.values():
-            cache.basis, cache.helpers = None, 0
-            self._brake(cache)
+            cache.share_inputs, cache.evicting_replicas = None, 0
+            self._apply_backpressure(cache)
         return super()._on_error(error)
 
     async def _step(self) -> None:
@@ -236,7 +238,7 @@ class Evictor(BackgroundWorker):
         # All nodes settle at the start of a wall-clock second, so their rounds share the work.
         previous_second, self._second = self._second, self._clock.wall_ms() // 1000
         if (is_due := previous_second != self._second) or self._has_changed:
-            self._follow_buckets()
+            self._refresh_caches()
         for cache in self._active.values():
             counted, cache.key_count = cache.key_count, engine.count(cache.bucket.space)
             self._key_count += cache.key_count - counted
@@ -244,8 +246,8 @@ class Evictor(BackgroundWorker):
         if is_due:
             self._recency.tick()
             self._tombstones.give_up_overdue()
-        if self._told_at != self._recency.now:
-            self._told_at = self._recency.now
+        if self._reported_tick != self._recency.now:
+            self._reported_tick = self._recency.now
             self._uses.tell()
         is_urgent = False
         for name, cache in list(self._active.items()):
@@ -253,11 +255,11 @@ class Evictor(BackgroundWorker):
             self._compute_share(cache)
             cache.excludes = cache.excludes and replicas.can_exclude(cache.bucket)
             self._check_throttle(cache)
-            if cache.helpers and not cache.bucket.stops_writes and name not in replicas.sweeping:
+            if cache.evicting_replicas and not cache.bucket.stops_writes and name not in replicas.sweeping:
                 await self._evict(cache)
             cache.written = 0
-            self._brake(cache)
-            is_urgent |= self._tombstones.leaving_bytes[name] > _SETTLE_AT * cache.share
+            self._apply_backpressure(cache)
+            is_urgent |= self._tombstones.awaiting_purge_bytes[name] > _SETTLE_AT * cache.share
             if not self._needs_eviction(cache):
                 del self._active[name]
         if self._settling is not None and not self._settling.done():
@@ -269,7 +271,7 @@ class Evictor(BackgroundWorker):
             self._settling = asyncio.get_running_loop().create_task(replicas.settle(), name="settling")
             self._settling.add_done_callback(lambda task: self._wake.set())
 
-    def _follow_buckets(self) -> None:
+    def _refresh_caches(self) -> None:
         """Add and remove states to match the current cache buckets, and mark all of them active."""
         buckets = self._buckets.caches
         for name in sorted(self._caches.keys() ^ buckets.keys()):
@@ -286,8 +288,8 @@ class Evictor(BackgroundWorker):
 
     def _needs_eviction(self, cache: _CacheState) -> bool:
         """Whether a cache must stay active. Otherwise there is nothing to do until its next write."""
-        is_pressed = self._clock.monotonic_ns() < cache.pressed_until_ns
-        is_settling = self._tombstones.leaving_bytes[cache.bucket.name] > 0
+        is_pressed = self._clock.monotonic_ns() < cache.headroom_until_ns
+        is_settling = self._tombstones.awaiting_purge_bytes[cache.bucket.name] > 0
         return is_pressed or is_settling or self._replicas.bytes_of(cache.bucket) > cache.share
 
     def _fit_memory(self, cache: _CacheState, *, is_due: bool) -> None:
@@ -295,9 +297,9 @@ class Evictor(BackgroundWorker):
         memory, stored = self._store.memory, self._replicas.bytes_of(cache.bucket)
         used = memory.used_bytes / (memory.bytes_max or math.inf)
         if used >= _HOLD_AT and cache.room == math.inf:
-            cache.room = max(stored, _ROOM_BYTES_MIN)
+            cache.room = max(stored, _MEMORY_CAP_MIN)
         elif is_due and used >= _SHRINK_AT:
-            cache.room = max(min(cache.room, stored) / _SECOND_FACTOR, _ROOM_BYTES_MIN)
+            cache.room = max(min(cache.room, stored) / _SHRINK_FACTOR, _MEMORY_CAP_MIN)
         elif is_due and used < _GROW_BELOW:
             cache.room = math.inf
 
@@ -305,7 +307,9 @@ class Evictor(BackgroundWorker):
         """Compute this node's share of a cache."""
         view, bucket, is_rebalanced = self._core.batches.view, cache.bucket, self._core.moves.is_over()
         properties = bucket.properties
-        if cache.basis == (basis := (view.number, properties, is_rebalanced, bucket.floor, cache.room)):
+        if cache.share_inputs == (
+            share_inputs := (view.number, properties, is_rebalanced, bucket.floor, cache.room)
+        ):
             return
         targets = view.targets(properties.n, bucket.name)
         held = ((targets.also or targets).primaries == view.me).any(1) | (targets.primaries == view.me).any(1)
@@ -315,11 +319,11 @@ class Evictor(BackgroundWorker):
         cache.part = max(float(held.mean()), 0.0 if is_rebalanced else cache.part)
         # A node on the minority side of a network partition would evict keys that are hot on the other side.
         takes_writes = held.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
-        cache.helpers = min(targets.n, sum(view.up)) if takes_writes else 0
+        cache.evicting_replicas = min(targets.n, sum(view.up)) if takes_writes else 0
         share = min(cache.room, cache.part * properties.bytes_max if properties.bytes_max else math.inf)
         if share != cache.share:
             cache.share, cache.ceiling = share, math.inf
-        cache.basis, cache.hand.dead_share = basis, 0.0
+        cache.share_inputs, cache.hand.dead_share = share_inputs, 0.0
 
     def _may_purge(self, cache: _CacheState) -> bool:
         """Return True if enough nodes are up to purge a cache's tombstones."""
@@ -339,11 +343,11 @@ class Evictor(BackgroundWorker):
     async def _evict(self, cache: _CacheState) -> None:
         """Evict this node's part of a cache's excess, or as much as a step has time for."""
         replicas, tombstones, bucket = self._replicas, self._tombstones, cache.bucket
-        excess = replicas.bytes_of(bucket) - tombstones.leaving_bytes[bucket.name] - cache.share
+        excess = replicas.bytes_of(bucket) - tombstones.awaiting_purge_bytes[bucket.name] - cache.share
         # Assume that each of the other replicas has nominated about as much as this node.
-        excess -= cache.nominated_bytes * cache.helpers
-        headroom = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.pressed_until_ns else 0
-        properties, is_volatile = bucket.properties, keeps_some_keys(bucket.properties)
+        excess -= cache.nominated_bytes * cache.evicting_replicas
+        headroom = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.headroom_until_ns else 0
+        properties, is_volatile = bucket.properties, evicts_only_volatile(bucket.properties)
         if cache.share == math.inf or cache.throttled_at or excess + headroom <= 0:
             return
         can_purge = self._may_purge(cache) and not replicas.has_failed
@@ -351,7 +355,7 @@ class Evictor(BackgroundWorker):
         if excess <= 0:
             return
         wanted_bytes, overshoot = (
-            math.ceil(excess / cache.helpers),
+            math.ceil(excess / cache.evicting_replicas),
             int(min(_OVERSHOOT * cache.share, _OVERSHOOT_BYTES_MAX)),
         )
         until_ns = self._clock.monotonic_ns() + _STEP_NS
@@ -367,7 +371,7 @@ class Evictor(BackgroundWorker):
                 return
             choice = cache.hand.choose(
                 wanted_bytes + overshoot,
-                tombstones.leaving,
+                tombstones.awaiting_purge,
                 cache.nominated,
                 self._clock.wall_ms(),
                 takes_tombstones=can_purge,
@@ -441,17 +445,17 @@ class Evictor(BackgroundWorker):
         finally:
             cache.is_flushing = False
 
-    def _brake(self, cache: _CacheState) -> None:
+    def _apply_backpressure(self, cache: _CacheState) -> None:
         """Pause the writes of clients while a cache is far above its share, and resume them afterwards."""
         bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
         stored, margin = self._replicas.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
         if cache.throttled_at:
             margin = _THROTTLED_STEP * cache.share
-        if not bucket.is_braked:
+        if not bucket.is_write_throttled:
             cache.paused_ns = now_ns
         elif now_ns - cache.paused_ns > _PAUSE_NS:
             cache.ceiling = math.inf
         cache.ceiling = min(cache.ceiling, max(stored, cache.share) + margin)
-        self._pauses.brake(bucket, is_on=cache.helpers > 0 and stored > cache.ceiling)
-        if bucket.is_braked:
-            cache.pressed_until_ns = now_ns + _HEADROOM_NS
+        self._pauses.brake(bucket, is_on=cache.evicting_replicas > 0 and stored > cache.ceiling)
+        if bucket.is_write_throttled:
+            cache.headroom_until_ns = now_ns + _HEADROOM_NS

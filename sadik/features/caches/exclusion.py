@@ -23,7 +23,7 @@ from sadik.features.caches.messages import Exclusion
 from sadik.ids import NodeId, node_of
 from sadik.members.persistence import reading
 from sadik.node.buckets.facts import Bucket
-from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.node import Node
 from sadik.node.quorums.sizes import quorum_sizes_of
 
@@ -63,7 +63,7 @@ class Exclusions:
         """Whether a cache can afford to lose one replica's copy: N > 2, W > 1 and an ``allkeys`` policy."""
         n = self._core.routing.effective_n(bucket.name)
         has_two = n > 2 and quorum_sizes_of(bucket.properties, None, n).write > 1
-        return has_two and not keeps_some_keys(bucket.properties)
+        return has_two and not evicts_only_volatile(bucket.properties)
 
     def check(self, exclusion: Exclusion) -> None:
         """Consent to an exclusion, or raise ``Unavailable``.
@@ -98,7 +98,7 @@ class Exclusions:
         if self.latest.node and stamp > self.latest.stamp:
             self._store(Exclusion(NodeId(""), stamp, ()))
 
-    def is_news(self, exclusion: Exclusion) -> bool:
+    def applies_to_this_node(self, exclusion: Exclusion) -> bool:
         """Whether an exclusion names this node, and this node has not applied it yet."""
         return exclusion.node == node_of(self._core.id) and exclusion.stamp > self.latest.stamp
 

@@ -71,7 +71,7 @@ class Recency:
         """Enter the buffered uses into the table, under a new logical time."""
         if not self._noted:
             return
-        sets, tags = self._places(bytes(self._noted))
+        sets, tags = self._sets_and_tags(bytes(self._noted))
         self._noted.clear()
         self._tick += 1
         self._counted += len(sets)
@@ -99,18 +99,18 @@ class Recency:
     def ticks(self, digests: bytes) -> _Numbers:
         """The tick of each key's latest use; 0 if none is known."""
         self.tick()
-        sets, tags = self._places(digests)
+        sets, tags = self._sets_and_tags(digests)
         slots = self._slots[sets]
         ticks: _Numbers = (slots * (slots & _TAG == tags[:, None])).max(axis=1) >> _TAG_BITS
         return ticks
 
     def counts(self, digests: bytes) -> _Numbers:
         """The number of recent ticks in which each key was used."""
-        sets, tags = self._places(digests)
+        sets, tags = self._sets_and_tags(digests)
         counts: _Numbers = (self._counts[sets] * (self._slots[sets] & _TAG == tags[:, None])).max(axis=1)
         return counts
 
-    def _places(self, digests: bytes) -> tuple[_Numbers, _Numbers]:
+    def _sets_and_tags(self, digests: bytes) -> tuple[_Numbers, _Numbers]:
         """Return the set index and the tag of each digest."""
         # Bytes 2 to 7 are the same for a key and its elements, and do not depend on its placement.
         bits = np.frombuffer(digests, ">i8")[::2].astype(np.int64)

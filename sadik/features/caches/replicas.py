@@ -59,7 +59,7 @@ from sadik.kernels import versions
 from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.barrier import Probe
-from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import Item
 from sadik.node.hooks import Feature
@@ -71,7 +71,7 @@ _TIMEOUT_MS: Final = 10_000
 _NOMINATION_MS: Final = 500
 """After this time a node nominates other keys, because the coordinator may hang."""
 _UNANSWERED_MAX: Final = 256
-_LEAVING_MAX: Final = 1 << 16
+_AWAITING_PURGE_MAX: Final = 1 << 16
 _SETTLED: Final = b"caches:settled"
 _FORGOTTEN: Final = b"caches:forgotten"
 """The system table keys for the timestamps of the latest ``Settle`` and the latest ``Forget``."""
@@ -110,7 +110,7 @@ class EvictionProtocol(Feature):
         # This node's lots, each with the replicas that have not acknowledged it, and the view number at which
         # it was sent.
         self._lots: dict[int, tuple[set[NodeId], int]] = {}
-        self._with_lots: set[bytes] = set()
+        self._buckets_with_lots: set[bytes] = set()
         self._unanswered = 0
         self._revocations: list[Callable[[], None]] = []
         core.takeover.on_demoted.subscribe(self._on_demoted)
@@ -127,7 +127,7 @@ class EvictionProtocol(Feature):
             if core.hints.has_sets or self.bytes_of(bucket)
         }
         # Nodes with complete data that have settled evictions which this node's disk has missed.
-        self._ahead: set[NodeId] = set()
+        self._newer_nodes: set[NodeId] = set()
         # The nodes that have stayed connected since the latest Settle, and so still have the same disks.
         self._settled_with: set[NodeId] = set()
         self._nodes = core.batches.view.nodes
@@ -142,7 +142,7 @@ class EvictionProtocol(Feature):
             round_trips=2 + REQUEST_ROUND_TRIPS,
         )
         peers.on_batch(Kind.CACHE, self._on_notices)
-        peers.watch(lambda peer: self._tell_past([peer.node]), self._on_link_down)
+        peers.watch(lambda peer: self._send_past([peer.node]), self._on_link_down)
 
     def bytes_of(self, bucket: Bucket) -> int:
         """The bytes of a bucket on this node."""
@@ -175,7 +175,9 @@ class EvictionProtocol(Feature):
     @property
     def is_busy(self) -> bool:
         """Whether eviction must wait, because too many tombstones or requests are pending."""
-        return self._unanswered >= _UNANSWERED_MAX or len(self.tombstones.leaving) >= _LEAVING_MAX
+        return (
+            self._unanswered >= _UNANSWERED_MAX or len(self.tombstones.awaiting_purge) >= _AWAITING_PURGE_MAX
+        )
 
     @property
     def has_buried(self) -> bool:
@@ -205,7 +207,7 @@ class EvictionProtocol(Feature):
             node: indexes for node, indexes in remote_replicas.items() if node_of(node) != absent
         }
         if lot:
-            self._with_lots.add(bucket.name)
+            self._buckets_with_lots.add(bucket.name)
             self.tombstones.add_lot(self._me, lot, bucket, items)
             self._lots[lot] = {self._me, *remote_replicas}, view.number
         answers: asyncio.Queue[list[int]] = asyncio.Queue()
@@ -276,7 +278,7 @@ class EvictionProtocol(Feature):
         if not items:
             raise Unavailable(f"node {self._me} cannot evict any of these keys")
         # Several replicas may have nominated a key.
-        items = [item for item in items if item[0] not in self.tombstones.leaving]
+        items = [item for item in items if item[0] not in self.tombstones.awaiting_purge]
         await self.bury(bucket, items, forgets=can_purge, is_conditional=True)
 
     def _on_answer(
@@ -304,7 +306,7 @@ class EvictionProtocol(Feature):
             stamp, exclusion = self._core.store.stamp_above(self.exclusions.latest.stamp), None
             nodes = [self._me, *self._others(absent := self.exclusions.absent())]
             if absent:
-                exclusion = Exclusion(absent, stamp, tuple(sorted(self._with_lots)))
+                exclusion = Exclusion(absent, stamp, tuple(sorted(self._buckets_with_lots)))
                 # Ask for consent first. Two nodes that cannot reach only each other must not exclude each
                 # other.
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(exclusion)))
@@ -313,8 +315,8 @@ class EvictionProtocol(Feature):
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(request)))
             # A replica that has restarted since its answer may have lost the tombstones.
             sound = [lot for lot, number in lots.items() if number == self._core.batches.view.number]
-            self._end([lot for lot in lots if lot not in sound], 0)
-            self._end(sound, request.stamp)
+            self._finish_lots([lot for lot in lots if lot not in sound], 0)
+            self._finish_lots(sound, request.stamp)
             self.has_failed = False
         except SadikError as error:
             self._fail(list(lots), error)
@@ -323,9 +325,9 @@ class EvictionProtocol(Feature):
         if not self.has_failed:
             log.info("the tombstones of evicted keys stay for now: %s", error)
         self.has_failed = True
-        self._end(lots, 0)
+        self._finish_lots(lots, 0)
 
-    def _end(self, lots: list[int], stamp: int) -> None:
+    def _finish_lots(self, lots: list[int], stamp: int) -> None:
         """Send ``Forget`` for some lots, and apply it locally. A timestamp of 0 keeps the tombstones."""
         if lots := [lot for lot in lots if self._lots.pop(lot, None)]:
             for node in () if self._core.batches.view.holds_alone else self._others():
@@ -344,7 +346,7 @@ class EvictionProtocol(Feature):
         """Tell joining nodes of earlier evictions, or their disks would look old at their next start."""
         known, self._nodes = self._nodes, view.nodes
         if joined := [node for node in view.nodes if node not in known and self._peers.is_up(node)]:
-            self._tell_past(joined)
+            self._send_past(joined)
 
     def purged(self) -> Mapping[bytes, int]:
         return self.tombstones.forgotten
@@ -363,7 +365,7 @@ class EvictionProtocol(Feature):
             self._engine.system_put(_FORGOTTEN, bytes(8))
             self._stamps[_FORGOTTEN] = 0
 
-    def _tell_past(self, nodes: Iterable[NodeId]) -> None:
+    def _send_past(self, nodes: Iterable[NodeId]) -> None:
         """Send some nodes a ``Past`` notice with the flushes and evictions that they may have missed."""
         exclusion, stamp = (
             self.exclusions.latest if self.exclusions.latest.node else None,
@@ -378,11 +380,11 @@ class EvictionProtocol(Feature):
                 self.tell(node, past)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
-        self._ahead.discard(node)
+        self._newer_nodes.discard(node)
         self._settled_with.discard(node)
         if node in self._core.batches.view.nodes:
-            self._end(list(self._lots), 0)
-            self._with_lots.clear()
+            self._finish_lots(list(self._lots), 0)
+            self._buckets_with_lots.clear()
             self.tombstones.give_up_overdue(all_of_them=True)
             self._on_change()
 
@@ -404,7 +406,7 @@ class EvictionProtocol(Feature):
 
     def _bury_here(self, peer: NodeId, request: Bury) -> Coroutine[Any, Any, None] | None:
         bucket = self._buckets.for_merge(request.bucket)
-        if keeps_some_keys(bucket.properties) and is_taken_over(self._core, peer, bucket, request.items):
+        if evicts_only_volatile(bucket.properties) and is_taken_over(self._core, peer, bucket, request.items):
             raise Unavailable(f"node {peer} no longer coordinates these keys")
         if len(self.tombstones.store(bucket, request.items)) < len(request.items):
             raise Unavailable(f"node {self._me} refuses some tombstones")
@@ -435,7 +437,7 @@ class EvictionProtocol(Feature):
         if exclusion is not None:
             self.exclusions.check(exclusion)
             without, ticket = exclusion.node, self.exclusions.record(exclusion)
-        ticket = max(ticket, self._record(_SETTLED, request.stamp), core.store.ticket_last)
+        ticket = max(ticket, self._persist_timestamp(_SETTLED, request.stamp), core.store.ticket_last)
         drained = core.barrier.drain(self._others(without), _TIMEOUT_MS, without)
         await wait_all([core.sync.secure(ticket), drained])
         self._settled_with = {node for node in self._others(without) if self._peers.is_up(node)}
@@ -444,7 +446,7 @@ class EvictionProtocol(Feature):
         """Handle a ``Forget``: purge its lots, or stop tracking them if its timestamp is 0."""
         # Record only a timestamp that this node has settled. Any other says nothing about the nodes' disks.
         if notice.stamp <= self._stamps[_SETTLED]:
-            self._record(_FORGOTTEN, notice.stamp)
+            self._persist_timestamp(_FORGOTTEN, notice.stamp)
             self._limit_backdating(notice.stamp)
             self.exclusions.end(notice.stamp)
         for lot in notice.lots:
@@ -474,14 +476,14 @@ class EvictionProtocol(Feature):
     def _drop_outdated(self, node: NodeId, past: Past) -> None:
         """Drop this node's copies of caches if it was excluded, or has started on an old disk."""
         self._limit_backdating(past.stamp)
-        if past.exclusion is not None and self.exclusions.is_news(past.exclusion):
+        if past.exclusion is not None and self.exclusions.applies_to_this_node(past.exclusion):
             self._limit_backdating(past.exclusion.stamp)
             self.exclusions.take(past.exclusion)
-            self._record(_SETTLED, past.exclusion.stamp)
+            self._persist_timestamp(_SETTLED, past.exclusion.stamp)
         if past.stamp <= self._stamps[_SETTLED]:
             return
         # This disk lacks tombstones that the others have purged, so its caches may have deleted values.
-        self._ahead.update((node,) if past.complete is None else past.complete)
+        self._newer_nodes.update((node,) if past.complete is None else past.complete)
         stale = [
             name for name, was_cache in self._from_disk.items() if was_cache or name in self._buckets.caches
         ]
@@ -490,16 +492,16 @@ class EvictionProtocol(Feature):
             log.warning("this node has started on an old copy of its disk, so its caches are refilled")
         self._from_disk = {name: True for name in stale if name not in replaceable}
         if not any(self._core.routing.effective_n(name) > 1 for name in self._from_disk):
-            self._record(_SETTLED, past.stamp)
+            self._persist_timestamp(_SETTLED, past.stamp)
 
     def _can_refill(self, bucket: Bucket) -> bool:
         """Whether each of this node's partitions of a bucket has a complete replica on a newer disk."""
         view = self._core.batches.view
         primaries = view.targets(bucket.properties.n, bucket.name).primaries
-        is_ahead = np.array([node in self._ahead for node in view.nodes], np.bool_)
+        is_ahead = np.array([node in self._newer_nodes for node in view.nodes], np.bool_)
         return bool(is_ahead[primaries[(primaries == view.me).any(1)]].any(1).all())
 
-    def _record(self, name: bytes, stamp: int) -> int:
+    def _persist_timestamp(self, name: bytes, stamp: int) -> int:
         """Raise a timestamp in the system table. Returns the engine's ticket, or 0 if it is not higher."""
         if stamp <= self._stamps[name]:
             return 0

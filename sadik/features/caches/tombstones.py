@@ -49,16 +49,16 @@ class EvictionTombstones:
     *forget* a lot is to purge it, and to *give up* a lot is to stop tracking it and keep its tombstones.
 
     Attributes:
-        leaving: The digests of the tombstones of all lots, which will soon be purged.
-        leaving_bytes: The size of these tombstones, by bucket.
+        awaiting_purge: The digests of the tombstones of all lots, which will soon be purged.
+        awaiting_purge_bytes: The size of these tombstones, by bucket.
         forgotten: By bucket, a timestamp above all tombstones that this node has purged. Eviction also purges
             the tombstones of clients' deletes. The timestamp is kept when the bucket stops being a cache.
     """
 
     def __init__(self, store: Store, evicted: CounterChild) -> None:
-        self.leaving: set[bytes] = set()
+        self.awaiting_purge: set[bytes] = set()
         self.evicted_by_bucket: Counter[bytes] = Counter()
-        self.leaving_bytes: Counter[bytes] = Counter()
+        self.awaiting_purge_bytes: Counter[bytes] = Counter()
         self._store, self._engine = store, store.engine
         self.forgotten = {
             name.removeprefix(_EVICTED): int.from_bytes(value[:8])
@@ -77,7 +77,7 @@ class EvictionTombstones:
             stored = value or b""
             # A backdated tombstone would spare the newest elements or increments, which only other replicas
             # may have.
-            timestamp_min = now if digest in choice.with_elements or _may_have_parts(stored) else backdated
+            timestamp_min = now if digest in choice.with_elements or _may_be_crdt(stored) else backdated
             items.append((digest, name, tombstone_of(stored, timestamp_min, bucket.floor, now_ms)))
         return items
 
@@ -101,7 +101,7 @@ class EvictionTombstones:
         """Undo tombstones by restoring the version sets ``before``, unless later writes replaced them."""
         for digest, name, tombstone in items:
             for entry in self._engine.entries(digest):
-                if stored := _without(entry.value or b"", tombstone, before[digest] or b""):
+                if stored := _undo_tombstone(entry.value or b"", tombstone, before[digest] or b""):
                     self._store.remove([entry])
                     self._store.merge_items([(digest, name, stored)])
                     if typed.is_typed(stored):
@@ -128,11 +128,11 @@ class EvictionTombstones:
         """Remember the stored tombstones of one eviction until ``forget`` or ``give_up``."""
         self.give_up(node, number)
         # Two nodes may have chosen the same key.
-        new = [item for item in items if item[0] not in self.leaving]
+        new = [item for item in items if item[0] not in self.awaiting_purge]
         size = sum([RECORD_BYTES + len(name) + len(tombstone) for _, name, tombstone in new])
         self._lots[node, number] = _Lot(bucket, items, size, self._store.clock.monotonic_ns() + _LOT_NS)
-        self.leaving.update([item[0] for item in new])
-        self.leaving_bytes[bucket.name] += size
+        self.awaiting_purge.update([item[0] for item in new])
+        self.awaiting_purge_bytes[bucket.name] += size
 
     def forget(self, node: NodeId, number: int) -> None:
         """Purge the keys of a lot that have nothing newer than their tombstone. Raises ``StorageError``."""
@@ -166,8 +166,8 @@ class EvictionTombstones:
     def give_up(self, node: NodeId, number: int) -> None:
         """Stop waiting for a lot's ``Forget``. A later eviction or garbage collection purges it."""
         if (lot := self._lots.pop((node, number), None)) is not None:
-            self.leaving.difference_update([item[0] for item in lot.items])
-            self.leaving_bytes[lot.bucket.name] -= lot.size
+            self.awaiting_purge.difference_update([item[0] for item in lot.items])
+            self.awaiting_purge_bytes[lot.bucket.name] -= lot.size
 
     def give_up_overdue(self, *, all_of_them: bool = False) -> None:
         """Give up the lots whose ``Forget`` will not come."""
@@ -187,7 +187,7 @@ def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: i
     return versions.replace(stored, _ACTOR, stamp, versions.TOMBSTONE, 0, -1, b"", b"")
 
 
-def _without(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes:
+def _undo_tombstone(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes:
     """Replace a tombstone by the values that it superseded; empty if ``stored`` no longer has it."""
     values, (old_entries, old_values) = versions.decode(stored)[1], versions.decode(before)
     (tombstone,) = versions.decode(tombstone_set)[1]
@@ -205,7 +205,7 @@ def _without(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes:
     return versions.encode(sorted(seen.items()), sorted(kept))
 
 
-def _may_have_parts(stored: bytes) -> bool:
+def _may_be_crdt(stored: bytes) -> bool:
     """Whether a key is a counter, a collection, or a number that another replica may have incremented."""
     start, stop = typed.glance(stored, 0, 0, False)[4:6]
     return typed.is_typed(stored) or _NUMBER.fullmatch(stored, start, stop) is not None

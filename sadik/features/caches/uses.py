@@ -19,7 +19,7 @@ from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket
 from sadik.storage.engine import DIGEST_BYTES
 
-_UNTOLD_BYTES_MAX: Final = 4096 * DIGEST_BYTES
+_UNSENT_BYTES_MAX: Final = 4096 * DIGEST_BYTES
 
 
 def other_replicas(
@@ -45,17 +45,17 @@ class UseReporter:
         self._caches = caches
         self._view = view
         self._send = send
-        self._untold: dict[bytes, bytearray] = {}
+        self._unsent: dict[bytes, bytearray] = {}
 
     def note(self, bucket: Bucket, digests: Buffer) -> None:
-        unsent = self._untold.setdefault(bucket.name, bytearray())
+        unsent = self._unsent.setdefault(bucket.name, bytearray())
         unsent += memoryview(digests)
-        if len(unsent) >= _UNTOLD_BYTES_MAX:
+        if len(unsent) >= _UNSENT_BYTES_MAX:
             self.tell()
 
     def tell(self) -> None:
         """Send the buffered accesses to the other replicas, and empty the buffer."""
-        unsent, self._untold = self._untold, {}
+        unsent, self._unsent = self._unsent, {}
         for name, digests in unsent.items():
             if digests and name in self._caches:
                 rows = np.frombuffer(digests, np.uint8).reshape(-1, DIGEST_BYTES)

@@ -27,7 +27,7 @@ cdef class CacheEntry:
     cdef public PeerProgress known
 
     @cython.locals(known=PeerProgress)
-    cdef PeerProgress known_of(self, node)
+    cdef PeerProgress progress_of(self, node)
     @cython.locals(known=PeerProgress)
     cpdef note(self, node, uint64_t incarnation, uint64_t mark, uint64_t unshared)
 

@@ -71,7 +71,7 @@ _READ_BYTES_MIN: Final = 256 << 20
 ORDER_BYTES: Final = 150
 """The approximate memory of one element in the order of a large collection."""
 
-_NOTHING: Final = typed.View(0, -1, -1, None, None)
+_EMPTY_VIEW: Final = typed.View(0, -1, -1, None, None)
 
 
 @no_gc
@@ -111,9 +111,9 @@ class CacheEntry:
         self.is_used = False
         self.known: PeerProgress | None = None
         self._record: bytes | None = None
-        self._view = _NOTHING
+        self._view = _EMPTY_VIEW
 
-    def known_of(self, node: NodeId) -> PeerProgress:
+    def progress_of(self, node: NodeId) -> PeerProgress:
         known = self.known
         while known is not None and known.node != node:
             known = known.other
@@ -123,7 +123,7 @@ class CacheEntry:
 
     def note(self, node: NodeId, incarnation: int, mark: int, unshared: int) -> None:
         """Record the last change of a peer's copy that this node has."""
-        known = self.known_of(node)
+        known = self.progress_of(node)
         known.incarnation, known.mark, known.unshared = incarnation, mark, unshared
 
     def view(self, flushed_at: int, now_ms: int) -> typed.View:
@@ -215,7 +215,7 @@ class CollectionCache(WriteObserver):
     def bytes_max(self) -> int:
         return self._bytes_max
 
-    def orders_now(self) -> int:
+    def large_bytes_now(self) -> int:
         """The memory of the large collections at this moment, also of those that are being loaded."""
         return sum([collection.bytes_used() for collection in self._large.values()])
 

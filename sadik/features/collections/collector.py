@@ -74,7 +74,7 @@ class CollectionCollector(Collector):
         # The last result of `_parent_of`.
         self._parent = _ParentKey(b"", 0, 0, False, 0)
         # The digests of the keys that the full scan leaves to ``expire``.
-        self._unsettled: dict[bytes, None] = {}
+        self._left_to_expiry: dict[bytes, None] = {}
         # The keys that await confirmation, each with the time since which it may have been hiding elements.
         self._asked: dict[bytes, int] = {}
         # When the pending retries are due, or -1: those for any reason, and those after a failed read.
@@ -167,8 +167,8 @@ class CollectionCollector(Collector):
 
     def _prune_page(self, page: Sequence[Entry], now_ms: int) -> None:
         super()._prune_page(page, now_ms)
-        self._schedule(list(self._unsettled), now_ms)
-        self._unsettled.clear()
+        self._schedule(list(self._left_to_expiry), now_ms)
+        self._left_to_expiry.clear()
 
     def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
         stored, key_length = entry.value or b"", key_bytes(entry.name)
@@ -179,12 +179,12 @@ class CollectionCollector(Collector):
             )
             is_hidden = parent.is_ended or stamp <= parent.bottom
             if is_hidden and stamp > parent.confirmed and not versions.is_dead(stored):
-                self._unsettled[digest_in(bucket, parent.name)] = None
+                self._left_to_expiry[digest_in(bucket, parent.name)] = None
             return versions.is_lasting_value(stored, parent.confirmed)
         if super()._can_skip(entry, bucket, now_ms):
             return True
         if must_ask := not versions.is_dead(stored) and self._must_ask(entry, bucket, now_ms):
-            self._unsettled[entry.digest] = None
+            self._left_to_expiry[entry.digest] = None
         return must_ask
 
     def _prune_entry(self, entry: Entry, bucket: Bucket, now_ms: int) -> bytes:

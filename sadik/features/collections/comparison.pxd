@@ -12,8 +12,8 @@ from sadik.node.data.records cimport Record
 from sadik.features.collections.collection_cache cimport CacheEntry, CollectionCache, PeerProgress
 
 
-cdef int _UNLIKE, _SAME, _NEWS
-cdef object _QUESTIONS, _ANSWERS
+cdef int _UNLIKE, _SAME, _DELTA
+cdef object _REQUEST_KIND, _REPLY_KIND
 
 
 @cython.final
@@ -67,7 +67,7 @@ cdef class CollectionComparer:
     @cython.locals(cache=CollectionCache, cached=CacheEntry, kind=int, cleared_at=uint64_t, store=BatchStore)
     cdef CacheEntry _refreshed(self, request)
     @cython.locals(frame=frames.Frame)
-    cpdef _on_questions(self, messages)
+    cpdef _on_requests(self, messages)
     cpdef OtherReplicas replicas(self, routes, Bucket bucket, quorum_sizes)
     cdef _end_if_decided(self, CollectionComparison comparison)
     cdef bint _is_stalled(self, CollectionComparison comparison) except -1

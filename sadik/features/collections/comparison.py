@@ -26,7 +26,7 @@ from sadik.ids import NodeId
 from sadik.kernels import digest, replica, typed
 from sadik.kernels.buffers import Hasher
 from sadik.node.buckets.facts import Bucket
-from sadik.node.coordinator.routing import Routes, Rule
+from sadik.node.coordinator.routing import Routes, RoutingRule
 from sadik.node.data.items import CollectionKind, Digest, Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
@@ -43,13 +43,13 @@ _SKEW_MS: Final = 1000
 _ITEM_BYTES_MAX: Final = 256 * 1024
 """The most bytes of new elements in one answer. Beyond that the nodes compare the collection by parts."""
 
-_QUESTIONS: Final = Kind.NEWS.value
-_ANSWERS: Final = Kind.NEWS | REPLY
-_UNLIKE, _SAME, _NEWS = range(3)
+_REQUEST_KIND: Final = Kind.NEWS.value
+_REPLY_KIND: Final = Kind.NEWS | REPLY
+_UNLIKE, _SAME, _DELTA = range(3)
 """The states of a ``CollectionDelta``.
 
 ``_UNLIKE`` asks for a comparison by parts. ``_SAME`` says that the replica has the same visible elements.
-``_NEWS`` comes with all elements that the requester does not know yet.
+``_DELTA`` comes with all elements that the requester does not know yet.
 """
 
 Done = Callable[[CollectionRef, bool], None]
@@ -163,10 +163,10 @@ class CollectionComparer:
         # By request: the node, its comparisons, and the time at which they were sent.
         self._asked: dict[int, tuple[NodeId, list[CollectionComparison], int]] = {}
         self._routes: Routes | None = None
-        self._known: dict[tuple[Rule, int, int], OtherReplicas] = {}
+        self._known: dict[tuple[RoutingRule, int, int], OtherReplicas] = {}
         # The arguments and the result of the latest call of ``replicas``.
         self._last: tuple[Any, ...] = ()
-        peers.on_batch(Kind.NEWS, self._on_questions)
+        peers.on_batch(Kind.NEWS, self._on_requests)
         peers.on_batch(Kind.NEWS | REPLY, self._on_answers)
         peers.watch(_ignore, self._on_link_down)
 
@@ -226,7 +226,7 @@ class CollectionComparer:
         """Send the requests of some comparisons to a node in one message."""
         request, requests = self._peers.next_request(), []
         for comparison in asked:
-            progress = comparison.cached.known_of(node)
+            progress = comparison.cached.progress_of(node)
             requests.append(
                 DeltaRequest(
                     comparison.digest,
@@ -237,7 +237,7 @@ class CollectionComparer:
                     progress.mark,
                 )
             )
-        if self._peers.send(node, _QUESTIONS, request, (encode(DeltaRequests(tuple(requests))),)):
+        if self._peers.send(node, _REQUEST_KIND, request, (encode(DeltaRequests(tuple(requests))),)):
             self._asked[request] = node, asked, monotonic_ns(self._store.clock)
         else:
             self._give_up(asked)
@@ -306,7 +306,7 @@ class CollectionComparer:
     def _take(self, node: NodeId, asked: CollectionComparison, answer: CollectionDelta) -> bool:
         """Merge a response's elements. Returns whether this node now has all that the other node has."""
         state = answer.state
-        if state not in (_SAME, _NEWS):
+        if state not in (_SAME, _DELTA):
             return False
         unshared = 0
         if answer.items:
@@ -319,10 +319,10 @@ class CollectionComparer:
             asked.is_same = False
             if max(self._store.merge_items(answer.items)) > replica.KNOWN:
                 return False
-        elif state == _NEWS:
+        elif state == _DELTA:
             unshared = asked.fingerprint
         # The same unexplained difference twice is not a write in flight. The comparison by parts repairs it.
-        is_repeated = unshared != 0 and asked.cached.known_of(node).unshared == unshared
+        is_repeated = unshared != 0 and asked.cached.progress_of(node).unshared == unshared
         asked.cached.note(node, answer.incarnation, answer.mark, unshared)
         return not is_repeated or self._is_near_expiry(asked.cached)
 
@@ -332,7 +332,7 @@ class CollectionComparer:
         has_just_expired = cached.collection.expired_at_ms > max(0, now_ms - _SKEW_MS)
         return has_just_expired or cached.collection.count_expired(now_ms + _SKEW_MS) > 0
 
-    def _on_questions(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+    def _on_requests(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, frame in messages:
             request, payload = frame.request, frame.payload
             try:
@@ -346,11 +346,11 @@ class CollectionComparer:
                 answers = CollectionDeltas(tuple([self._answer(delta_request) for delta_request in requests]))
             except ColdRead as cold:
                 cold_reads.defers = False
-                cold_reads.defer_messages(cold, [(node, frame)], self._on_questions)
+                cold_reads.defer_messages(cold, [(node, frame)], self._on_requests)
                 continue
             finally:
                 cold_reads.defers = False
-            self._peers.send(node, _ANSWERS, request, (encode(answers),))
+            self._peers.send(node, _REPLY_KIND, request, (encode(answers),))
 
     def _answer(self, request: DeltaRequest) -> CollectionDelta:
         cached, record, fingerprint = self._cache.get(request.digest), request.record, request.fingerprint
@@ -378,7 +378,7 @@ class CollectionComparer:
         )
         if len(items) < len(changed):
             return CollectionDelta(_UNLIKE)
-        return CollectionDelta(_NEWS, cached.incarnation, collection.mark(), items)
+        return CollectionDelta(_DELTA, cached.incarnation, collection.mark(), items)
 
     def _refreshed(self, request: DeltaRequest) -> CacheEntry | None:
         """Return the requested collection as of its key's current record. A small one is loaded first."""

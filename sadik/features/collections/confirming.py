@@ -15,8 +15,8 @@ from sadik.kernels import batch as columns
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.read_repair import repair_own
-from sadik.node.coordinator.updates import News
+from sadik.node.coordinator.read_repair import repair_local_replica
+from sadik.node.coordinator.updates import NewerSets
 from sadik.node.data.items import HashedKey
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
@@ -71,11 +71,13 @@ class ExpiryConfirmer:
             )
         return unreachable
 
-    def _on_read(self, keys: list[HashedKey], done: Confirmed, flight: Flight, remote_sets: News) -> None:
+    def _on_read(
+        self, keys: list[HashedKey], done: Confirmed, flight: Flight, remote_sets: NewerSets
+    ) -> None:
         batch = flight.batch
         answered = {i for i in range(len(keys)) if i not in batch.errors and batch.places[i] != columns.END}
         items = [(keys[i].digest, keys[i].name, stored) for i, stored in remote_sets.items() if stored]
-        if items and not repair_own(self._store, items):
+        if items and not repair_local_replica(self._store, items):
             answered -= remote_sets.keys()
         done(
             [key.digest for i, key in enumerate(keys) if i in answered],

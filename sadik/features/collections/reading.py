@@ -45,7 +45,7 @@ from sadik.kernels import collection_index as kernel
 from sadik.kernels import versions
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.read_repair import repair_own
+from sadik.node.coordinator.read_repair import repair_local_replica
 from sadik.node.data import amounts
 from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, encode_items
 from sadik.node.data.records import Record
@@ -149,7 +149,7 @@ class CollectionReader(Feature):
         self._clocks = ReplicaClocks(store.hybrid, peers)
         self._cache, self.replicas = cache, self._comparison.replicas
         self._loading: dict[bytes, asyncio.Future[None]] = {}
-        self._room = asyncio.Semaphore(_CONCURRENT_MAX)
+        self._comparison_slots = asyncio.Semaphore(_CONCURRENT_MAX)
         # The timeout here is a placeholder: each call passes the remaining time of its request.
         self._endpoint = Endpoint(
             peers, Kind.MEMBERS, CollectionRequest, CollectionReply, self._serve, timeout_ms=1, round_trips=0
@@ -226,8 +226,8 @@ class CollectionReader(Feature):
     ) -> None:
         result: LocalCopy | SadikError | None
         try:
-            async with self._room:
-                result = await self._agreed(named, reference[1], reference[2], quorum_sizes, deadline_ns)
+            async with self._comparison_slots:
+                result = await self._quorum_read(named, reference[1], reference[2], quorum_sizes, deadline_ns)
         except SadikError as failure:
             result = failure
         except Exception:
@@ -287,7 +287,7 @@ class CollectionReader(Feature):
                 sets[key] = (name, versions.merge(sets[key][1], version_set) if key in sets else version_set)
         return sets
 
-    async def _agreed(
+    async def _quorum_read(
         self, named: HashedKey, kind: int, cleared_at: int, quorum_sizes: QuorumSizes, deadline_ns: int
     ) -> LocalCopy | None:
         """Read a collection from R replicas; None if one of them has a later clear timestamp."""
@@ -430,7 +430,7 @@ class CollectionReader(Feature):
             if merged != remote_set:
                 stale.append((key, name, merged))
         if local.is_replica and repairs:
-            repair_own(self._store, repairs)
+            repair_local_replica(self._store, repairs)
         for key, name, merged in repairs:
             local.shown.put(key, name, merged)
             if not local.is_replica:

@@ -47,7 +47,7 @@ class Reviver(Feature):
     def __init__(self, store: Store, share: Callable[[Item], None]) -> None:
         self._share = share
         self._store = store
-        self._floors = {name: bucket.floor for name, bucket in store.buckets.by_name.items()}
+        self._flushed_at = {name: bucket.floor for name, bucket in store.buckets.by_name.items()}
         # For each flushed bucket that is being searched, the digest of the last element that was read.
         self._flushed: dict[bytes, bytes] = {}
 
@@ -81,7 +81,7 @@ class Reviver(Feature):
     def on_bucket(self, name: bytes) -> None:
         """Look for newer elements after a flush. Only a node that learned of it late still stores any."""
         bucket = self._store.buckets.get(name)
-        before, self._floors[name] = self._floors.get(name, 0), bucket.floor
+        before, self._flushed_at[name] = self._flushed_at.get(name, 0), bucket.floor
         if bucket.floor > before and self._store.engine.count(bucket.space | ELEMENTS):
             self._flushed[name] = b""
             with suppress(StorageError):

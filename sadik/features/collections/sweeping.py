@@ -215,7 +215,7 @@ class CollectionSweeper(TombstoneSweeper):
 
     def _begin(self) -> bool:
         if has_begun := super()._begin():
-            buckets = self._store.buckets.by_name.values() if self._asked_ms > self._swept_ms else ()
+            buckets = self._store.buckets.by_name.values() if self._requested_ms > self._swept_ms else ()
             self._hiding = {bucket.name for bucket in buckets if _may_hold_elements(self._store, bucket)}
         return has_begun
 

@@ -92,7 +92,7 @@ class Watches(Feature):
         self._woken: dict[int, dict[tuple[Watched, NodeId], int]] = {}
         self._deferred_pops: dict[int, asyncio.Future[None]] = {}
         self._changed: dict[int, None] = {}
-        self._unsettled: dict[int, None] = {}
+        self._wakes_to_retry: dict[int, None] = {}
         # Watches that no write will wake, with their nodes. They are woken periodically instead.
         self._polled: dict[tuple[NodeId, Watched], None] = {}
         self._polled_ns = 0
@@ -189,10 +189,10 @@ class Watches(Feature):
             polled, self._polled, self._polled_ns = self._polled, {}, now_ns
             for node, watched in polled:
                 self._send(node, Kind.WAKE, watched, 1)
-        self._changed |= self._unsettled
+        self._changed |= self._wakes_to_retry
         if not (self._changed or self._woken):
             return
-        self._unsettled.clear()
+        self._wakes_to_retry.clear()
         self._end_turns(
             lambda node, at_ns: (
                 node in self._batches.health.degraded or now_ns - at_ns > self._head_start_s() * 1e9
@@ -287,7 +287,7 @@ class Watches(Feature):
         share = max(elements // len(nodes), 1)
         for node in sorted(nodes, key=nodes.__getitem__):
             if not self._send(node, Kind.WAKE, watched, share):
-                self._unsettled[token] = None
+                self._wakes_to_retry[token] = None
                 continue
             self._drop(token, watched, node)
             self._woken.setdefault(token, {})[watched, node] = self._batches.now_ns()

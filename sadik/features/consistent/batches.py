@@ -44,7 +44,7 @@ _TIMES_LEFT: Final = frozenset(1 << 8 | resp.FAST_PATH.index(name) for name in (
 """The values that stand for TTL and PTTL in a batch's ``commands`` column."""
 
 
-def _shortage(bucket: ExactBucket, partition: int) -> QuorumMissed | None:
+def _missing_majority_error(bucket: ExactBucket, partition: int) -> QuorumMissed | None:
     """Return a quorum error if too few replicas are reachable to elect a leader, or else None."""
     cursor = bucket.hard_state.cursors[partition]
     is_voter = (
@@ -72,7 +72,7 @@ def _shortage(bucket: ExactBucket, partition: int) -> QuorumMissed | None:
 
 def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
     """Return the error for a request on a partition that currently has no reachable leader."""
-    if (shortage := _shortage(bucket, partition)) is not None:
+    if (shortage := _missing_majority_error(bucket, partition)) is not None:
         return shortage
     text = f"partition {partition} of the exact bucket has no owner now"
     # Without an intact copy, the election waits for all members, even those that hold no data.
@@ -170,7 +170,7 @@ class ExactBatches:
             refusals.end(sub_batch, i, error)
             self._instruments.refused.value += not isinstance(error, Misrouted)
         # Mark the batch as slow, so that other clients do not wait for an election.
-        flight.is_far = True
+        flight.is_cross_site = True
         flight.open += 1
         self._end(flight, index, sub_batch)
 

@@ -34,8 +34,8 @@ from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, Join, Message, NoOwner
 from sadik.features.consistent.openings import OpenedPartitions
-from sadik.features.consistent.owners import with_common_owners
-from sadik.features.consistent.places import PartitionRoute, Places
+from sadik.features.consistent.owners import with_common_leaders
+from sadik.features.consistent.places import PartitionRoute, PartitionRoutes
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import DOUBTED, SOUND, Ballot, Copy, Position
@@ -45,9 +45,9 @@ from sadik.members.view import View
 
 log = logging.getLogger("sadik.exact")
 
-_CHORES_NS: Final = 2_000_000_000
+_MAINTENANCE_NS: Final = 2_000_000_000
 """The interval of background maintenance, for as long as any is left to do."""
-_NEWS_NS: Final = 50_000_000
+_EARLY_ELECTION_NS: Final = 50_000_000
 """An election that starts this soon after the leader has left may be retried without a back-off.
 
 Another replica may still report that leader. Only the start time counts, so the replies may take any time.
@@ -69,14 +69,14 @@ class ExactBucket:
     Args:
         members: Returns all nodes of the cluster that have not left permanently.
         may_elect: Returns whether the node is below its limit of concurrent elections.
-        on_places: Called when the route of some partition may have changed.
+        on_routes_changed: Called when the route of some partition may have changed.
         on_vacancy: Called when this replica loses a leader, so that the election need not wait for a tick.
 
     Attributes:
         run: A random id, new with each start of the node, which makes its ballots unique.
         wanted: By partition, the replicas in the newest layout, with the preferred leader first.
-        owner_order: ``wanted`` as the view's node numbers.
-        order_id: The bytes of ``owner_order``, as a cache key for tables.
+        leader_order: ``wanted`` as the view's node numbers.
+        order_id: The bytes of ``leader_order``, as a cache key for tables.
         roles: By partition, this node's role.
         terms: The terms that are not closed.
         elections: The elections in progress.
@@ -95,7 +95,7 @@ class ExactBucket:
         entropy: Entropy,
         members: Callable[[], set[NodeId]],
         may_elect: Callable[[], bool],
-        on_places: Callable[[], None],
+        on_routes_changed: Callable[[], None],
         on_vacancy: Callable[[], None],
         timeout_ms: int,
         counts: ElectionCounts,
@@ -112,23 +112,23 @@ class ExactBucket:
         self.run = random_uint64(entropy)
         self.soon: Callable[[Callable[[], None]], object] = asyncio.get_running_loop().call_soon
         self.wanted: list[tuple[NodeId, ...]] = [()] * count
-        self.owner_order: npt.NDArray[np.uint16] = np.zeros((count, 0), np.uint16)
+        self.leader_order: npt.NDArray[np.uint16] = np.zeros((count, 0), np.uint16)
         self.order_id = b""
         self.roles: list[Term | Following | Election | None] = [None] * count
         self.terms: list[Term] = []
         self.elections: list[Election] = []
         self.degraded: Collection[NodeId] = ()
         self.due_ns = 0
-        self._may_elect, self._on_places, self._on_vacancy = may_elect, on_places, on_vacancy
+        self._may_elect, self._on_routes_changed, self._on_vacancy = may_elect, on_routes_changed, on_vacancy
         self._counts = counts
         self._schedule = ElectionSchedule(self, entropy, clock.monotonic_ns())
         self._openings = OpenedPartitions(self)
         self._followings: list[Following] = []
         self._is_settled = False
-        self._places = Places(self)
+        self._routes = PartitionRoutes(self)
         self._replicas: tuple[Sequence[NodeId], bytes, bool, list[bool]] | None = None
-        self._election_ns = self._chores_ns = self._news_ns = 0
-        self._is_queued = self.has_resigned = self._is_asked = False
+        self._election_ns = self._maintenance_ns = self._early_until_ns = 0
+        self._is_queued = self.has_resigned = self._routes_were_read = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._cleanup: asyncio.Task[None] | None = None
 
@@ -155,7 +155,7 @@ class ExactBucket:
         for term in list(self.terms) if self.me in suspected else ():
             term.retire()
 
-    def has_owners(self) -> bool:
+    def has_leaders(self) -> bool:
         """Whether this node follows a leader in each of its partitions that can elect one without it."""
         vacant = {
             self.wanted[partition]
@@ -178,43 +178,43 @@ class ExactBucket:
             is_passed: Another node forwarded the request. It is forwarded again only to a leader that this
                 node follows, which prevents forwarding loops.
         """
-        self._is_asked = True
-        return self._places.current(is_passed)
+        self._routes_were_read = True
+        return self._routes.current(is_passed)
 
-    def has_one_place(self) -> bool:
+    def has_single_route(self) -> bool:
         """Whether the requests of all partitions run in one term, or go to one node."""
-        self._places.current(False)
-        return self._places.is_single
+        self._routes.current(False)
+        return self._routes.is_single
 
-    def pass_by(self, partition: int, node: NodeId | None) -> None:
+    def route_via(self, partition: int, node: NodeId | None) -> None:
         """Route a partition's requests via a replica that knows the leader. None clears that route."""
-        if self._places.pass_by([partition], node):
+        if self._routes.route_via([partition], node):
             self.on_change()
 
     # Role transitions.
 
     def on_change(self, partitions: Iterable[int] = (), *, may_help: bool = True) -> None:
         """Handle a changed link, or changed roles. If ``may_help``, waiting requests are retried."""
-        self._places.on_change(partitions)
-        if may_help and self._is_asked:
-            self._is_asked = False
-            self._on_places()
+        self._routes.on_change(partitions)
+        if may_help and self._routes_were_read:
+            self._routes_were_read = False
+            self._on_routes_changed()
         self.due_ns = 0
-        if self._chores_ns == NEVER_NS:
-            self._chores_ns = self.clock.monotonic_ns() + _CHORES_NS
+        if self._maintenance_ns == NEVER_NS:
+            self._maintenance_ns = self.clock.monotonic_ns() + _MAINTENANCE_NS
 
-    def on_news(self) -> None:
+    def on_cluster_change(self) -> None:
         """Handle a change of a link, the layout or a node's health."""
         for term in self.terms:
-            term.on_news()
-        self._schedule.on_news()
+            term.on_cluster_change()
+        self._schedule.on_cluster_change()
         self._election_ns = 0
         self.on_change()
 
     def on_link(self, node: NodeId) -> None:
         """Handle a link that has come up or gone down."""
         self._openings.forget(node)
-        self.on_news()
+        self.on_cluster_change()
 
     def on_view(self, view: View) -> None:
         """Compute each partition's replicas and preferred leader from a new view."""
@@ -229,22 +229,22 @@ class ExactBucket:
         if replicas != self._replicas:
             self._replicas = replicas
             rows = list(map(tuple, targets.primaries.tolist()))
-            rows = with_common_owners(rows, view.nodes, self.name) if shares_leaders else rows
+            rows = with_common_leaders(rows, view.nodes, self.name) if shares_leaders else rows
             rows = rows if all(is_away) else [tuple(sorted(row, key=is_away.__getitem__)) for row in rows]
-            self.owner_order = np.array(rows, np.uint16).reshape(targets.primaries.shape)
-            self.order_id = self.owner_order.tobytes()
+            self.leader_order = np.array(rows, np.uint16).reshape(targets.primaries.shape)
+            self.order_id = self.leader_order.tobytes()
             self._on_replicas(view.nodes, rows)
         self._is_settled = view.layout.is_settled
-        self._places.down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        self._routes.down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
         # The links to better-ranked replicas may only just have come up, so let those replicas go first.
         self._schedule.restart(self.clock.monotonic_ns())
-        self.on_news()
+        self.on_cluster_change()
 
     def _on_replicas(self, nodes: Sequence[NodeId], rows: list[tuple[int, ...]]) -> None:
         """Adopt the replicas of a new layout. ``rows`` holds indexes into ``nodes``."""
         names = {row: tuple([nodes[number] for number in row]) for row in dict.fromkeys(rows)}
         self.wanted = list(map(names.__getitem__, rows))
-        self._places.on_layout()
+        self._routes.on_layout()
         self._schedule.vacant = {partition for partition, role in enumerate(self.roles) if role is None}
         for term in list(self.terms):
             current = {
@@ -265,7 +265,7 @@ class ExactBucket:
             self._schedule.vacant.difference_update(partitions)
         if isinstance(role, Term | Following):
             self._schedule.ownerless.difference_update(partitions)
-            self._places.pass_by(partitions, None)
+            self._routes.route_via(partitions, None)
         self.on_change(partitions, may_help=isinstance(role, Following))
 
     def _release(self, partitions: Iterable[int], reason: str, *, is_outbid: bool = False) -> None:
@@ -312,12 +312,12 @@ class ExactBucket:
             self._set_role(following.partitions, None)
             if self.hard_state.store.refusal is not None or self.hard_state.store.memory.is_overfull:
                 # The local disk or memory is the cause, so the leader is still available.
-                self._places.pass_by(following.partitions, following.owner)
+                self._routes.route_via(following.partitions, following.owner)
             else:
-                self._news_ns = self.clock.monotonic_ns() + _NEWS_NS
+                self._early_until_ns = self.clock.monotonic_ns() + _EARLY_ELECTION_NS
                 self._on_vacancy()
 
-    def tell_memory(self) -> None:
+    def report_memory(self) -> None:
         """Notify the leaders that this node has reached its memory limit, or is below it again."""
         for following in list(self._followings):
             try:
@@ -325,7 +325,7 @@ class ExactBucket:
             except StorageError as error:
                 following.leave(str(error))
 
-    def doubt(self, partition: int) -> None:
+    def mark_unverified(self, partition: int) -> None:
         """Mark a partition with an unreadable record as ``DOUBTED``, so that another copy replaces it."""
         role = self.roles[partition]
         if self.hard_state.conditions[partition] > DOUBTED and not (
@@ -357,7 +357,9 @@ class ExactBucket:
     def copies_of(self, partitions: Sequence[int]) -> list[Copy]:
         """This replica's state of some partitions."""
         hard_state, roles, cursors = self.hard_state, self.roles, self.hard_state.cursors
-        leaders = {role: self._owner_by(role) for role in {roles[partition] for partition in partitions}}
+        leaders = {
+            role: self._leader_in_role(role) for role in {roles[partition] for partition in partitions}
+        }
         positions = {cursor: cursor.position for cursor in {cursors[partition] for partition in partitions}}
         return [
             Copy(
@@ -371,7 +373,7 @@ class ExactBucket:
             for partition, changed in zip(partitions, hard_state.changed[partitions].tolist(), strict=True)
         ]
 
-    def _owner_by(self, role: Term | Following | Election | None) -> NodeId:
+    def _leader_in_role(self, role: Term | Following | Election | None) -> NodeId:
         """Return the node whose writes this replica accepts in a role, or the empty id."""
         if isinstance(role, Following):
             return role.owner
@@ -387,7 +389,7 @@ class ExactBucket:
             self._give_records(session, message)
         elif isinstance(message, NoOwner):
             self._check_partitions(message.partitions)
-            self._places.avoid(session.node, message.partitions, self.clock.monotonic_ns())
+            self._routes.avoid(session.node, message.partitions, self.clock.monotonic_ns())
             self.on_change()
 
     def _check_partitions(self, partitions: Collection[int]) -> None:
@@ -448,7 +450,7 @@ class ExactBucket:
                 Differences(differences(hard_state, message.ranges, skips_unreadable=message.is_salvaged))
             )
         except UnreadableSource as error:
-            self.doubt(error.partition)
+            self.mark_unverified(error.partition)
             raise
 
     # Ticks and elections.
@@ -462,18 +464,18 @@ class ExactBucket:
             term.on_tick(now_ns, self.degraded)
         if now_ns >= self._election_ns:
             self._elect(now_ns)
-        if now_ns >= self._chores_ns:
-            self._chores_ns = NEVER_NS
-            if self._do_chores(now_ns):
-                self._chores_ns = now_ns + _CHORES_NS
+        if now_ns >= self._maintenance_ns:
+            self._maintenance_ns = NEVER_NS
+            if self._run_maintenance(now_ns):
+                self._maintenance_ns = now_ns + _MAINTENANCE_NS
         is_idle = all(term.is_idle for term in self.terms)
-        self.due_ns = min(self._election_ns, self._chores_ns) if is_idle else 0
+        self.due_ns = min(self._election_ns, self._maintenance_ns) if is_idle else 0
 
-    def _do_chores(self, now_ns: int) -> bool:
+    def _run_maintenance(self, now_ns: int) -> bool:
         """Run the periodic work that no request waits for. Returns whether any is left."""
         return any(
             [
-                self._places.end_avoidance(now_ns),
+                self._routes.end_avoidance(now_ns),
                 self._announce_no_owner(self._schedule.ownerless),
                 self._openings.tell(),
                 self._reunite_terms(),
@@ -529,7 +531,7 @@ class ExactBucket:
         self._election_ns = next_ns
 
     async def _run(self, election: Election) -> None:
-        is_early = self.clock.monotonic_ns() < self._news_ns
+        is_early = self.clock.monotonic_ns() < self._early_until_ns
         try:
             await election.run()
         except SadikError as error:
@@ -569,7 +571,7 @@ class ExactBucket:
             voters = self.hard_state.cursors[partition].voters
             # Requests cannot reach a leader that has left the layout.
             if self.me in wanted and (
-                self._owner_by(self.roles[partition]) not in wanted
+                self._leader_in_role(self.roles[partition]) not in wanted
                 or len(voters) != 1
                 or {voter.node for voter in voters[0]} != {*wanted}
                 or self.hard_state.conditions[partition] != SOUND

@@ -34,7 +34,7 @@ PAGE_RECORDS: Final = 1024
 PAGE_BYTES: Final = 1 << 20
 HELD_BYTES: Final = 8 << 20
 """The most bytes of one partition's differences that are buffered until its last page arrives."""
-PATIENCE_PAGES: Final = 8
+WAIT_PAGES: Final = 8
 """Partitions that are ready wait this many pages for those that are still being copied.
 
 Each further wait is twice as long, so that a long transfer creates few terms.

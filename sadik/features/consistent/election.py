@@ -28,7 +28,7 @@ from sadik.comms.time_limits import TimeLimits
 from sadik.env.awaiting import result_of, woken
 from sadik.errors import Unavailable
 from sadik.features.consistent import voting
-from sadik.features.consistent.copying import PATIENCE_PAGES, CopyReceiver
+from sadik.features.consistent.copying import WAIT_PAGES, CopyReceiver
 from sadik.features.consistent.hard_state import HardState, TermCursor
 from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, End, Message
 from sadik.features.consistent.sessions import ReplicaSessions
@@ -37,7 +37,7 @@ from sadik.ids import NodeId
 
 log = logging.getLogger("sadik.exact")
 
-ANSWER_S: Final = 2.0
+REPLY_TIMEOUT_S: Final = 2.0
 """The timeout for a replica's reply."""
 
 Answers = dict[int, dict[NodeId, Copy]]
@@ -67,7 +67,7 @@ class Candidate(Protocol):
 
     def copies_of(self, partitions: Sequence[int]) -> list[Copy]: ...
 
-    def pass_by(self, partition: int, node: NodeId | None) -> None: ...
+    def route_via(self, partition: int, node: NodeId | None) -> None: ...
 
     def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None: ...
 
@@ -122,7 +122,7 @@ async def poll_replicas(
             if not session.send(Ask(bucket.name, partitions_by_node[session.node], ballot)):
                 waiting.discard(session.node)
         if waiting and not is_enough():
-            await woken(is_over, ANSWER_S + bucket.limits.extra_ms() / 1000)
+            await woken(is_over, REPLY_TIMEOUT_S + bucket.limits.extra_ms() / 1000)
     finally:
         for session in sessions:
             session.forget()
@@ -152,8 +152,8 @@ class Election:
         answers = await self._pre_vote()
         electable = [
             partition
-            for partition in self._still_mine(answers)
-            if self._may_own(partition, answers[partition])
+            for partition in self._still_contested(answers)
+            if self._may_lead(partition, answers[partition])
         ]
         if not electable:
             return
@@ -166,18 +166,20 @@ class Election:
         self._hard_state.save()
         # Persist this node's own promise first, so that any node that polls all members sees this ballot.
         await self._hard_state.durable()
-        promised = self._own_copies(self._still_mine(electable))
+        promised = self._own_copies(self._still_contested(electable))
         requests = {node: sorted(asked & promised.keys()) for node, asked in self._asked.items()}
-        await poll_replicas(self._bucket, promised, requests, ballot, partial(self._is_known, promised))
+        await poll_replicas(
+            self._bucket, promised, requests, ballot, partial(self._has_enough_replies, promised)
+        )
         choices = {
             partition: choice
-            for partition in self._still_mine(promised)
+            for partition in self._still_contested(promised)
             if (choice := self._choose(partition, promised[partition]))
         }
         self.is_copying = True
         await self._copy_and_begin(choices)
 
-    def _still_mine(self, partitions: Collection[int]) -> list[int]:
+    def _still_contested(self, partitions: Collection[int]) -> list[int]:
         """Return those of the partitions in which this election is still the node's role."""
         return [partition for partition in partitions if self._bucket.roles[partition] is self]
 
@@ -192,18 +194,18 @@ class Election:
         other partitions.
         """
         bucket, answers = self._bucket, self._own_copies(self.partitions)
-        while not self._is_known(answers):
-            requests = self._new_questions(self._named(answers))
+        while not self._has_enough_replies(answers):
+            requests = self._new_requests(self._partitions_by_node(answers))
             if not requests:
                 members = bucket.members() - self._hard_state.unaware
                 nodes = members if all(map(bucket.is_up, members)) else self._asked
-                requests = self._new_questions(dict.fromkeys(nodes, self.partitions))
+                requests = self._new_requests(dict.fromkeys(nodes, self.partitions))
             if not requests:
                 break
-            await poll_replicas(bucket, answers, requests, None, partial(self._is_known, answers))
+            await poll_replicas(bucket, answers, requests, None, partial(self._has_enough_replies, answers))
         return answers
 
-    def _named(self, answers: Answers) -> dict[NodeId, list[int]]:
+    def _partitions_by_node(self, answers: Answers) -> dict[NodeId, list[int]]:
         """Return, by node, the partitions of which it is a replica, or a voter according to some reply."""
         alike: dict[tuple[tuple[NodeId, ...], tuple[Voters, ...]], list[int]] = {}
         for partition, copies in answers.items():
@@ -215,7 +217,7 @@ class Election:
                 named.setdefault(node, []).extend(partitions)
         return named
 
-    def _new_questions(self, partitions_by_node: Mapping[NodeId, Iterable[int]]) -> dict[NodeId, list[int]]:
+    def _new_requests(self, partitions_by_node: Mapping[NodeId, Iterable[int]]) -> dict[NodeId, list[int]]:
         """Drop the partitions that each node was already asked about, and record the rest as asked."""
         requests = {}
         for node in sorted(partitions_by_node.keys() - {self._me}):
@@ -225,17 +227,17 @@ class Election:
                 asked.update(new)
         return requests
 
-    def _is_known(self, answers: Answers) -> bool:
+    def _has_enough_replies(self, answers: Answers) -> bool:
         """Whether the replies show, for each partition, either a copy to start from or a leader."""
         return all(
             voting.source_of(copies, self._me) or any(copy.owner for copy in copies.values())
             for copies in answers.values()
         )
 
-    def _may_own(self, partition: int, copies: dict[NodeId, Copy]) -> bool:
+    def _may_lead(self, partition: int, copies: dict[NodeId, Copy]) -> bool:
         """Whether to start a ballot. If another replica has a leader, requests are routed via it instead."""
         via = next(iter([node for node, copy in copies.items() if copy.owner]), None)
-        self._bucket.pass_by(partition, via)
+        self._bucket.route_via(partition, via)
         self.has_met_owner |= via is not None
         choice = None if via else self._choose(partition, copies)
         if choice is None:
@@ -272,7 +274,7 @@ class Election:
             _Transfer(source, is_salvaged, self._copying(copies, is_salvaged=is_salvaged))
             for (source, is_salvaged), copies in sources.items()
         ]
-        pages, wait_pages = 0, PATIENCE_PAGES
+        pages, wait_pages = 0, WAIT_PAGES
         while transfers := [other for other in transfers if other.copying.left]:
             transfers.append(transfer := transfers.pop(0))
             await self._copy_page(transfer, choices)
@@ -280,7 +282,7 @@ class Election:
             if is_late := pages == wait_pages:
                 wait_pages *= 2
                 transfers += [other._replace(copying=other.copying.split()) for other in transfers]
-            if is_late or (pages > PATIENCE_PAGES and not transfer.copying.left):
+            if is_late or (pages > WAIT_PAGES and not transfer.copying.left):
                 left = {partition for other in transfers for partition in other.copying.left}
                 self._begin({partition: choices[partition] for partition in choices.keys() - left})
         self._begin(choices)
@@ -297,7 +299,7 @@ class Election:
             return cursors[copies[partition].position]
 
         differing = []
-        for partition in self._still_mine(copies):
+        for partition in self._still_contested(copies):
             is_same = voting.is_unchanged(
                 hard_state.cursors[partition].position, copies[partition].position, copies[partition].changed
             )
@@ -310,7 +312,7 @@ class Election:
         ranges = copying.question()
         positions = [choices[digests.partition].copy.position for digests in ranges]
         answer = await self._ask(source, Compare(self._bucket.name, ranges, positions, is_salvaged))
-        if len(self._still_mine(copying.left)) < len(copying.left):
+        if len(self._still_contested(copying.left)) < len(copying.left):
             raise Unavailable("another replica has a higher ballot")
         copying.take(answer.ranges)
 
@@ -321,7 +323,9 @@ class Election:
 
         session = self._bucket.sessions.begin(source, lambda message: None)
         try:
-            timeout_s = max(ANSWER_S, self._bucket.timeout_ns / 1e9) + self._bucket.limits.extra_ms() / 1000
+            timeout_s = (
+                max(REPLY_TIMEOUT_S, self._bucket.timeout_ns / 1e9) + self._bucket.limits.extra_ms() / 1000
+            )
             async with asyncio.timeout(timeout_s):
                 answer: Message = await result_of(start)
         except TimeoutError:
@@ -338,7 +342,7 @@ class Election:
         """Begin one term for each group of partitions with the same voters and the same replicas."""
         assert self.ballot is not None
         groups: dict[tuple[object, ...], dict[int, Position]] = {}
-        for partition in self._still_mine(sorted(choices)):
+        for partition in self._still_contested(sorted(choices)):
             choice, wanted = choices[partition], self._bucket.wanted[partition]
             group = choice.voters, choice.is_salvaged, wanted[0], frozenset(wanted)
             groups.setdefault(group, {})[partition] = choice.copy.position

@@ -77,7 +77,7 @@ class ElectionSchedule:
         """Restart the delays, so that replicas of a better rank can hold their elections first."""
         self._since_ns = now_ns
 
-    def on_news(self) -> None:
+    def on_cluster_change(self) -> None:
         """Reset the back-off, because a changed link or layout may let a failed election succeed."""
         self._failures = self._backoff_ns = 0
 

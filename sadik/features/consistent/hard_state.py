@@ -37,14 +37,14 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.members.persistence import reading
 from sadik.node.buckets.registry import Bucket
-from sadik.node.data.memory import growing
+from sadik.node.data.memory import growing_sets
 from sadik.node.data.pages import as_replacements
 from sadik.node.data.store import Store
 from sadik.storage.service import SyncService
 
 STAMP_LIMIT: Final = (1 << 64) - 1
 """The timestamps of a strongly consistent bucket may be arbitrarily far ahead of the wall clock."""
-LOSS_SHOWN_MS: Final = 86_400_000
+LOSS_REPORTED_MS: Final = 86_400_000
 """A node reports a data loss for this long (one day)."""
 
 _STAMP: Final = struct.Struct("<QQ")
@@ -285,7 +285,7 @@ class HardState:
 
     def recent_losses(self) -> list[SalvagedPartitions]:
         now_ms = self.store.clock.wall_ms()
-        return [loss for loss in self.losses if now_ms - loss.time_ms < LOSS_SHOWN_MS]
+        return [loss for loss in self.losses if now_ms - loss.time_ms < LOSS_REPORTED_MS]
 
     def renew_incarnation(self) -> None:
         """Make this replica a new voter, because its disk may have lost promises and writes."""
@@ -383,7 +383,7 @@ class HardState:
         if not any(given):
             return None
         batch = packets.decode_sets(list(given))[0]
-        if self.store.memory.is_overfull and growing(self.store.engine, batch):
+        if self.store.memory.is_overfull and growing_sets(self.store.engine, batch):
             raise self.store.memory.error()
         as_replacements(batch, self.bucket.space, STAMP_LIMIT)
         if batch.status.count(replica.MERGED) < batch.count:

@@ -16,7 +16,7 @@ from sadik.ids import NodeId
 Replicas = tuple[int, ...]
 
 
-def with_common_owners(rows: Sequence[Replicas], nodes: Sequence[NodeId], bucket: bytes) -> list[Replicas]:
+def with_common_leaders(rows: Sequence[Replicas], nodes: Sequence[NodeId], bucket: bytes) -> list[Replicas]:
     """Return the replicas of each partition, ordered by their preference as leader.
 
     Args:

@@ -21,8 +21,8 @@ PartitionRoute = Term | NodeId | None
 """The route of a partition's requests: an open term of this node, another node, or none yet."""
 
 
-class PlacesHost(Protocol):
-    """The part of ``ExactBucket`` that ``Places`` uses."""
+class PartitionRoutesHost(Protocol):
+    """The part of ``ExactBucket`` that ``PartitionRoutes`` uses."""
 
     me: NodeId
     wanted: list[tuple[NodeId, ...]]
@@ -34,7 +34,7 @@ class PlacesHost(Protocol):
     def is_up(self, node: NodeId) -> bool: ...
 
 
-class Places:
+class PartitionRoutes:
     """Keeps the route of each partition current.
 
     Attributes:
@@ -42,14 +42,14 @@ class Places:
         is_single: All partitions have the same known route, as of the last ``current``.
     """
 
-    def __init__(self, bucket: PlacesHost) -> None:
+    def __init__(self, bucket: PartitionRoutesHost) -> None:
         self.down: Collection[NodeId] = ()
         self.is_single = False
         self._bucket = bucket
         self._known: list[PartitionRoute] = [None] * len(bucket.roles)
         self._guessed = self._known
         self._stale: set[int] = set()
-        self._has_news = False
+        self._must_check_guesses = False
         # By replica: its partitions that this node does not hold, and its (serves, degraded) at the last
         # guess.
         self._foreign: dict[NodeId, list[int]] = {}
@@ -61,7 +61,7 @@ class Places:
 
     def current(self, is_passed: bool) -> list[PartitionRoute]:
         """Return the route of each partition, without guesses for a forwarded request (``is_passed``)."""
-        if self._has_news:
+        if self._must_check_guesses:
             self._find_outdated_guesses()
         if self._stale:
             self._refresh()
@@ -74,14 +74,14 @@ class Places:
             for node in () if self._bucket.me in wanted else wanted:
                 self._foreign.setdefault(node, []).append(partition)
         self._stale.update(range(len(self._known)))
-        self._has_news = True
+        self._must_check_guesses = True
 
     def on_change(self, partitions: Iterable[int]) -> None:
         """Invalidate the routes of partitions whose roles have changed, and recheck the nodes' states."""
         self._stale.update(partitions)
-        self._has_news = True
+        self._must_check_guesses = True
 
-    def pass_by(self, partitions: Iterable[int], node: NodeId | None) -> list[int]:
+    def route_via(self, partitions: Iterable[int], node: NodeId | None) -> list[int]:
         """Route partitions via a replica that knows the leader, or via none. Returns those that changed."""
         changed = [partition for partition in partitions if self._via.get(partition) != node]
         for partition in changed:
@@ -109,7 +109,7 @@ class Places:
         return bool(self._avoided)
 
     def _find_outdated_guesses(self) -> None:
-        self._has_news = False
+        self._must_check_guesses = False
         self._stale.update(self._via)
         for node, partitions in self._foreign.items():
             state = self._serves(node), node in self._bucket.degraded
@@ -123,7 +123,7 @@ class Places:
         guesses: dict[object, NodeId | None] = {}
         for partition in self._stale:
             role = roles[partition]
-            route = known[partition] = None if role is None else _place_of(role)
+            route = known[partition] = None if role is None else _route_of(role)
             if route is None:
                 route = self._via.get(partition)
                 if route is None or not self._serves(route):
@@ -152,7 +152,7 @@ class Places:
         return self._bucket.is_up(node) and node not in self.down
 
 
-def _place_of(role: object) -> PartitionRoute:
+def _route_of(role: object) -> PartitionRoute:
     if isinstance(role, Following):
         return role.owner
     return role if isinstance(role, Term) and role.is_open else None

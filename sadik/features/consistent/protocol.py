@@ -35,7 +35,7 @@ class LeaderProtocol(BucketProtocol):
             # The tally records the batch's source on the first call, so make that call with an empty range.
             flight.tally.route(0, 0, table, 1, 1, 0, 0, source, False)
         flight.tally.route(span.first, span.stop, table, 1, 1, 0, 0, quorum.CLIENT, False)
-        flight.is_far |= len(view.site_names) > 1
+        flight.is_cross_site |= len(view.site_names) > 1
 
     def run(self, flight: Flight, index: bytes, view: View) -> None:
         self._batches.run(flight, index, view)
@@ -53,7 +53,7 @@ class LeaderProtocol(BucketProtocol):
         self._exact.resign()
         await until(lambda: not self._exact.has_terms, timeout_ms)
         # Stay until the elections end: they keep the other nodes busy, so quorums need this node most now.
-        await until(lambda: self._exact.has_other_owners, election_ms)
+        await until(lambda: self._exact.has_other_leaders, election_ms)
 
     async def close(self) -> None:
         await self._exact.close()

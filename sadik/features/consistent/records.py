@@ -169,20 +169,20 @@ class ExactRecords:
             for record in records.values():
                 record.dot_source = term or COPIED
                 if not record.readable:
-                    self.doubt(term, record.bucket, record.digest)
+                    self.mark_unverified(term, record.bucket, record.digest)
                 elif term and expiry.has_expired(term, record.name, record.stored, now_ms):
                     expired.append((record.digest, record.name, record.stored))
             if term is None or not expired:
                 return records
             expiry.delete(term, expired)
 
-    def doubt(self, term: Term | None, name: bytes, digest: bytes) -> None:
+    def mark_unverified(self, term: Term | None, name: bytes, digest: bytes) -> None:
         """Have the copy of a partition with an unreadable record replaced by another replica's.
 
         Raises ``Misrouted`` if the term is no longer open afterwards.
         """
         bucket = self._buckets[name]
-        bucket.doubt(bucket.hard_state.partition_of(digest))
+        bucket.mark_unverified(bucket.hard_state.partition_of(digest))
         if term is not None and not term.is_open:
             raise Misrouted(
                 "the owner cannot read a record, and gets it from another replica; nothing was done"
@@ -208,7 +208,7 @@ class ExactRecords:
                 return cached.collection
             loaded = await self._load(named, kind, record.view.bottom)
             if not loaded.is_whole:
-                self.doubt(term, named.bucket.name, named.digest)
+                self.mark_unverified(term, named.bucket.name, named.digest)
                 raise CorruptRecord("a record of this collection cannot be read")
         raise Misrouted(OWNER_CHANGED)
 
@@ -260,11 +260,13 @@ class ExactRecords:
         """
         while True:
             try:
-                return await self._pass_on(request, deadline_ns, is_passed=False)
+                return await self._run_or_forward(request, deadline_ns, is_passed=False)
             except Misrouted as error:
                 await self._pause(error, deadline_ns)
 
-    async def _pass_on(self, request: OwnerRequest, deadline_ns: int, *, is_passed: bool) -> OwnerReply:
+    async def _run_or_forward(
+        self, request: OwnerRequest, deadline_ns: int, *, is_passed: bool
+    ) -> OwnerReply:
         if (bucket := self._buckets.get(request.bucket)) is None:
             raise Unavailable("the bucket has just become plain; nothing was done")
         route = bucket.places(is_passed=is_passed)[request.partition]
@@ -300,7 +302,7 @@ class ExactRecords:
         if request.partition >= len(self._buckets[request.bucket].roles):
             raise InvalidRequest(f"there is no partition {request.partition}")
         deadline_ns = self._now_ns() + request.timeout_ms * 1_000_000
-        return encode(await self._pass_on(request, deadline_ns, is_passed=True))
+        return encode(await self._run_or_forward(request, deadline_ns, is_passed=True))
 
     async def _answer(self, term: Term, request: OwnerRequest) -> OwnerReply:
         """Execute a request as the leader. The caller must still have a majority confirm the reply."""

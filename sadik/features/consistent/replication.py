@@ -76,13 +76,13 @@ class ExactReplication(Feature):
         instruments: CoordinatorInstruments,
     ) -> None:
         self._buckets = exact.buckets
-        self._owners = records
+        self._records = records
         self._store = store
         self._local = local
         self._limits = limits
         self._instruments = instruments
         self._now_ns = store.clock.monotonic_ns
-        self._room = asyncio.Semaphore(_CONCURRENT_MAX)
+        self._request_slots = asyncio.Semaphore(_CONCURRENT_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
 
     def stop(self) -> None:
@@ -129,7 +129,7 @@ class ExactReplication(Feature):
         return partition if route is None else (route,)
 
     def is_one_part(self, bucket: Bucket) -> bool:
-        return self._buckets[bucket.name].has_one_place()
+        return self._buckets[bucket.name].has_single_route()
 
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
@@ -177,7 +177,7 @@ class ExactReplication(Feature):
             return
         term = record.dot_source if isinstance(record.dot_source, Term) else None
         if not record.readable:
-            self._owners.doubt(term, record.bucket, record.digest)
+            self._records.mark_unverified(term, record.bucket, record.digest)
         elif term and expiry.has_expired(term, record.name, record.stored, record.now_ms):
             expiry.delete(term, [(record.digest, record.name, record.stored)])
             record.base = self._store.engine.get(record.digest) or b""
@@ -192,7 +192,7 @@ class ExactReplication(Feature):
 
     async def remote_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
         request = Mark(bucket.name, self._partition_of(bucket, key), 0, key)
-        return repr((await self._owners.ask(request, self._owners.deadline_ns(options))).number)
+        return repr((await self._records.ask(request, self._records.deadline_ns(options))).number)
 
     # Copies of foreign records.
 
@@ -246,8 +246,8 @@ class ExactReplication(Feature):
             (record.key, record.element) if record.element else (record.key,) for record in records
         ]
         try:
-            async with self._room:
-                reply = await self._owners.ask(
+            async with self._request_slots:
+                reply = await self._records.ask(
                     ReadSets(next(iter(records)).bucket, partition, 0, addresses), deadline_ns
                 )
         except SadikError as failure:
@@ -264,7 +264,7 @@ class ExactReplication(Feature):
         strong_bucket = self._buckets[key_record.bucket]
         try:
             if not key_record.is_foreign:
-                self._owners.doubt(
+                self._records.mark_unverified(
                     key_record.dot_source if isinstance(key_record.dot_source, Term) else None,
                     key_record.bucket,
                     key_record.digest,
@@ -277,8 +277,8 @@ class ExactReplication(Feature):
                 key_record.key,
                 reference[1],
             )
-            async with self._room:
-                reply = await self._owners.ask(request, deadline_ns)
+            async with self._request_slots:
+                reply = await self._records.ask(request, deadline_ns)
         except SadikError as failure:
             copies.failed[reference] = failure
             return

@@ -65,7 +65,7 @@ def pieces_of(items: Iterable[Item]) -> list[Piece]:
     seen: set[bytes] = set()
     for item in items:
         digest, name, stored = item
-        if reason := "a record comes twice" if digest in seen else _flaw(name, stored):
+        if reason := "a record comes twice" if digest in seen else _rejection_reason(name, stored):
             raise InvalidRequest(f"this is no packet of an exact bucket: {reason}")
         seen.add(digest)
         if key_bytes(name) == len(name):
@@ -77,7 +77,7 @@ def pieces_of(items: Iterable[Item]) -> list[Piece]:
     return pieces
 
 
-def _flaw(name: bytes, stored: bytes) -> str:
+def _rejection_reason(name: bytes, stored: bytes) -> str:
     """Return why a strongly consistent bucket cannot accept a version set, or ``""`` if it can."""
     try:
         values = versions.decode(stored)[1]
@@ -110,7 +110,7 @@ async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], R
         while _remove_remains(term, record := read(key), piece):
             await _flush(term, waiting)
         if _continues_collection(record, piece):
-            waiting += _lacking(term, record, piece)
+            waiting += _missing_records(term, record, piece)
         elif not record.exists:
             waiting += piece.records
         elif not _is_unfinished(piece.key[2]):
@@ -151,7 +151,7 @@ def _creation(stored: bytes) -> set[bytes]:
     return {value.payload[8:] for value in versions.decode(stored)[1] if value.kind == typed.HEAD}
 
 
-def _lacking(term: Term, record: Record, piece: Piece) -> list[Item]:
+def _missing_records(term: Term, record: Record, piece: Piece) -> list[Item]:
     """Return the records that a piece adds to its unfinished collection."""
     local_sets = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
     items = [item for item, stored in zip(piece.elements, local_sets, strict=True) if stored == b""]

@@ -44,7 +44,7 @@ class ExactService(Feature):
     """Opens each strongly consistent bucket, and dispatches messages, views and ticks to it.
 
     Args:
-        on_places: Called when a partition may have another leader.
+        on_routes_changed: Called when a partition may have another leader.
         has_lost: The operator has declared that the disk may lack data.
         always_syncs: See ``HardState``.
 
@@ -63,14 +63,14 @@ class ExactService(Feature):
         sync: SyncService,
         peers: Peers,
         members: Membership,
-        on_places: Callable[[], None],
+        on_routes_changed: Callable[[], None],
         entropy: Entropy,
         timeout_ms: int,
         has_lost: bool,
         always_syncs: bool,
     ) -> None:
         self.buckets: dict[bytes, ExactBucket] = {}
-        self._members, self._on_places = members, on_places
+        self._members, self._on_routes_changed = members, on_routes_changed
         self.counts = ElectionCounts()
         self._spaces: dict[bytes, int] = {}
         self._me = me
@@ -85,10 +85,10 @@ class ExactService(Feature):
         self._degraded: Collection[NodeId] = frozenset()
         self._memory, self._is_full = store.memory, False
         self._is_running = self._is_tick_due = False
-        self._was_in_doubt = store.engine.in_doubt
+        self._was_unverified = store.engine.in_doubt
         for name in store.buckets.names():
             self.on_bucket(name)
-        if has_lost or self._was_in_doubt:
+        if has_lost or self._was_unverified:
             self._renew_incarnations()
         if has_lost and self.buckets:
             # The operator gives the option only once, so the new incarnations must survive a power cut.
@@ -115,7 +115,7 @@ class ExactService(Feature):
                 entropy=self._entropy,
                 members=self._members.present,
                 may_elect=self._may_elect,
-                on_places=self._on_places,
+                on_routes_changed=self._on_routes_changed,
                 on_vacancy=self._tick_soon,
                 timeout_ms=self._timeout_ms,
                 counts=self.counts,
@@ -161,7 +161,7 @@ class ExactService(Feature):
         for bucket in self.buckets.values():
             bucket.degraded = degraded
             bucket.give_up_on(suspected)
-            bucket.on_news()
+            bucket.on_cluster_change()
         if self.buckets:
             self._tick_soon()
 
@@ -180,10 +180,10 @@ class ExactService(Feature):
         if self._memory.is_full != self._is_full:
             self._is_full = self._memory.is_full
             for bucket in self.buckets.values():
-                bucket.tell_memory()
+                bucket.report_memory()
         if self._sessions.unsent:
             self._sessions.on_tick()
-        if self.buckets and not self._is_in_doubt():
+        if self.buckets and not self._is_unverified():
             for bucket in [candidate for candidate in self.buckets.values() if candidate.due_ns <= now_ns]:
                 bucket.on_tick(now_ns)
 
@@ -212,8 +212,8 @@ class ExactService(Feature):
         return any(bucket.terms for bucket in self.buckets.values())
 
     @property
-    def has_other_owners(self) -> bool:
-        return all(bucket.has_owners() for bucket in self.buckets.values())
+    def has_other_leaders(self) -> bool:
+        return all(bucket.has_leaders() for bucket in self.buckets.values())
 
     async def close(self) -> None:
         self._is_running = False
@@ -283,7 +283,7 @@ class ExactService(Feature):
         for entry in self._store.engine.entries(digest) if self.buckets else ():
             for bucket in self.buckets.values():
                 if entry.value is None and (not entry.space or bucket.hard_state.bucket.has(entry.space)):
-                    bucket.doubt(bucket.hard_state.partition_of(digest))
+                    bucket.mark_unverified(bucket.hard_state.partition_of(digest))
 
     def on_old_disk(self, *, is_backup: bool) -> None:
         """Become a new voter everywhere, because the disk is an old copy. Raises ``StorageError``."""
@@ -291,20 +291,20 @@ class ExactService(Feature):
         for bucket in self.buckets.values():
             bucket.hard_state.save()
 
-    def _is_in_doubt(self) -> bool:
+    def _is_unverified(self) -> bool:
         """Whether the engine may have lost any record. If so, renew and persist the incarnations.
 
         The node takes no part in the protocol until the engine has accepted the loss.
         """
         in_doubt = self._store.engine.in_doubt
-        if in_doubt and not self._was_in_doubt:
+        if in_doubt and not self._was_unverified:
             self._renew_incarnations()
         elif in_doubt:
             # The new incarnations must be stored before the engine accepts the loss.
             for bucket in self.buckets.values():
                 with suppress(StorageError):
                     bucket.hard_state.save()
-        self._was_in_doubt = in_doubt
+        self._was_unverified = in_doubt
         return in_doubt
 
     def _renew_incarnations(self) -> None:
@@ -320,7 +320,7 @@ class ExactService(Feature):
     def _on_new(self, session: ReplicaSession, message: Message) -> None:
         if not isinstance(message, Ask | Join | Compare | NoOwner):
             session.end("the talk is over")
-        elif message.bucket not in self.buckets or not self._is_running or self._is_in_doubt():
+        elif message.bucket not in self.buckets or not self._is_running or self._is_unverified():
             raise Unavailable(f"node {self._me} takes no part in this exact bucket now")
         else:
             self.buckets[message.bucket].on_new(session, message)

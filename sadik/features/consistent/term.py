@@ -29,7 +29,7 @@ from sadik.comms.messages import encode
 from sadik.comms.time_limits import TimeLimits
 from sadik.env.clock import Clock
 from sadik.errors import QuorumMissed, StorageError, Unavailable
-from sadik.features.consistent.copying import PATIENCE_PAGES, UnreadableSource, differences
+from sadik.features.consistent.copying import WAIT_PAGES, UnreadableSource, differences
 from sadik.features.consistent.election_schedule import NEVER_NS
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import (
@@ -94,7 +94,7 @@ class TermHost(Protocol):
 
     def on_closed(self, term: Term) -> None: ...
 
-    def doubt(self, partition: int) -> None: ...
+    def mark_unverified(self, partition: int) -> None: ...
 
 
 @dataclass(slots=True)
@@ -154,7 +154,7 @@ class Term(DotSource):
         wanted: tuple[NodeId, ...],
         *,
         is_salvaged: bool,
-        patience: int = PATIENCE_PAGES,
+        patience: int = WAIT_PAGES,
     ) -> None:
         super().__init__(EXACT_ACTOR, 0)
         self.partitions = sorted(bases)
@@ -165,11 +165,11 @@ class Term(DotSource):
         self.cursor = self.hard_state.new_cursor(position, self.partitions[0])
         self._host = host
         self._bases = bases
-        self._patience, self._pages = patience, 0
+        self._wait_pages, self._pages = patience, 0
         self._own = Follower(incarnation=self.hard_state.incarnation, is_whole=True)
         self._followers = {node: Follower() for node in (*wanted, *nodes_of(position.voters))}
         self._followers[host.me] = self._own
-        self._minted = position.stamp
+        self._last_issued = position.stamp
         # Round 1 is the invitation of the followers. The voters change only after a confirmed round.
         self._round = self._voters_round = 1
         self._confirmed = self._flushed = 0
@@ -188,14 +188,14 @@ class Term(DotSource):
         self.hard_state.save()
         self.invite(self._majority_seen_ns)
         self._update_open()
-        self.hard_state.when_durable(partial(self._count, self._own, 1))
+        self.hard_state.when_durable(partial(self._count_ack, self._own, 1))
 
     # Requests.
 
     def stamp_above(self, stamp: int) -> int:
         """Issue a timestamp above ``stamp`` and all that the partitions ever had, whatever the clock says."""
-        self._minted = max(self._minted + 1, stamp + 1, stamp_at(self._host.clock.wall_ms()))
-        return self._minted
+        self._last_issued = max(self._last_issued + 1, stamp + 1, stamp_at(self._host.clock.wall_ms()))
+        return self._last_issued
 
     def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:
         """Remove a hash's expired fields through replicated entries, so that no later leader shows them."""
@@ -257,7 +257,7 @@ class Term(DotSource):
                 self._timed_round, self._timed_ns = self._round + 1, self._host.clock.monotonic_ns()
             self._send_round()
             self._flushed = self._round
-            self.hard_state.when_durable(partial(self._count, self._own, self._round))
+            self.hard_state.when_durable(partial(self._count_ack, self._own, self._round))
 
     def _send_round(self) -> None:
         self._round += 1
@@ -305,7 +305,7 @@ class Term(DotSource):
                 if not follower.is_whole or follower.is_full != message.is_full:
                     follower.is_whole, follower.is_full, follower.left = True, message.is_full, ()
                     self._update_open()
-                self._count(follower, message.round)
+                self._count_ack(follower, message.round)
         elif isinstance(message, Compare):
             self._compare(follower, message)
         elif isinstance(message, End):
@@ -321,13 +321,13 @@ class Term(DotSource):
             self._send_round()
         follower.left = message.left
         self._pages = 0 if self.is_open else self._pages + 1
-        if self._pages > self._patience and not self.is_retiring and (groups := self._groups()):
+        if self._pages > self._wait_pages and not self.is_retiring and (groups := self._groups()):
             self._divide(groups)
             return
         try:
             ranges = differences(self.hard_state, message.ranges, skips_unreadable=self.is_salvaged)
         except UnreadableSource as error:
-            self._host.doubt(error.partition)
+            self._host.mark_unverified(error.partition)
             return
         if follower.session is not None and not follower.session.send(Differences(ranges)):
             self._drop(follower, "the queue to the follower is full")
@@ -365,7 +365,7 @@ class Term(DotSource):
                 position,
                 self.wanted,
                 is_salvaged=self.is_salvaged,
-                patience=2 * self._patience,
+                patience=2 * self._wait_pages,
             )
             for group in groups
         ]
@@ -398,7 +398,7 @@ class Term(DotSource):
             self.is_open = is_open
             self._host.on_change(self.partitions)
 
-    def _count(self, follower: Follower, number: int) -> None:
+    def _count_ack(self, follower: Follower, number: int) -> None:
         """Record that a replica has stored a round, and release the requests that now have a majority."""
         follower.confirmed = max(follower.confirmed, number)
         if number <= self._confirmed or self.is_closed:
@@ -421,7 +421,7 @@ class Term(DotSource):
             self._host.soon(self.flush)
         waiters = self._waiters
         while waiters and waiters[0].round <= reached:
-            _tell(waiters.popleft().done, None)
+            _notify(waiters.popleft().done, None)
 
     def _quorum_error(self, why: str) -> QuorumMissed:
         voters = self.cursor.voters[-1]
@@ -444,7 +444,7 @@ class Term(DotSource):
             self.is_idle, self._majority_seen_ns = False, self._host.clock.monotonic_ns()
             self._host.due_ns = 0
 
-    def on_news(self) -> None:
+    def on_cluster_change(self) -> None:
         """Schedule a review, because a link, the layout or a node's health has changed."""
         self._review_ns = 0
         self.wake()
@@ -455,7 +455,7 @@ class Term(DotSource):
             self._waiters = deque(waiter for waiter in self._waiters if waiter.deadline_ns > now_ns)
             error = self._quorum_error("the time is over")
             for waiter in overdue:
-                _tell(waiter.done, error)
+                _notify(waiter.done, error)
         extra_ns = self._host.limits.extra_ns()
         for follower in self._followers.values():
             if follower.session is not None and follower.answered < self._round:
@@ -470,7 +470,7 @@ class Term(DotSource):
             self.close("no majority follows")
         if self.is_open and self._confirmed >= self._voters_round:
             if now_ns >= self._review_ns:
-                self._review(now_ns, degraded)
+                self._review_leadership(now_ns, degraded)
             if self._review_ns == NEVER_NS and not (self._waiters or self._is_due):
                 self.is_idle = self.is_complete() and all(
                     follower.answered == self._round
@@ -488,7 +488,7 @@ class Term(DotSource):
         ]
         return is_majority(self.cursor.voters, [*self._up_to_date_voters(), *copying])
 
-    def _review(self, now_ns: int, degraded: Collection[NodeId]) -> None:
+    def _review_leadership(self, now_ns: int, degraded: Collection[NodeId]) -> None:
         """Change the voters if necessary, and hand the partitions to a better leader if there is one.
 
         A young term is not handed over, so that the partitions stay available most of the time even if the
@@ -567,7 +567,7 @@ class Term(DotSource):
         self._host.on_closed(self)
         waiters, self._waiters = self._waiters, deque()
         for waiter in waiters:
-            _tell(waiter.done, error)
+            _notify(waiter.done, error)
 
 
 def outcome_of(error: Unavailable, *, wrote: bool) -> Unavailable:
@@ -585,10 +585,10 @@ def _confirm_in_all(terms: Sequence[Term], waiter: _RoundWaiter, error: Unavaila
     if terms and error is None:
         terms[0].confirm(partial(_confirm_in_all, terms[1:], waiter), waiter.deadline_ns, waiter.used)
     else:
-        _tell(waiter.done, error)
+        _notify(waiter.done, error)
 
 
-def _tell(done: Confirmed, error: Unavailable | None) -> None:
+def _notify(done: Confirmed, error: Unavailable | None) -> None:
     try:
         done(error)
     except Exception:

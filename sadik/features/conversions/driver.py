@@ -89,8 +89,8 @@ _RETRY_NS: Final = 1_000_000_000
 _HINTS_ROUNDS: Final = 40
 _PAUSED_HINTS_ROUNDS: Final = 4
 _HINTS_PAUSE_S: Final = 0.25
-_MOVE_MS: Final = 10_000
-_MOVE_ROUND_TRIPS: Final = 20
+_REBALANCING_MS: Final = 10_000
+_REBALANCING_ROUND_TRIPS: Final = 20
 _OPEN_MS: Final = 10_000
 _OPEN_ROUND_TRIPS: Final = 12
 """Enough for two elections, because the first one may fail."""
@@ -142,12 +142,12 @@ class Conversions(Feature):
         return [
             ConversionProgress(name, self._progress.get(name, _BEGUN), self.waits.get(name, ""))
             for name in self._buckets.converted
-            if self._record(name).driver == self._me
+            if self._conversion_of(name).driver == self._me
         ]
 
     def check(self, name: bytes, *, removes: bool = False) -> None:
         """Raise ``Unavailable`` if a conversion of a bucket cannot begin now."""
-        if self._buckets.get(name).is_converted:
+        if self._buckets.get(name).is_converting:
             raise being_converted(name)
         try:
             self._require_all_members(self._dispensable(name, removes=removes))
@@ -163,10 +163,10 @@ class Conversions(Feature):
             InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is unchanged.
             Unavailable: A node has failed. The error says whether the conversion will continue later.
         """
-        while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converted:
+        while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converting:
             await asyncio.wait([earlier])
         self.check(name, removes=target is None)
-        self._buckets.check_room(name)
+        self._buckets.check_bucket_limit(name)
         encoded = b"" if target is None else msgspec.json.encode(target)
         task = self._spawn(name, self._begin(name, encoded, named))
         await asyncio.wait([task])
@@ -181,9 +181,9 @@ class Conversions(Feature):
             InvalidRequest: The copy is complete, so it is too late.
             Unavailable: The driver does not answer.
         """
-        if not self._buckets.get(name).is_converted:
+        if not self._buckets.get(name).is_converting:
             return False
-        conversion = self._record(name)
+        conversion = self._conversion_of(name)
         request = ConvertRequest(name, conversion.stamp, Step(Action.CANCEL))
         await self._participant.endpoint.call(conversion.driver, request, timeout_ms=_PAUSED_MS)
         await self._announce(name)
@@ -195,10 +195,11 @@ class Conversions(Feature):
             raise InvalidRequest("the keys are copied already, so the conversion cannot be called off")
         self._buckets.convert(name, conversion.called_off())
 
-    async def wait_for_move(self) -> None:
+    async def wait_for_rebalancing(self) -> None:
         """Wait a while for the rebalancing that a change of N has started, as it blocks copying keys."""
         await until(
-            lambda: self._members.view.layout.is_settled, _MOVE_MS + self._limits.extra_ms(_MOVE_ROUND_TRIPS)
+            lambda: self._members.view.layout.is_settled,
+            _REBALANCING_MS + self._limits.extra_ms(_REBALANCING_ROUND_TRIPS),
         )
 
     async def remove_unused(self, spare: bytes) -> None:
@@ -227,7 +228,7 @@ class Conversions(Feature):
 
     def _resume(self, name: bytes) -> None:
         """Decide what this node does about an unfinished conversion: cancel, finish, take over or wait."""
-        conversion, spare = self._record(name), self._buckets.get(spare_of(name))
+        conversion, spare = self._conversion_of(name), self._buckets.get(spare_of(name))
         is_own, members = conversion.driver == self._me, self._members.present()
         if conversion.phase == ConversionPhase.OVER:
             self.waits.pop(name, None)
@@ -246,7 +247,7 @@ class Conversions(Feature):
         elif conversion.is_switching and not (is_own or self._is_up(conversion.driver)):
             self._spawn(name, self._end(name, conversion))
         elif is_own:
-            self._spawn(name, self._go_on(name, conversion))
+            self._spawn(name, self._complete(name, conversion))
         elif conversion.driver not in members and self._me == min(
             members - {*conversion.absent} or members, default=None
         ):
@@ -267,13 +268,13 @@ class Conversions(Feature):
         if not isinstance(error, SadikError):
             log.error("the conversion of bucket %r has failed", name, exc_info=error)
         reason = str(error).partition(";")[0]
-        if self._buckets.get(name).is_converted and reason != self.waits.get(name):
+        if self._buckets.get(name).is_converting and reason != self.waits.get(name):
             self.waits[name] = reason
             log.warning("the conversion of bucket %s waits: %s", repr(name)[1:], reason)
 
     async def yield_to_driver(self, name: bytes) -> None:
         """End this node's work on a bucket before another driver begins."""
-        conversion = self._record(name)
+        conversion = self._conversion_of(name)
         if conversion.driver != self._me and not conversion.is_switching and (task := self._tasks.get(name)):
             task.cancel()
             await asyncio.wait([task])
@@ -288,7 +289,7 @@ class Conversions(Feature):
             kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
             raise kind(f"{str(error).partition(';')[0]}; {NOTHING_DONE}") from error
         try:
-            await self._go_on(name, conversion)
+            await self._complete(name, conversion)
         except SadikError as error:
             text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the change has gone on"
             raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
@@ -300,7 +301,7 @@ class Conversions(Feature):
             absent = self._dispensable(name, removes=not target)
             # Hold first, so that multi-step commands can finish. The conversion would interrupt them.
             replies = await self._pauses.hold(name, self._require_all_members(absent))
-            if self._buckets.get(name).is_converted:
+            if self._buckets.get(name).is_converting:
                 raise being_converted(name)
             copies |= bool(target) and any(reply.has_records for reply in replies.values())
             try:
@@ -337,7 +338,7 @@ class Conversions(Feature):
                 self._copy(name, conversion, flushed_at) if copies else self._pause_empty(name, conversion)
             )
         except SadikError as error:
-            if (known := self._record(name)).stamp != stamp or known.phase > ConversionPhase.PREPARED:
+            if (known := self._conversion_of(name)).stamp != stamp or known.phase > ConversionPhase.PREPARED:
                 raise Unavailable(_CALLED_OFF) from error
             self._buckets.convert(name, known.called_off())
             if copies:
@@ -348,10 +349,10 @@ class Conversions(Feature):
             raise
 
     async def _pause_empty(self, name: bytes, conversion: Conversion) -> Conversion:
-        await self._tell(name, conversion)
+        await self._propose_phase(name, conversion)
         await self._without_hints(name, conversion, _HINTS_ROUNDS)
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
-        replies = await self._tell(name, conversion)
+        replies = await self._propose_phase(name, conversion)
         if conversion.target and any(reply.has_records for reply in replies.values()):
             raise _Outdated("the bucket has just got its first keys")
         bucket, uncopied = self._buckets.get(name), conversion.uncopied
@@ -366,14 +367,14 @@ class Conversions(Feature):
         replies = await self._without_hints(name, conversion, _HINTS_ROUNDS)
         if not await until(lambda: self._members.view.layout.is_settled, 1000 + self._limits.extra_ms(2)):
             raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
-        self._check_room(name, target, replies)
+        self._check_capacity(name, target, replies)
         layout = self._members.view.layout.mark
 
         async def ask(action: Action, stamp: int = 0) -> list[ConvertReply]:
             request = ConvertRequest(name, conversion.stamp, Step(action, layout, flushed_at, stamp))
             timeout_ms = None if conversion.phase == ConversionPhase.COPYING else _PAUSED_MS
             outcomes = await self._participant.endpoint.ask_all(replies, request, timeout_ms=timeout_ms)
-            self._check_own(name, conversion)
+            self._check_unchanged(name, conversion)
             return list(all_replies(outcomes).values())
 
         await ask(Action.STAGE)
@@ -388,7 +389,7 @@ class Conversions(Feature):
 
         await self._pauses.hold(name, self._require_all_members())
         conversion = self._advance(name, conversion, ConversionPhase.PAUSED)
-        await self._tell(name, conversion)
+        await self._propose_phase(name, conversion)
         await self._without_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
         await ask(Action.SEAL)
         stamp = max(reply.stamp for reply in await ask(Action.FINISH))
@@ -422,13 +423,15 @@ class Conversions(Feature):
     ) -> dict[NodeId, PauseReply]:
         """Poll the members until no hint holds a write that all replicas may lack; return their replies."""
         for _ in range(rounds):
-            replies = await self._tell(name, conversion)
+            replies = await self._propose_phase(name, conversion)
             if not (keepers := [node for node, reply in replies.items() if reply.has_hints]):
                 return replies
             await asyncio.sleep(_HINTS_PAUSE_S)
         raise Unavailable(f"node {keepers[0]} has hints to deliver, as `sadik hints --wait` shows")
 
-    def _check_room(self, name: bytes, target: BucketProperties, replies: dict[NodeId, PauseReply]) -> None:
+    def _check_capacity(
+        self, name: bytes, target: BucketProperties, replies: dict[NodeId, PauseReply]
+    ) -> None:
         """Raise ``LimitReached`` unless the copy fits."""
         view, usages = (
             self._members.view,
@@ -449,19 +452,19 @@ class Conversions(Feature):
         # A node that has just joined may only lack its link to the driver.
         if self._members.view.me >= 0 or conversion.driver not in self._members.present():
             await self._pauses.tell(name, others)
-            if self._record(name) == conversion:
+            if self._conversion_of(name) == conversion:
                 self._buckets.convert(name, conversion.called_off())
 
-    async def _go_on(self, name: bytes, conversion: Conversion) -> None:
+    async def _complete(self, name: bytes, conversion: Conversion) -> None:
         """Complete or abort a conversion that only its driver can end, even after a restart or takeover."""
         if conversion.phase == ConversionPhase.PREPARED:
             # This fails if a member has seen a switch that this node has lost, which prevents the abort.
-            await self._tell(name, conversion)
+            await self._propose_phase(name, conversion)
             self._buckets.convert(name, conversion.called_off())
             await self._announce(name)
             return
         if conversion.are_keys_in_spare:
-            await self._tell(name, conversion)
+            await self._propose_phase(name, conversion)
             conversion = await self._attempt(
                 name, conversion.target, conversion.named, copies=True, has_spare=True
             )
@@ -484,16 +487,16 @@ class Conversions(Feature):
             if buckets.get(name).is_exact:
                 # All replicas must drop their records before any replica starts afresh.
                 buckets.set_properties(name, replace(buckets.get(name).properties, consistent=False), stamp())
-            if any(reply.has_records for reply in (await self._tell(name, conversion)).values()):
+            if any(reply.has_records for reply in (await self._propose_phase(name, conversion)).values()):
                 await self._flusher.flush_paused(name)
             buckets.remove(name, stamp(), **metadata)
-        await self._tell(name, conversion)
+        await self._propose_phase(name, conversion)
 
     async def _end(self, name: bytes, conversion: Conversion) -> None:
         if conversion.is_switching:
             # A member that misses the switch is sealed and runs no commands, so the others can continue.
             await self._announce(name)
-        if self._record(name) == conversion:
+        if self._conversion_of(name) == conversion:
             self._advance(name, conversion, ConversionPhase.OVER)
         await self._announce(name)
 
@@ -503,7 +506,7 @@ class Conversions(Feature):
 
     # Agreement between the members.
 
-    def _record(self, name: bytes) -> Conversion:
+    def _conversion_of(self, name: bytes) -> Conversion:
         conversion = self._buckets.get(name).conversion
         assert conversion is not None, "the bucket was never converted"
         return conversion
@@ -531,22 +534,22 @@ class Conversions(Feature):
             raise Unavailable(f"all nodes must take part, and {', '.join(down)} cannot be reached: {advice}")
         return members
 
-    def _check_own(self, name: bytes, conversion: Conversion) -> None:
-        if self._record(name) != conversion:
+    def _check_unchanged(self, name: bytes, conversion: Conversion) -> None:
+        if self._conversion_of(name) != conversion:
             raise Unavailable(_CALLED_OFF)
 
     def _advance(
         self, name: bytes, conversion: Conversion, phase: ConversionPhase, **fields: Any
     ) -> Conversion:
-        self._check_own(name, conversion)
+        self._check_unchanged(name, conversion)
         conversion = replace(conversion, phase=phase, **fields)
         self._buckets.convert(name, conversion)
         return conversion
 
-    async def _tell(self, name: bytes, conversion: Conversion) -> dict[NodeId, PauseReply]:
+    async def _propose_phase(self, name: bytes, conversion: Conversion) -> dict[NodeId, PauseReply]:
         """Have all members confirm a phase. Raises ``Unavailable`` if one is down or has cancelled."""
         replies = await self._pauses.tell(name, self._require_all_members(conversion.absent))
-        self._check_own(name, conversion)
+        self._check_unchanged(name, conversion)
         return replies
 
     async def _announce(self, name: bytes) -> None:

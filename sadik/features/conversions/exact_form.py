@@ -57,11 +57,11 @@ def in_exact_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) ->
         if kept.flags == versions.TOMBSTONE and kept.kind != typed.EXPIRED:
             kept = living[0]
         elif len(living) > 1 and kept == living[0]:
-            kept = kept._replace(payload=_shown([sibling.payload for sibling in living], resolve))
+            kept = kept._replace(payload=_resolved_payload([sibling.payload for sibling in living], resolve))
     return versions.encode(entries, sorted([kept, *(value for value in values if value not in untyped)]))
 
 
-def _shown(payloads: list[bytes], resolve: Resolve) -> bytes:
+def _resolved_payload(payloads: list[bytes], resolve: Resolve) -> bytes:
     """Resolve the payloads of some siblings, newest first, to one. HyperLogLogs are merged."""
     if hyperloglog.is_hyperloglog(payloads[0]):
         with suppress(CorruptRecord):

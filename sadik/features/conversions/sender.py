@@ -276,10 +276,10 @@ class CopySender:
                 self._send_items(own)
             for number, items in () if self._source.is_exact else shares.items():
                 size = sum([len(stored) for _, _, stored in items])
-                self._change_calls.add(self._bring(self._view.nodes[number], items), size)
+                self._change_calls.add(self._push_to_sender(self._view.nodes[number], items), size)
             await self._change_calls.wait(_CALLS_MAX)
 
-    async def _bring(self, sender: NodeId, items: list[Item]) -> None:
+    async def _push_to_sender(self, sender: NodeId, items: list[Item]) -> None:
         items = [item for item in items if item[2]]
         if items and any(await push(self._peers, sender, items, "conversion")):
             raise Unavailable(f"node {sender} refuses a record of node {self._peers.node}")

@@ -113,7 +113,7 @@ class Endings(Feature):
         self.is_on = False
         # The actor id with which each connected node has started.
         self._linked: dict[NodeId, int] = {}
-        self._heard: set[NodeId] = set()
+        self._reports_received_from: set[NodeId] = set()
         # When this node reconnected to a majority. It is None once checks are no longer deferred.
         self._returned_ns: int | None = None
         self._rejoined_ns = 0
@@ -122,7 +122,7 @@ class Endings(Feature):
         # generations: when the current one is full, the previous one is dropped. Events up to
         # ``_forgotten_ms`` may then be unknown.
         self._known: dict[int, tuple[int, NodeId]] = {}
-        self._known_before: dict[int, tuple[int, NodeId]] = {}
+        self._known_previous: dict[int, tuple[int, NodeId]] = {}
         self._known_since_ms = self._forgotten_ms = self._rerouted_ms = 0
         self._routed_by: object = None
         self._unreported: list[EventId] = []
@@ -137,7 +137,7 @@ class Endings(Feature):
     # Announced events.
 
     def _announcer(self, event: EventId) -> NodeId | None:
-        known = self._known.get(event[0]) or self._known_before.get(event[0])
+        known = self._known.get(event[0]) or self._known_previous.get(event[0])
         return known[1] if known is not None and known[0] >= event[1] else None
 
     def note(self, node: NodeId, event: EventId) -> bool:
@@ -146,7 +146,7 @@ class Endings(Feature):
             return announcer == node
         self._known[event[0]] = event[1], node
         if len(self._known) >= _EVENTS_MAX:
-            self._known, self._known_before = {}, self._known
+            self._known, self._known_previous = {}, self._known
             self._forgotten_ms, self._known_since_ms = self._known_since_ms, self._clock.wall_ms()
         return True
 
@@ -177,7 +177,7 @@ class Endings(Feature):
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._linked.pop(node, None)
-        self._heard.discard(node)
+        self._reports_received_from.discard(node)
 
     def _send(self, nodes: list[NodeId], events: list[EventId]) -> None:
         if nodes:
@@ -187,7 +187,7 @@ class Endings(Feature):
 
     def _on_reports(self, batch: list[tuple[NodeId, Frame]]) -> None:
         for node, frame in batch:
-            self._heard.add(node)
+            self._reports_received_from.add(node)
             try:
                 for event in decoded(frame.payload, AnnouncedEvents).events:
                     self.note(node, event)
@@ -221,7 +221,7 @@ class Endings(Feature):
             or 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
         )
 
-    def yields(self, bucket: Bucket, key: bytes) -> bool:
+    def defers_to_other_replica(self, bucket: Bucket, key: bytes) -> bool:
         """Whether another replica must announce a key's event, because this node lacks connections."""
         view, routes = self._batches.view, self._batches.routes
         if not routes.indirect or bucket.is_exact:
@@ -238,7 +238,7 @@ class Endings(Feature):
 
     def check(self, ending: Ending) -> None:
         """Announce an ending if a read quorum confirms it. Without a quorum, wait for a report instead."""
-        if self.yields(ending.bucket, ending.key):
+        if self.defers_to_other_replica(ending.bucket, ending.key):
             self.wait_for(ending)
             return
         announce = partial(self._announce, ending, self._clock.wall_ms() - _KEPT_MS)
@@ -271,10 +271,10 @@ class Endings(Feature):
 
     def wait_for(self, ending: Ending) -> None:
         """Queue an ending, to be announced later unless another node reports it first."""
-        if self._is_open(ending):
+        if self._is_unannounced(ending):
             self._waiting.append((self._clock.monotonic_ns(), ending))
 
-    def _is_open(self, ending: Ending) -> bool:
+    def _is_unannounced(self, ending: Ending) -> bool:
         """Whether no node has announced an ending, and this node would still remember if one had."""
         return ending.ended_ms > self._forgotten_ms and self._announcer(ending.id) is None
 
@@ -289,14 +289,14 @@ class Endings(Feature):
             return
         wait_ns = _WAIT_MS * 1_000_000 + self._peers.limits.extra_ns(_WAIT_ROUND_TRIPS)
         if self._returned_ns is not None:
-            has_heard_all = self._heard.issuperset(set(view.nodes) - {self._batches.node})
+            has_heard_all = self._reports_received_from.issuperset(set(view.nodes) - {self._batches.node})
             # A node that is down sends no report.
             if has_heard_all or now_ns - self._returned_ns > wait_ns:
                 self._returned_ns = None
                 while self._deferred:
                     self._read(*self._deferred.popleft())
         while self._waiting and now_ns - self._waiting[0][0] > wait_ns:
-            if self._is_open((oldest := self._waiting.popleft())[1]):
+            if self._is_unannounced((oldest := self._waiting.popleft())[1]):
                 self._waiting_long.append(oldest)
         if now_ns - self._rejoined_ns < 2 * wait_ns:
             # This node may have missed TTL extensions while it was cut off, so let the replicas that know the
@@ -305,7 +305,9 @@ class Endings(Feature):
         for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):
             since_ns, ending = self._waiting_long[0]
             is_due = ending.ended_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
-            if (is_open := self._is_open(ending)) and not (is_due and self._has_majority(ending.bucket)):
+            if (is_open := self._is_unannounced(ending)) and not (
+                is_due and self._has_majority(ending.bucket)
+            ):
                 break
             self._waiting_long.popleft()
             if is_open:

@@ -123,7 +123,9 @@ class KeyEvents:
             is_gone = is_evicting and not has_value(typed.look(replacement, bucket.floor, now_ms))
             return partial(self._on_eviction, bucket, key, stored, replacement) if is_gone else None
         before = typed.look(stored, bucket.floor, 0)
-        if not has_value(before) or not self._is_news(bucket, stored, replacement, before.expires_at_ms):
+        if not has_value(before) or not self._is_unannounced_expiry(
+            bucket, stored, replacement, before.expires_at_ms
+        ):
             return None
         may_have_ended = before.kind == typed.HASH and typed.may_lapse(stored)
         if may_have_ended and not self._stores_fields(bucket, entry.digest, before.bottom):
@@ -169,7 +171,7 @@ class KeyEvents:
                     Ending(bucket, key, field, event, this_field[0], stamp, on_confirmed), replacement
                 )
 
-        if not self._is_news(bucket, stored, replacement, before.expires_at_ms):
+        if not self._is_unannounced_expiry(bucket, stored, replacement, before.expires_at_ms):
             return None
         this_field = before.expires_at_ms, entry.digest
         self._last_fields[head_digest] = max(this_field, self._last_fields.get(head_digest, this_field))
@@ -179,7 +181,7 @@ class KeyEvents:
         """Announce an eviction if this node coordinates the key. Otherwise wait for a report."""
         stamp, now_ms = versions.stamp_max(stored), self._store.clock.wall_ms()
         announce = partial(self._announce_once, bucket.name, key, "evicted", stamp)
-        if self.endings.coordinates(bucket, key) and not self.endings.yields(bucket, key):
+        if self.endings.coordinates(bucket, key) and not self.endings.defers_to_other_replica(bucket, key):
             announce()
         else:
             event, newest = event_id(bucket.name, key, "evicted", stamp), versions.stamp_max(replacement)
@@ -199,14 +201,14 @@ class KeyEvents:
                 self.endings.wait_for(ending)
         elif not is_replaced:
             self.endings.check(ending)
-        elif not self.endings.is_per_site(ending.bucket) or self._is_own(
+        elif not self.endings.is_per_site(ending.bucket) or self._is_written_by(
             replacement, *self.endings.actors_of_site()
         ):
             # Do not announce if another site made the write: it may be the last of several TTL extensions
             # that this node has missed.
             ending.announce()
 
-    def _is_own(self, stored: bytes, *others: int) -> bool:
+    def _is_written_by(self, stored: bytes, *others: int) -> bool:
         """Whether the newest write of a version set is by this node or by one of the actors ``others``."""
         writer = max(versions.context(stored), key=lambda entry: entry[1])[0]
         return any(writer in (actor, versions.ephemeral(actor)) for actor in (self._store.actor, *others))
@@ -222,7 +224,9 @@ class KeyEvents:
             after = page.last
         return False
 
-    def _is_news(self, bucket: Bucket, stored: bytes, replacement: bytes, expiry_ms: int) -> bool:
+    def _is_unannounced_expiry(
+        self, bucket: Bucket, stored: bytes, replacement: bytes, expiry_ms: int
+    ) -> bool:
         """Whether a record really lasted until its expiry, and no other node has announced that before.
 
         Other replicas are assumed to have announced the expiries from before this node's start.
@@ -232,7 +236,7 @@ class KeyEvents:
         )
         # The replacement has a timestamp before the expiry. If it is this node's own update, it was only
         # backdated. Any other write did replace the record before it expired.
-        if is_earlier and not self._is_own(replacement):
+        if is_earlier and not self._is_written_by(replacement):
             return False
         is_only_replica = self._view().alone or self._view().targets(bucket.properties.n, bucket.name).n == 1
         return expiry_ms >= (0 if bucket.is_exact or is_only_replica else self._started_ms)

@@ -167,14 +167,14 @@ class BucketFlusher:
                 )
         flushed_at = max(flushed_at, *(stamp + 1 for stamp, _ in reported))
         if others:
-            await self._order_flush(
+            await self._send_flush_timestamp(
                 sorted({*others, *self._members.linked()}), TruncateRequest(name, flushed_at)
             )
         else:
             store.ticket_last = self._buckets.truncate(name, flushed_at)
             await self._sync.durable(store.ticket_last)
 
-    async def _order_flush(self, others: list[NodeId], request: TruncateRequest) -> None:
+    async def _send_flush_timestamp(self, others: list[NodeId], request: TruncateRequest) -> None:
         """Run the apply round: have the other nodes and then this one store the flush timestamp."""
         outcomes = await self._ask(others, request)
         # This node comes last. If it were cut off with the only copy of the flush timestamp, its return would

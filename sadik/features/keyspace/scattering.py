@@ -23,7 +23,7 @@ def together_command(name: bytes) -> str:
 
 def at_risk(buckets: BucketRegistry) -> list[Bucket]:
     """Return the buckets that have ``updates=one`` for cross-partition transactions, sorted by name."""
-    return [buckets.with_one[name] for name in sorted(buckets.with_one)]
+    return [buckets.with_one_coordinator[name] for name in sorted(buckets.with_one_coordinator)]
 
 
 def is_scattered(bucket: Bucket, layout: Layout) -> bool:

@@ -47,7 +47,7 @@ log = logging.getLogger("sadik.administration")
 
 _LOSSES_SHOWN: Final = 3
 """The maximum number of buckets, and of broken links, that the refusal of a stop lists."""
-_MAKE_ROOM: Final = "make room or add a node, or commit with --force"
+_SHORTAGE_ADVICE: Final = "make room or add a node, or commit with --force"
 
 
 class Administration:
@@ -134,7 +134,7 @@ class Administration:
             for bucket in buckets
             if is_scattered(bucket, plan.after) and not bucket.is_exact and plan.changes
         ]
-        warnings = [f"{shortage}: {_MAKE_ROOM}" for shortage in plan.shortages]
+        warnings = [f"{shortage}: {_SHORTAGE_ADVICE}" for shortage in plan.shortages]
         warnings += [warning(bucket.name if names_buckets else None) for bucket in broken]
         return {
             **plan.as_document(),
@@ -182,7 +182,7 @@ class Administration:
             )
         except msgspec.ValidationError as error:
             raise InvalidRequest(f"this is no change of the layout: {error}") from None
-        self._members.stage(msgspec.structs.replace(staged, processes=self._processes_coming(staged)))
+        self._members.stage(msgspec.structs.replace(staged, processes=self._joining_process_count(staged)))
         return await self.plan()
 
     def _placement(self, change: Mapping[str, Any]) -> Placement:
@@ -194,7 +194,7 @@ class Administration:
             name = changed_placement(state.layout, state.staged).name
         return Placement.chosen(name, vnodes)
 
-    def _processes_coming(self, change: LayoutChange) -> int:
+    def _joining_process_count(self, change: LayoutChange) -> int:
         """Estimate the number of processes of a joining node. The node corrects it afterwards."""
         if change.action not in ("join", "replace"):
             return 1
@@ -247,7 +247,7 @@ class Administration:
         if refusal := self._require_replicas(plan, force=force).refusal:
             raise InvalidRequest(refusal)
         if plan.shortages and not force:
-            raise InvalidRequest(f"{plan.shortages[0]}: {_MAKE_ROOM}")
+            raise InvalidRequest(f"{plan.shortages[0]}: {_SHORTAGE_ADVICE}")
         for bucket in (
             () if force or not plan.changes else still_whole(self._buckets, self._members.state.layout)
         ):

@@ -80,7 +80,7 @@ class BucketChanges(PropertyChanges):
         # Prefer to report a failure whose flush may have been applied, because the other errors tell the
         # client that nothing has happened.
         worst = max(
-            failures, key=lambda failure: not isinstance(failure, SadikError) or _may_be_done(failure)
+            failures, key=lambda failure: not isinstance(failure, SadikError) or _may_have_applied(failure)
         )
         if done and isinstance(worst, SadikError):
             reason = str(worst).removesuffix(f"; {NOTHING_DONE}")
@@ -106,7 +106,7 @@ class BucketChanges(PropertyChanges):
             Unavailable: A conversion has failed.
         """
         known = self._buckets.get(bucket)
-        if known.is_converted:
+        if known.is_converting:
             raise being_converted(bucket)
         properties = self._with_partition(bucket, change.properties)
         if properties.resolver and properties.resolver != known.properties.resolver:
@@ -119,7 +119,7 @@ class BucketChanges(PropertyChanges):
         self._check_conversion(bucket, becomes_exact=bool(properties.consistent) and not known.is_exact)
         async with self._resizing(known, properties.n) as is_resized:
             if is_resized:
-                await self._conversions.wait_for_move()
+                await self._conversions.wait_for_rebalancing()
             await self._conversions.run(bucket, properties, change.named)
 
     async def _resize(self, bucket: Bucket, n: Copies) -> bool:
@@ -133,7 +133,7 @@ class BucketChanges(PropertyChanges):
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
         known = self._buckets.get(bucket)
-        if known.is_converted:
+        if known.is_converting:
             raise being_converted(bucket)
         if _needs_conversion(known.properties, change.properties):
             raise Unavailable(f"bucket {repr(bucket)[1:]} was converted meanwhile; try again")
@@ -183,7 +183,7 @@ def _needs_conversion(before: BucketProperties, after: BucketProperties) -> bool
     return bool(before.consistent) != bool(after.consistent) or not are_placed_alike(before, after)
 
 
-def _may_be_done(failure: BaseException) -> bool:
+def _may_have_applied(failure: BaseException) -> bool:
     return bool(getattr(failure, "maybe_applied", False))
 
 

@@ -139,13 +139,13 @@ class MoveOverview:
             ],
             "nodes": whole_nodes.moves(
                 [
-                    {"node": node, "up": part is not None, **_shown(part or MoveStatistics())}
+                    {"node": node, "up": part is not None, **_node_entry(part or MoveStatistics())}
                     for node, part in answers.items()
                 ]
             ),
         }
 
 
-def _shown(part: MoveStatistics) -> dict[str, Any]:
+def _node_entry(part: MoveStatistics) -> dict[str, Any]:
     names = ("partitions_total", "partitions_done", "keys", "bytes", "bytes_per_second", "surplus", "error")
     return {name: getattr(part, name) for name in names}

@@ -77,9 +77,9 @@ class StatusDocuments:
             counts = tokens.token_counts(layout.nodes, layout.placement.vnodes)
             for node, count in zip(document["nodes"], counts, strict=True):
                 node["tokens"] = count
-        return self._described(document, whole_nodes.members(self._node.members.members()))
+        return self._with_member_states(document, whole_nodes.members(self._node.members.members()))
 
-    def _described(self, document: dict[str, Any], members: list[dict[str, Any]]) -> dict[str, Any]:
+    def _with_member_states(self, document: dict[str, Any], members: list[dict[str, Any]]) -> dict[str, Any]:
         """Add each node's state and addresses to the document of a layout."""
         known = {member["node"]: member for member in members}
         for node in document["nodes"]:
@@ -108,7 +108,7 @@ class StatusDocuments:
         """Return the layout that clients route by. During rebalancing it is the layout for reads."""
         bucket_state, routes = self._node.buckets.get(bucket), self._node.batches.routes
         properties, view = bucket_state.properties, routes.view
-        document = self._described(view.layout.reading.as_document(), self._node.members.members())
+        document = self._with_member_states(view.layout.reading.as_document(), self._node.members.members())
         nodes = [{name: node[name] for name in ("node", "resp", "up")} for node in document["nodes"]]
         numbers, has_sites = (
             {node["node"]: number for number, node in enumerate(nodes)},

@@ -96,14 +96,14 @@ class LocalProcesses:
         """
         first, request = node_of(self.me), ProcessRequest(name, arguments)
         if first == self.me or not self._peers.is_up(first):
-            return await self._carry_out(request)
+            return await self._run_handler(request)
         return (await self._endpoint.call(first, request, timeout_ms=self._timeout_ms + wait_ms))[0]
 
     async def _answer(self, sender: NodeId, request: ProcessRequest) -> tuple[Any]:
         if node_of(sender) != node_of(self.me) or request.name not in self._handlers:
             raise InvalidRequest(f"{self.me} takes no order {request.name[:40]!r} from {sender}")
-        return (await self._carry_out(request),)
+        return (await self._run_handler(request),)
 
-    async def _carry_out(self, request: ProcessRequest) -> Any:
+    async def _run_handler(self, request: ProcessRequest) -> Any:
         result = self._handlers[request.name](*request.arguments)
         return await result if inspect.isawaitable(result) else result

@@ -35,14 +35,14 @@ cdef class QuorumReplication:
     cdef readonly object route, step_group, part_group
     cdef Batches _batches
     cdef Updates _updates
-    cdef BucketQuorums _last_facts
+    cdef BucketQuorums _last_quorums
     cdef object _collections, _fallback, _store, _hints, _local
     cdef public object set_bytes_max
     cdef object _siblings_max
     cdef Peers _peers
 
     @cython.locals(quorums=BucketQuorums)
-    cdef BucketQuorums _facts(self, Bucket bucket)
+    cdef BucketQuorums _quorums_of(self, Bucket bucket)
     @cython.locals(quorums=BucketQuorums, transaction=Transaction)
     cpdef begin(self, bucket, options, copies)
     cdef _other_replicas(self, bucket, options)

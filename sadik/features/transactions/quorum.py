@@ -38,9 +38,9 @@ from sadik.node.buckets.facts import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.read_repair import repair_own
+from sadik.node.coordinator.read_repair import repair_local_replica
 from sadik.node.coordinator.routing import Routes, Routing
-from sadik.node.coordinator.updates import Failures, News
+from sadik.node.coordinator.updates import Failures, NewerSets
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
@@ -97,7 +97,7 @@ class QuorumReplication:
         self.set_bytes_max, self._siblings_max = limits.set_bytes_max, limits.siblings_max
         self._updates = batches.updates
         self._peers = peers
-        self._last_facts: BucketQuorums | None = None
+        self._last_quorums: BucketQuorums | None = None
         routes = RouteCache(batches, routing)
         self.route = routes.route
         self.step_group = self.part_group = routes.coordinator
@@ -121,17 +121,17 @@ class QuorumReplication:
         return self.is_local(bucket)
 
     def is_one_group(self, bucket: Bucket) -> bool:
-        return self._facts(bucket).is_one_group
+        return self._quorums_of(bucket).is_one_group
 
-    def _facts(self, bucket: Bucket) -> BucketQuorums:
-        quorums, routes = self._last_facts, self._batches.routes
+    def _quorums_of(self, bucket: Bucket) -> BucketQuorums:
+        quorums, routes = self._last_quorums, self._batches.routes
         if (
             quorums is None
             or quorums.routes is not routes
             or quorums.properties is not bucket.properties
             or quorums.name != bucket.name
         ):
-            quorums = self._last_facts = BucketQuorums(bucket, routes, self._collections)
+            quorums = self._last_quorums = BucketQuorums(bucket, routes, self._collections)
         return quorums
 
     def options_of_write(
@@ -142,7 +142,7 @@ class QuorumReplication:
     # Running transactions.
 
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
-        quorums = self._facts(bucket)
+        quorums = self._quorums_of(bucket)
         transaction = Transaction(
             self._store,
             self._local,
@@ -213,11 +213,11 @@ class QuorumReplication:
 
     def _other_replicas(self, bucket: Bucket, options: RequestOptions) -> OtherReplicas:
         if options is DEFAULT:
-            return self._facts(bucket).replicas
+            return self._quorums_of(bucket).replicas
         return self._collections.replicas(self._batches.routes, bucket, self._sizes_for(bucket, options))
 
     def _sizes_for(self, bucket: Bucket, options: RequestOptions) -> QuorumSizes:
-        quorums = self._facts(bucket)
+        quorums = self._quorums_of(bucket)
         if options is DEFAULT:
             return quorums.quorum_sizes
         return quorums.routes.widened(quorum_sizes_of(bucket.properties, options, quorums.n), quorums.n)
@@ -255,7 +255,7 @@ class QuorumReplication:
         pending.count()
 
     def _take_records(
-        self, pending: PendingReads, deadline_ns: int, flight: Flight, remote_sets: News
+        self, pending: PendingReads, deadline_ns: int, flight: Flight, remote_sets: NewerSets
     ) -> None:
         batch, records, copies = flight.batch, pending.records, pending.transaction.copies
         if not remote_sets and not batch.errors and not batch.has_place(columns.END):
@@ -281,7 +281,7 @@ class QuorumReplication:
                     repairs.append((record.digest, record.name, merged))
         if repairs:
             # Storing the newer sets also updates cached collections, WATCH marks and blocked clients.
-            repair_own(self._store, repairs)
+            repair_local_replica(self._store, repairs)
         pending.count()
 
     # Commits.
@@ -300,7 +300,7 @@ class QuorumReplication:
         may_write_back = is_update and transaction.asks and not transaction.changes_guards
         if (
             may_write_back
-            and self._sizes_for(bucket, options).needs_write_back(self._facts(bucket).n)
+            and self._sizes_for(bucket, options).needs_write_back(self._quorums_of(bucket).n)
             and (read := records_to_write_back(transaction))
         ):
             batches, store = self._batches, self._store

@@ -11,7 +11,7 @@ cdef int _ANY_NODE, _REPLICA, _LIST_READER, _COORDINATOR, _ONE_NODE
 @cython.final
 cdef class BucketRoutes:
     cdef object properties, routes, name, r
-    cdef bint is_alone, is_far
+    cdef bint is_alone, is_cross_site
     cdef int shift, single_need
     cdef dict nodes
     cdef list waits, is_elsewhere, is_relayed

@@ -39,7 +39,7 @@ class BucketRoutes:
         nodes: The nodes chosen so far, by ``partition << 3 | need``.
         waits: By partition, whether updates must wait; empty if none must.
         single_need: The lowest need for which all nodes choose the same coordinator.
-        is_far: A key's coordinator may be in a different site than its nearest replica.
+        is_cross_site: A key's coordinator may be in a different site than its nearest replica.
         is_elsewhere: By partition, whether this node is not a primary in a site that serves the partition.
         is_relayed: By partition, ``Serving.is_relayed``. Both lists are empty in a cluster with one site.
     """
@@ -49,7 +49,7 @@ class BucketRoutes:
         self.bucket, self.properties, self.routes = bucket, bucket.properties, routes
         self.name, self.r = bucket.name, bucket.properties.r
         self.is_alone = view.alone
-        self.is_far = serving is not None and serving.sites is None
+        self.is_cross_site = serving is not None and serving.sites is None
         self.is_elsewhere: list[bool] = []
         self.is_relayed: list[bool] = []
         if serving is not None:
@@ -88,21 +88,21 @@ class RouteCache:
             if (
                 is_elsewhere
                 and need >= _REPLICA
-                and self._batches.quorums.standing_in
+                and self._batches.quorums.failover_buckets
                 and not cached.properties.home
             ):
                 # Note the write here, because the other site treats the command as one from its own clients.
                 self._batches.quorums.note_write(cached.name)
             if cached.is_relayed[partition]:
                 need = max(need, cached.single_need)
-            elif is_elsewhere and not cached.is_far:
+            elif is_elsewhere and not cached.is_cross_site:
                 need = max(need, _REPLICA)
         is_single = need >= cached.single_need
         # A forwarded command is forwarded again only to the site that serves it, or if it is an update. Each
         # hop goes to an earlier site or primary, or follows a newer view, so there are no forwarding loops.
         if cached.is_alone or need == _ANY_NODE or (is_sent and not (is_single or is_elsewhere)):
             return None
-        if need == _LIST_READER and (cached.is_far or (options.r or cached.r) == 1):
+        if need == _LIST_READER and (cached.is_cross_site or (options.r or cached.r) == 1):
             # These reads avoid the hop to the coordinator, which may be in a remote site.
             need = _REPLICA
         partition = _partition_of(cached, key)

@@ -24,14 +24,14 @@ cdef class Transaction(RecordOwner):
     cdef public list unasked, used, log
     cdef public dict uncompared
     cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
-    cdef object _first_actor, _foreign_actor, _local, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
+    cdef object _first_actor, _foreign_actor, _local, _prepare, _get, _flushed_at, _ticket, _name, _rule, _hasher
     cdef uint64_t _stamp, _stamp_limit, _step_stamp, _earliest
     cdef BatchStore _store
     cdef readonly CollectionCache index
     cdef Py_ssize_t _set_bytes_max, _siblings_max, _step
     cdef bint _keeps_newest, _limits_siblings, _is_stored, _is_committed
-    cdef dict _keys, _elements, _shown, _guarded
-    cdef list _records, _earlier
+    cdef dict _keys, _elements, _applied_to_cache, _guarded
+    cdef list _records, _undo_log
     cdef public Bucket bucket
     cdef KeysAhead _ahead
 
@@ -53,7 +53,7 @@ cdef class Transaction(RecordOwner):
     @cython.locals(elements=UsedElements)
     cpdef CollectionIndex members(self, Record owner, int kind)
     @cython.locals(record=Record, elements=UsedElements, collection=CollectionIndex, kind=int)
-    cdef CollectionIndex _show(self, Record owner)
+    cdef CollectionIndex _visible_collection(self, Record owner)
     @cython.locals(collection=CollectionIndex, first_kind=int, bottom=uint64_t, is_compared=bint, is_whole=bint)
     cdef CollectionIndex _unmodified(self, Record owner, UsedElements elements, int kind)
     @cython.locals(cached=CacheEntry)

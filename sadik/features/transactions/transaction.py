@@ -116,7 +116,7 @@ class Transaction(RecordOwner):
         self.used: list[Record] = []
         self.log: list[Record] = []
         # For each change, the argument of ``Record.restore`` that undoes it.
-        self._earlier: list[bytes | None] = []
+        self._undo_log: list[bytes | None] = []
         self.size = self.blanks = self.draws = self.hits = self.misses = 0
         self.is_blind = self.is_fragile = self.changes_guards = self.is_guessed = self.is_one_group = False
         self.has_read = self.is_dependent = False
@@ -131,7 +131,7 @@ class Transaction(RecordOwner):
         self._siblings_max = min(siblings_max, bucket.properties.siblings_max)
         self._limits_siblings = self._siblings_max < _SIBLINGS_MAX
         self._keeps_newest = self.bucket.lww
-        self._floor = self.bucket.floor
+        self._flushed_at = self.bucket.floor
         self.default_expiry_ms = -1 if self.bucket.ttl_ms < 0 else self.now_ms + self.bucket.ttl_ms
         self._keys: dict[bytes, Record] = {}
         self._elements: dict[bytes, Record] = {}
@@ -146,7 +146,7 @@ class Transaction(RecordOwner):
         self._name, self._rule, self._hasher = self.bucket.name, self.bucket.rule, self.bucket.hasher
         self._is_stored = self.bucket.stored
         # The changes that were applied to shared cached collections, which ``close`` reverts.
-        self._shown: dict[Record, kernel.CollectionIndex] = {}
+        self._applied_to_cache: dict[Record, kernel.CollectionIndex] = {}
         self._guarded: dict[bytes, bool] = {}
 
     # Records.
@@ -239,7 +239,7 @@ class Transaction(RecordOwner):
         if self._keeps_newest:
             stored = versions.keep_newest(stored)
         record = Record(
-            self._name, key, name, record_digest, stored, base, readable, self._floor, self.now_ms, self
+            self._name, key, name, record_digest, stored, base, readable, self._flushed_at, self.now_ms, self
         )
         record.owner, record.element_kind, record.journal = owner, kind, self
         record.is_current = not self.asks or record_digest in self.copies.asked
@@ -344,7 +344,7 @@ class Transaction(RecordOwner):
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Remember how to undo a change (``RecordOwner``)."""
         self.log.append(record)
-        self._earlier.append(record.stored if record.changed else None)
+        self._undo_log.append(record.stored if record.changed else None)
         if record.owner is not None:
             elements = record.owner.collection
             if elements.shown is not None:
@@ -375,11 +375,11 @@ class Transaction(RecordOwner):
             if owner._exists():
                 raise WrongType
             return None
-        collection = self._show(owner)
+        collection = self._visible_collection(owner)
         self._elements_of(owner).read_in = self._step
         return collection if len(collection) else None
 
-    def _show(self, owner: Record) -> kernel.CollectionIndex:
+    def _visible_collection(self, owner: Record) -> kernel.CollectionIndex:
         """Return a key's collection, after applying the transaction's element changes to it."""
         elements, kind = self._elements_of(owner), _kind_of(owner)
         collection = elements.shown
@@ -401,7 +401,7 @@ class Transaction(RecordOwner):
         if elements.unshown:
             for record in elements.unshown:
                 if collection.put(record.digest, record.name, record.stored) and elements.is_shared:
-                    self._shown[record] = collection
+                    self._applied_to_cache[record] = collection
             elements.unshown.clear()
             collection.expire(owner.now_ms)
         return collection
@@ -451,7 +451,7 @@ class Transaction(RecordOwner):
         """Whether a collection has a live element. One is enough, so the rest need not be loaded."""
         elements = self._elements_of(owner)
         if elements.shown is not None or elements.is_ended:
-            return len(self._show(owner)) > 0
+            return len(self._visible_collection(owner)) > 0
         if elements.witness is not None and elements.witness.exists:
             return True
         for record in islice(reversed(elements.records), _SEARCHED_MAX):
@@ -463,7 +463,7 @@ class Transaction(RecordOwner):
         if not owner.is_foreign and self.index.get(owner.digest) is None and self._find_live(owner, elements):
             return True
         try:
-            return len(self._show(owner)) > 0
+            return len(self._visible_collection(owner)) > 0
         except LimitReached:
             # Only live elements take memory, so a collection that is too large has some.
             return True
@@ -505,7 +505,7 @@ class Transaction(RecordOwner):
         """
         elements = owner.collection
         if self.asks and elements is not None and elements.read_in == self._step and owner.kind:
-            collection = self._show(owner)
+            collection = self._visible_collection(owner)
             if len(collection) <= _REMOVED_SINGLY_MAX:
                 for name in collection.names():
                     self.element(owner, collection.kind, name).delete()
@@ -525,7 +525,7 @@ class Transaction(RecordOwner):
             if cached is None or len(cached.collection) <= _COMPARED_MAX:
                 # A collection that cannot be read can still be deleted.
                 with suppress(Unloaded, Unread, LimitReached):
-                    self._show(owner)
+                    self._visible_collection(owner)
                     return
             if (
                 reference := (owner.digest, CLOCKS, 0)
@@ -565,7 +565,7 @@ class Transaction(RecordOwner):
         if mark == len(self.log):
             return
         if not self._is_stored:
-            self.store.buckets.check_room(self.bucket.name)
+            self.store.buckets.check_bucket_limit(self.bucket.name)
         for at in range(mark, len(self.log)):
             record = self.log[at]
             stored = record.stored
@@ -590,8 +590,8 @@ class Transaction(RecordOwner):
 
     def undo(self, mark: int, only: Collection[Record] | None = None) -> None:
         """Roll back the changes since a mark. With ``only``, other keys keep their changes."""
-        undone, remaining = list(zip(self.log[mark:], self._earlier[mark:], strict=True)), []
-        del self.log[mark:], self._earlier[mark:]
+        undone, remaining = list(zip(self.log[mark:], self._undo_log[mark:], strict=True)), []
+        del self.log[mark:], self._undo_log[mark:]
         for record, earlier in reversed(undone):
             if only is not None and (record if record.owner is None else record.owner) not in only:
                 remaining.append((record, earlier))
@@ -607,20 +607,20 @@ class Transaction(RecordOwner):
                     first = typed.look(record.first, record.floor, record.now_ms)
                     elements.is_ended = record.readable and record.view.bottom > first.bottom
                 for element in elements.records:
-                    if element in self._shown:
+                    if element in self._applied_to_cache:
                         elements.note_change(element)
         for record, earlier in reversed(remaining):
             self.log.append(record)
-            self._earlier.append(earlier)
+            self._undo_log.append(earlier)
 
     def shorten_log(self, mark: int) -> None:
         """Free the large intermediate states in the undo log after a mark. ``undo(mark)`` still works."""
         oldest: dict[Record, bytes | None] = {}
         for at in range(mark, len(self.log)):
-            earlier = self._earlier[at]
+            earlier = self._undo_log[at]
             first = oldest.setdefault(self.log[at], earlier)
             if earlier is not None and len(earlier) > _SMALL_BYTES:
-                self._earlier[at] = first
+                self._undo_log[at] = first
 
     # Validation and commit.
 
@@ -628,8 +628,8 @@ class Transaction(RecordOwner):
         """End the execution, and revert its changes to the node's cached collections."""
         self._ahead = None
         # Reverting in reverse order gives a set its old order after two runs, so SPOP soon repeats a choice.
-        while self._shown:
-            record, collection = self._shown.popitem()
+        while self._applied_to_cache:
+            record, collection = self._applied_to_cache.popitem()
             collection.put(record.digest, record.name, record.first)
         if self.bucket.evicts:
             digests = b"".join([record.digest for record in self._keys.values()])
@@ -645,7 +645,7 @@ class Transaction(RecordOwner):
         except CorruptRecord:
             return False
         store.check_losses()
-        if store.actor != self._first_actor or store.bucket(self._name).floor != self._floor:
+        if store.actor != self._first_actor or store.bucket(self._name).floor != self._flushed_at:
             return False
         if 0 < self._earliest < store.backdating.floor:
             # The fence has moved since the writes were backdated.
@@ -690,7 +690,7 @@ class Transaction(RecordOwner):
         is_first, self._is_committed = not self._is_committed, True
         for at in range(len(self.log) if is_first else 0):
             # A member that was removed and added again looks unchanged in the commit, but must fail WATCH.
-            record, earlier = self.log[at], self._earlier[at]
+            record, earlier = self.log[at], self._undo_log[at]
             if earlier is not None and record.owner is not None and versions.is_dead(earlier):
                 self._local.marks.forget(record.digest)
 
@@ -699,7 +699,7 @@ class Transaction(RecordOwner):
         for record in self._records:
             record.journal = record.collection = None
         self._keys, self._elements, self._records, self._guarded = {}, {}, [], {}
-        self.unasked, self.uncompared, self.used, self.log, self._earlier = [], {}, [], [], []
+        self.unasked, self.uncompared, self.used, self.log, self._undo_log = [], {}, [], [], []
 
 
 def _has_kinds(stored: bytes) -> bool:

@@ -46,10 +46,10 @@ cdef class CollectionIndex:
     cdef Order order
     cdef bint has_order, has_scores, has_expiries, is_marked
     cdef bint is_sorted         # `all` is in the order of names
-    cdef bint is_floor_fixed    # a later clear might cancel a field's expiry and revive its increments
+    cdef bint must_reload_to_clear    # a later clear might cancel a field's expiry and revive its increments
     cdef readonly int64_t expired_at_ms
     cdef uint64_t* notes        # ring buffer of the `low` of recent changes; NULL until one follows a mark
-    cdef uint64_t changes, noted_from
+    cdef uint64_t changes, history_start
     cdef object read
     cdef Py_ssize_t long_bytes, spare_bytes_max, read_bytes_max, disk_bytes
     cdef readonly Py_ssize_t spare_bytes
@@ -66,7 +66,7 @@ cdef class CollectionIndex:
     cdef bytes value_on_disk(self, const Element* one)
     cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1
     cdef int check_size(self, Py_ssize_t size) except -1
-    cdef list make_whole(self, Element** elements, Py_ssize_t count, int part)
+    cdef list load_from_disk(self, Element** elements, Py_ssize_t count, int part)
     cdef inline void locate(self, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept
     cdef inline void unrank(self, const Element* one) noexcept
     cdef inline Element** find(self, uint64_t low) noexcept
@@ -74,8 +74,8 @@ cdef class CollectionIndex:
     cdef Element* find_name(self, name) except? NULL
     cdef int grow(self) except -1
     cdef int clear(self) except -1
-    cdef int add_again(self, Element* one) except -1
-    cdef inline bint is_mine(self, const uint8_t* name, Py_ssize_t length) noexcept
+    cdef int reinsert(self, Element* one) except -1
+    cdef inline bint is_own_element(self, const uint8_t* name, Py_ssize_t length) noexcept
     cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored) except -1
     cdef int replace(
         self, Element** place, Element* old, uint64_t low, const char* name, Py_ssize_t name_length, double score,

@@ -18,6 +18,6 @@ cdef class Forest:
     cdef int count_many(
         self, Py_ssize_t count, const uint8_t* digests, const uint8_t* befores, const uint8_t* afters
     ) except -1
-    cdef inline void ask_for_tree(self, const uint8_t* digest) noexcept
-    cdef inline void ask_for_leaf(self, const uint8_t* digest) noexcept
+    cdef inline void prefetch_tree(self, const uint8_t* digest) noexcept
+    cdef inline void prefetch_leaf(self, const uint8_t* digest) noexcept
     cdef inline void count_one(self, const uint8_t* digest, uint64_t before, uint64_t after) noexcept

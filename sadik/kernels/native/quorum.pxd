@@ -55,12 +55,12 @@ cdef class Tally:
     cdef list tables            # (first, stop, Table) of each range of operations that was routed
     cdef list ready
     cdef bint asked
-    cdef bint knows_enough      # all keys have already been read from the other replicas
+    cdef bint has_read_quorum      # all keys have already been read from the other replicas
     cdef bint is_forwarded      # another node has chosen this one as the coordinator
     cdef Updated updated, asking
     cdef Updated held           # keys with an update that no node can take in this batch
     cdef Share* shares
-    cdef Py_ssize_t share_count, share_room
+    cdef Py_ssize_t share_count, share_capacity
 
     cdef int count_sets(self, Py_ssize_t sets) except -1
     cdef inline int coordinator_of(self, Py_ssize_t i, Table table, Py_ssize_t partition) noexcept

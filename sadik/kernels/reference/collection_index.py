@@ -138,7 +138,7 @@ class CollectionIndex:
         self.expired_at_ms = 0
         # Once set, ``raise_floor`` refuses to advance the clear timestamp, because a later one might cancel a
         # field's expiry and so revive its increments.
-        self._is_floor_fixed = False
+        self._must_reload_to_clear = False
         self.holder: Any = None
         self._changes = 0
         self._notes: dict[int, int] | None = None
@@ -275,7 +275,7 @@ class CollectionIndex:
         self._changes += 1
         values = decode(stored)[1]
         if len(values) > 1 and any(version.expires_at_ms >= 0 or version.kind == HEAD for version in values):
-            self._is_floor_fixed = True
+            self._must_reload_to_clear = True
         view = look(stored, self.floor, self.expired_at_ms, True)
         if view.value is None and view.total is None:
             self._drop(low)
@@ -302,7 +302,7 @@ class CollectionIndex:
         if low in self._slots:
             old = self._all[self._slots[low]]
             if self.kind >= SORTED:
-                del self._order[self._place(old)]
+                del self._order[self._rank_of(old)]
             self._all[self._slots[low]] = element
         else:
             self._slots[low] = len(self._all)
@@ -310,7 +310,7 @@ class CollectionIndex:
         if self.kind >= SORTED:
             insort(self._order, (score, name))
 
-    def _place(self, element: _Element) -> int:
+    def _rank_of(self, element: _Element) -> int:
         return bisect_left(self._order, (element.score, element.name))
 
     def _drop(self, low: int) -> None:
@@ -323,7 +323,7 @@ class CollectionIndex:
             self._all[slot] = last
             self._slots[last.low] = slot
         if self.kind >= SORTED:
-            del self._order[self._place(removed)]
+            del self._order[self._rank_of(removed)]
 
     def load(
         self,
@@ -379,7 +379,7 @@ class CollectionIndex:
         Returns False and changes nothing if the collection must be reloaded instead, for example because
         ``floor`` would hide only a part of an element.
         """
-        if self._is_floor_fixed and floor > self.floor:
+        if self._must_reload_to_clear and floor > self.floor:
             return False
         if any(element.oldest <= floor < element.newest for element in self._all):
             return False
@@ -428,7 +428,7 @@ class CollectionIndex:
         """Copy the elements whose newest timestamp is above ``floor``. Cost: 0.3 us for each of them."""
         copy = CollectionIndex(self.key, self.kind, max(self.floor, floor), self._add_up, self.hasher)
         copy.is_whole, copy.expired_at_ms = self.is_whole, self.expired_at_ms
-        copy._is_floor_fixed = self._is_floor_fixed
+        copy._must_reload_to_clear = self._must_reload_to_clear
         copy._all = [replace(element) for element in self._all if element.newest > floor]
         copy._slots = {element.low: slot for slot, element in enumerate(copy._all)}
         if self.kind >= SORTED:
@@ -572,7 +572,7 @@ class CollectionIndex:
     def rank(self, name: Buffer) -> int | None:
         self._check_sorted()
         element = self._find(name)
-        return None if element is None else self._place(element)
+        return None if element is None else self._rank_of(element)
 
     def by_score(
         self, low: float, high: float, low_open: bool = False, high_open: bool = False

@@ -222,7 +222,7 @@ class Keydir:
 
     # Adding records
 
-    def _bury(self, key: _Key) -> None:
+    def _note_dead_record(self, key: _Key) -> None:
         """Track a segment's oldest obsolete record. Removals do not count: they hide older records."""
         if not key.removed:
             attached = self._segments[key.segment]
@@ -231,7 +231,7 @@ class Keydir:
     def _forget(self, digest: bytes) -> None:
         key = self._keys.pop(digest, None)
         if key is not None:
-            self._bury(key)
+            self._note_dead_record(key)
 
     def put(self, segment: int, base: int, records: Buffer) -> int:
         """Index the records that were just appended at ``base``. A removal record deletes its key.
@@ -300,7 +300,7 @@ class Keydir:
             )
             old = self._keys.get(digest)
             if old is not None and (old.seq, not old.unreadable) >= (new.seq, not new.unreadable):
-                self._bury(new)
+                self._note_dead_record(new)
                 continue
             new.unscanned = old is not None and old.unscanned
             self._forget(digest)
@@ -363,7 +363,7 @@ class Keydir:
             key = self._keys.get(digest)
             ordinary = not flags & (FLAG_SYSTEM | FLAG_REMOVED)
             if ordinary and key is not None and (key.segment, key.seq) == (source, seq):
-                self._bury(key)
+                self._note_dead_record(key)
                 key.segment, key.offset = target, base + at
                 moved += 1
             at += length

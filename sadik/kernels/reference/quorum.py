@@ -237,7 +237,7 @@ class Tally:
         self._updated: set[int] = set()
         self._asking: set[int] = set()
         self._held: set[int] = set()
-        self._asked = self._knows_enough = self._is_forwarded = False
+        self._asked = self._has_read_quorum = self._is_forwarded = False
         self._least_quorum = 0
         self._counts: list[_Count] = []
         # Operations of each run that are not decided.
@@ -283,7 +283,7 @@ class Tally:
             self._updated = {mark_of(batch.digest(i)) for i in range(batch.count) if _is_update(batch, i)}
             self._asking = {mark_of(batch.digest(i)) for i in range(batch.count) if _must_ask(batch, i)}
         self._held |= {mark_of(batch.digest(i)) for i in range(first, stop) if self._is_held(i, table)}
-        self._knows_enough = source == ASKED
+        self._has_read_quorum = source == ASKED
         self._tables.append((first, stop, table))
         self._least_quorum = min(self._least_quorum, r, w, next_w)
         for i in range(first, stop):
@@ -294,7 +294,7 @@ class Tally:
                 continue
             write = bool(batch.kinds[i] & WRITES)
             updates = bool(table._updaters) and (are_updates or mark_of(batch.digest(i)) in self._updated)
-            if self._knows_enough and not write:
+            if self._has_read_quorum and not write:
                 batch.places[i] = HERE
                 continue
             need, partition = self._counts[i].needed, table._partition(batch.digest(i))
@@ -304,7 +304,7 @@ class Tally:
                 _set_needs(need, 0, view, partition, *((w, pw) if write else (r, pr)), not write, is_strict)
                 if write and table.next_n:
                     _set_needs(need, 1, table, partition, next_w, next_pw, False, is_strict)
-            place, bit = _place(view, partition, coordinator, need, source)
+            place, bit = _choose_place(view, partition, coordinator, need, source)
             if mark_of(batch.digest(i)) in self._asking:
                 if place == HERE and table.nodes > 1:
                     place = ASKING
@@ -376,7 +376,7 @@ class Tally:
         self.waiting += 1
         self.writes += write
         self.reads += not write
-        if not batch.set(i) if write else batch.status[i] > NOTHING or self._knows_enough:
+        if not batch.set(i) if write else batch.status[i] > NOTHING or self._has_read_quorum:
             # Nothing to wait for: the local replica refused it, wrote nothing, or has read a quorum.
             count.needed = [0] * len(count.needed)
             return []
@@ -576,7 +576,9 @@ def _farthest_asked(need: list[int], following: int, table: Table, partition: in
     return farthest
 
 
-def _place(table: Table, partition: int, coordinator: int, need: list[int], source: int) -> tuple[int, int]:
+def _choose_place(
+    table: Table, partition: int, coordinator: int, need: list[int], source: int
+) -> tuple[int, int]:
     """Choose an operation's place. Also returns the bit that it adds to the result of ``route``."""
     owners, asked = table._replicas[partition]
     if coordinator == _NOBODY or SITES_MAX in [

@@ -153,7 +153,7 @@ def _is_set(data: bytes) -> bool:
     return True
 
 
-def _open(batch: Batch, stored: Stored) -> list[bytes | None]:
+def _stored_sets(batch: Batch, stored: Stored) -> list[bytes | None]:
     """Validate the batch, and return the stored version sets of the operations that ``stored`` covers."""
     batch._check()
     taken, status, data, offsets = stored
@@ -244,7 +244,7 @@ def apply(
     Raises:
         ValueError: ``stored`` does not fit, or a column does not hold what it should. Nothing was done.
     """
-    stored_sets = _open(batch, stored)
+    stored_sets = _stored_sets(batch, stored)
     for number, name in ((actor, "actor"), (stamp_first, "stamp_first"), (stamp_limit, "stamp_limit")):
         _check_uint64(number, name)
     _check_uint64(stamp_earliest, "stamp_earliest")
@@ -260,7 +260,7 @@ def apply(
     read_at: dict[int, int] = {}
     batch.values = bytearray()
     stamp_last = appended = 0
-    key = _Key(columns.AGAIN, None, b"")
+    key = _CollectionKey(columns.AGAIN, None, b"")
     # Two digest bytes of each key that has an operation to retry. Its later operations must be retried too.
     blocked: set[bytes] = set()
     asking: set[int] = set()
@@ -301,7 +301,7 @@ def apply(
             actor, stamp_first + place_of_stamp, stamp_limit, stamp_earliest, series_earliest, now_ms
         )
         if current is not None and key_hash not in blocked:
-            status, view = _see(batch, i, current, key, clock)
+            status, view = _view_for(batch, i, current, key, clock)
         exists = view is not None and (view.value is not None or view.total is not None)
         text = b""
         if batch.kinds[i] == KEY:
@@ -315,7 +315,7 @@ def apply(
             if status == columns.NOTHING and asks and has_make:
                 asking.add(mark_of(batch.digest(i)))
                 batch.places[i] = ASKING
-            key = _Key(status, view, batch.digest(i)[:8])
+            key = _CollectionKey(status, view, batch.digest(i)[:8])
         elif status == columns.OK and batch.kinds[i] in ((CLAIM,) if exists else (GET, LOOK, DELETE)):
             status = columns.NOTHING
         elif status == columns.OK and view is not None and batch.kinds[i] == APPEND:
@@ -348,7 +348,7 @@ def apply(
                     batch.answer(i, columns.OK, b"%d" % len(payload))
                 if batch.kinds[i] == MAKE and key.status == columns.NOTHING and key.view:
                     begun = key.view._replace(kind=payload[0], expires_at_ms=next_expiry(sets[i], -1))
-                    key = _Key(columns.OK, begun, key.token)
+                    key = _CollectionKey(columns.OK, begun, key.token)
         elif batch.kinds[i] == LOOK:
             batch.answer(i, columns.OK, column_of("q", (view.expires_at_ms, len(text))))
         elif batch.kinds[i] == GET:
@@ -364,7 +364,7 @@ def apply(
     return stamp_last
 
 
-class _Key(NamedTuple):
+class _CollectionKey(NamedTuple):
     """The result of the last KEY operation: status, the key's view, and the first half of its digest."""
 
     status: int
@@ -406,7 +406,9 @@ def _meets_expiry(current: bytes, view: View, clock: _Clock) -> bool:
     return _is_stamped_after(current, view, clock, view.expires_at_ms)
 
 
-def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tuple[int, View | None]:
+def _view_for(
+    batch: Batch, i: int, current: bytes, key: _CollectionKey, clock: _Clock
+) -> tuple[int, View | None]:
     """Read the version set of operation ``i``; AGAIN if the command's handler must run it."""
     flushed_at, name, now_ms = item(batch.floors, "Q", i), batch.name(i), clock.now_ms
     is_key = not (item(batch.spaces, "I", i) >> 31 and is_element(name))
@@ -543,7 +545,7 @@ def _hides_more(new_set: bytes, base: bytes) -> bool:
     return before.kind != 0 and after.bottom > before.bottom
 
 
-def _shows_swept(new_set: bytes, base: bytes) -> bool:
+def _revives_collection(new_set: bytes, base: bytes) -> bool:
     """Whether a write makes a collection reappear whose elements a tombstone had hidden."""
     before, after = view_of(base, 0, 0), view_of(new_set, 0, 0)
     return not before.kind and after.kind != 0 and after.bottom < before.bottom
@@ -552,7 +554,7 @@ def _shows_swept(new_set: bytes, base: bytes) -> bool:
 def _due_of(batch: Batch, i: int, new_set: bytes, base: bytes, now_ms: int) -> int:
     is_key = not item(batch.spaces, "I", i) >> 31
     if is_key and (is_typed(base) or is_typed(new_set)):
-        if _shows_swept(new_set, base):
+        if _revives_collection(new_set, base):
             return 0
         if _hides_more(new_set, base):
             return now_ms
@@ -569,7 +571,7 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
         The greatest timestamp among the merged sets (0 for none), and the number of stored sets that were
         unreadable and so were replaced by the incoming set.
     """
-    stored_sets = _open(batch, stored)
+    stored_sets = _stored_sets(batch, stored)
     _check_uint64(stamp_limit, "stamp_limit")
     incoming, links = _payloads(batch, len(stored_sets)), numbers(batch.previous, "i")
     sets: list[bytes] = []
@@ -639,7 +641,7 @@ def look(batch: Batch, stored: Stored) -> None:
 
     An operation whose set is unreadable gets the place HERE_BLIND.
     """
-    for i, stored_set in enumerate(_open(batch, stored)):
+    for i, stored_set in enumerate(_stored_sets(batch, stored)):
         is_local = batch.places[i] == HERE
         stored_print = fingerprint(batch.digest(i), stored_set) if is_local and stored_set is not None else 0
         put(batch.before, "Q", i, stored_print)

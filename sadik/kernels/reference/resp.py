@@ -245,7 +245,7 @@ class Parser:
                 self.arguments = words
                 return COMMAND
 
-    def _exceed(self, stop: int, missing: int, text: str) -> None:
+    def _refuse(self, stop: int, missing: int, text: str) -> None:
         """Refuse a command: drop its received elements, and the missing ones as they arrive."""
         del self._input[:stop]
         self._excess, self._missing = text, missing
@@ -299,7 +299,7 @@ class Parser:
         start = stop + 2
         if count > self._arguments_max:
             text = f"a command has {count} arguments; at most {self._arguments_max} are taken"
-            self._exceed(start, count, text)
+            self._refuse(start, count, text)
             return None
         while len(words) < count:
             header = self._bulk_header(start)
@@ -309,7 +309,7 @@ class Parser:
             stop = start + length
             if stop + 2 > self._request_bytes_max:
                 text = f"a command is longer than {self._request_bytes_max} bytes"
-                self._exceed(start, count - len(words), text)
+                self._refuse(start, count - len(words), text)
                 self._left = length + 2
                 return None
             if len(self._input) < stop + 2:

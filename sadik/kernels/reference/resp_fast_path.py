@@ -146,7 +146,7 @@ FAST_PATH: Final[tuple[str, ...]] = tuple(form.split()[0] for form in FORMS)
 SET has a second number, for its form with NX."""
 
 
-class Plain(NamedTuple):
+class FastCommand(NamedTuple):
     """A parsed fast-path command: its keys or elements, and its other arguments."""
 
     name: str
@@ -171,7 +171,7 @@ def is_decimal(text: bytes) -> bool:
     return bool(DECIMAL.fullmatch(text)) and len(text.strip(b"-").replace(b".", b"")) <= 15
 
 
-def fast_command(words: list[bytes]) -> Plain | None:
+def fast_command(words: list[bytes]) -> FastCommand | None:
     """Parse a fast-path command; None for any other command."""
     name = words[0].decode("latin-1").lower() if words else ""
     if name not in FAST_PATH:
@@ -224,10 +224,12 @@ def fast_command(words: list[bytes]) -> Plain | None:
     if None in span:
         return None
     ends = bytes(column_of("q", [end for end in span if end is not None]))
-    return Plain(name, words[1] if row.element else b"", [words[at] for at in indexes], values, ttl_ms, ends)
+    return FastCommand(
+        name, words[1] if row.element else b"", [words[at] for at in indexes], values, ttl_ms, ends
+    )
 
 
-def add_fast(batch: Batch, prefix: bytes, limit: int, command: Plain) -> bool | None:
+def add_fast(batch: Batch, prefix: bytes, limit: int, command: FastCommand) -> bool | None:
     """Add a fast-path command; False if the batch is too full, and None if even an empty one is too small."""
     row, number = ROWS[command.name], FORMS.index(command.name)
     names = [prefix + len(key).to_bytes(2, "big") + key for key in command.items]

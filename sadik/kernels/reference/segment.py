@@ -155,7 +155,7 @@ def _number(value: int, bits: int) -> int:
     return value
 
 
-def _check_place(offset: int, seq: int, count: int, length: int) -> None:
+def _check_bounds(offset: int, seq: int, count: int, length: int) -> None:
     if seq < 1 or count > SEQ_MAX - seq + 1:
         raise ValueError(f"sequence number {seq} is outside 1..2**48-1")
     if offset + length > 1 << 32 or offset >= 1 << 32:
@@ -220,7 +220,7 @@ class Codec:
         """
         _number(offset, 64), _number(seq, 64), _number(space, 32), _number(flags, 8)
         _check_lengths(digest, name, value)
-        _check_place(offset, seq, 1, RECORD_HEADER_BYTES + len(bytes(name)) + len(bytes(value)))
+        _check_bounds(offset, seq, 1, RECORD_HEADER_BYTES + len(bytes(name)) + len(bytes(value)))
         return self._record(offset, seq, bytes(digest), bytes(name), bytes(value), space, flags)
 
     def encode_many(
@@ -246,7 +246,7 @@ class Codec:
                 )
             _check_lengths(*row)
         total = sum(RECORD_HEADER_BYTES + len(name) + len(value) for _, name, value in rows)
-        _check_place(offset, seq, len(rows), total)
+        _check_bounds(offset, seq, len(rows), total)
         out = b""
         for number, (digest, name, value) in enumerate(rows):
             out += self._record(offset + len(out), seq + number, digest, name, value, space, flags)
@@ -307,7 +307,7 @@ class Codec:
             _check_lengths(digest, name, value)
             rows.append((digest, name, value, all_spaces[i], all_flags[i] | (FLAG_STEP if step else 0)))
         total = sum(RECORD_HEADER_BYTES + len(row[1]) + len(row[2]) for row in rows)
-        _check_place(offset, seq, len(rows), total)
+        _check_bounds(offset, seq, len(rows), total)
         out = b""
         for number, row in enumerate(rows):
             out += self._record(offset + len(out), seq + number, *row)
@@ -424,7 +424,7 @@ class Codec:
         for _, _, at, length, _, _ in chosen:
             if at < base or at + length > base + len(raw) or length < RECORD_HEADER_BYTES:
                 raise ValueError("an entry lies outside of the data")
-        _check_place(offset, 1, 0, sum(entry[3] for entry in chosen))
+        _check_bounds(offset, 1, 0, sum(entry[3] for entry in chosen))
         out = b""
         numbers = []
         for _, _, at, length, _, _ in chosen:

@@ -84,7 +84,7 @@ SORTED: Final = 3
 LIST: Final = 4
 STREAM: Final = 5
 
-_QUIET: Final = 864_000_000 << 16
+_SERIES_IDLE_MAX: Final = 864_000_000 << 16
 """A series that has been idle for this long is not extended: ten days, in timestamp units."""
 _SERIES_GAP: Final = 128
 """Half of ``stamps.GAP``: a series starts above concurrent backdated updates, but below blind writes."""
@@ -137,7 +137,7 @@ def _kind_above(heads: Sequence[tuple[Value, tuple[int, int, int]]], bottom: int
     return max(created, default=(0, 0))[1]
 
 
-def _tells_expiry(value: Value, head: tuple[int, int, int], kind: int, bottom: int) -> bool:
+def _sets_expiry(value: Value, head: tuple[int, int, int], kind: int, bottom: int) -> bool:
     """Whether a head sets the expiry of a key of this kind.
 
     A head that only creates a collection does not, because other replicas may know an expiry.
@@ -248,7 +248,7 @@ def _look_at_key(values: Sequence[Value], flushed_at: int, now_ms: int) -> View:
     if value is not None and value.stamp < bottom:
         value = None
     kind = _kind_above(heads, bottom)
-    expiry_heads = [sibling for sibling, head in heads if _tells_expiry(sibling, head, kind, bottom)]
+    expiry_heads = [sibling for sibling, head in heads if _sets_expiry(sibling, head, kind, bottom)]
     newest = max(expiry_heads, key=age, default=None if kind else value)
     if newest and (newest.flags != TOMBSTONE or newest.kind == EXPIRED):
         expires_at_ms = newest.expires_at_ms
@@ -343,7 +343,7 @@ def increment(
             series
             and series[0] > bottom
             and value.actor == mix(actor ^ series[0])
-            and stamp - value.stamp < _QUIET
+            and stamp - value.stamp < _SERIES_IDLE_MAX
         ):
             since = series[0]
             delta += series[1]

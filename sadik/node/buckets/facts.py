@@ -179,8 +179,9 @@ class Bucket:
         generation: The number of conversions that have copied its keys. Each generation has other digests.
         is_sealed: A conversion has copied its last changes, so even forwarded commands wait.
         is_held: This node has briefly paused the writes of its clients.
-        is_braked: It is a cache, and this node evicts more slowly than clients write.
-        is_paused: Client writes wait, because of ``is_held``, ``is_braked``, or the end of a conversion.
+        is_write_throttled: It is a cache, and this node evicts more slowly than clients write.
+        is_paused: Client writes wait, because of ``is_held``, ``is_write_throttled``, or the end of a
+            conversion.
         is_undecided: No property fixes its coordinators yet, so a transaction on keys of several partitions
             gives it ``updates=one``.
         n, lww, ttl_ms, evicts: Copies of properties, which compiled modules read without a lookup. ``ttl_ms``
@@ -201,9 +202,9 @@ class Bucket:
         self.space, self.floor, self.stored, self.hasher = space, floor, stored, hasher
         self.properties = properties
         self.stamp = self.resized = self.newest = self.life = self.generation = self.hits = self.misses = 0
-        self.is_exact = self.is_removed = self.is_held = self.is_paused = self.is_braked = self.is_sealed = (
-            False
-        )
+        self.is_exact = self.is_removed = self.is_held = self.is_paused = self.is_write_throttled = (
+            self.is_sealed
+        ) = False
         self.is_undecided = True
         self.conversion: Conversion | None = None
         self.staged, self.timestamps = NO_COPY, NEVER_SET
@@ -223,7 +224,11 @@ class Bucket:
             self.misses,
         )
         other.is_exact, other.is_removed, other.is_held = self.is_exact, self.is_removed, self.is_held
-        other.is_paused, other.is_braked, other.is_sealed = self.is_paused, self.is_braked, self.is_sealed
+        other.is_paused, other.is_write_throttled, other.is_sealed = (
+            self.is_paused,
+            self.is_write_throttled,
+            self.is_sealed,
+        )
         other.is_undecided, other.conversion, other.staged = self.is_undecided, self.conversion, self.staged
         other.timestamps = self.timestamps
         return other
@@ -252,7 +257,7 @@ class Bucket:
         return self.staged.stamp == stamp
 
     @property
-    def is_converted(self) -> bool:
+    def is_converting(self) -> bool:
         """Whether a conversion of this bucket is in progress."""
         return self.conversion is not None and self.conversion.phase != ConversionPhase.OVER
 
@@ -282,7 +287,7 @@ class StoredBucket(msgspec.Struct, frozen=True, omit_defaults=True):
     timestamps: FieldTimestamps | None = None
 
 
-class ComparedFacts(msgspec.Struct, frozen=True, array_like=True):
+class ComparedMetadata(msgspec.Struct, frozen=True, array_like=True):
     """The metadata that all Sadik versions include in the gossip digest. Every change alters some field.
 
     Attributes:
@@ -296,7 +301,7 @@ class ComparedFacts(msgspec.Struct, frozen=True, array_like=True):
     resized: int = 0
 
 
-class GossipedBucket(ComparedFacts, frozen=True, array_like=True):
+class GossipedBucket(ComparedMetadata, frozen=True, array_like=True):
     """A bucket's metadata in gossip. New fields must come last, and have defaults."""
 
     updates: Updates = None
@@ -320,7 +325,7 @@ def with_updates(properties: BucketProperties | None, updates: Updates) -> Bucke
     return msgspec.structs.replace(properties, updates=updates) if updates else properties
 
 
-def gossiped_facts(bucket: Bucket) -> GossipedBucket:
+def gossiped_metadata(bucket: Bucket) -> GossipedBucket:
     properties, updates = split_updates(bucket.properties)
     non_default = None if properties == DEFAULTS else properties
     newer_fields = (
@@ -334,13 +339,13 @@ def gossiped_facts(bucket: Bucket) -> GossipedBucket:
     return GossipedBucket(bucket.name, bucket.floor, bucket.stamp, non_default, bucket.resized, *newer_fields)
 
 
-def compared_facts(bucket: Bucket) -> bytes:
+def compared_metadata(bucket: Bucket) -> bytes:
     """Encode a bucket's metadata for the gossip digest. A finished conversion is left out."""
-    gossiped = gossiped_facts(bucket)
-    compared = ComparedFacts(
+    gossiped = gossiped_metadata(bucket)
+    compared = ComparedMetadata(
         gossiped.name, gossiped.floor, gossiped.stamp, gossiped.properties, gossiped.resized
     )
-    if bucket.conversion is None or not bucket.is_converted:
+    if bucket.conversion is None or not bucket.is_converting:
         return msgspec.msgpack.encode(compared)
     return msgspec.msgpack.encode((compared, msgspec.structs.astuple(bucket.conversion)[:_COMPARED_FIELDS]))
 
@@ -370,7 +375,7 @@ def check_shared(entry: GossipedBucket) -> None:
         check_properties(target)
 
 
-def stored_facts(bucket: Bucket) -> StoredBucket:
+def stored_metadata(bucket: Bucket) -> StoredBucket:
     properties, updates = split_updates(bucket.properties)
     space = (bucket.space, bucket.generation, bucket.staged) if bucket.staged.space else bucket.space
     newer_fields = (

@@ -25,7 +25,7 @@ _PAGE_KEYS: Final = 512
 _PAGE_BYTES: Final = 16 * 1024 * 1024
 
 
-def flushed_again(
+def recover_lost_flushes(
     engine: Engine, orphans: Collection[int], bucket_of: Callable[[bytes], Bucket]
 ) -> Iterator[Bucket]:
     """Yield a copy of each bucket that owns an orphan space, with that space and a new flush timestamp.

@@ -94,7 +94,7 @@ def policy_of(properties: BucketProperties) -> str:
     return (properties.eviction or "allkeys-lru") if properties.evict else "noeviction"
 
 
-def keeps_some_keys(properties: BucketProperties) -> bool:
+def evicts_only_volatile(properties: BucketProperties) -> bool:
     """Return True if a cache evicts only keys with a TTL."""
     return policy_of(properties).startswith("volatile")
 
@@ -105,7 +105,7 @@ def are_updates_anywhere(properties: BucketProperties) -> bool:
     A ``volatile`` eviction policy overrides that, because one coordinator must order a key's eviction and a
     PERSIST.
     """
-    return properties.updates == "anywhere" and not keeps_some_keys(properties)
+    return properties.updates == "anywhere" and not evicts_only_volatile(properties)
 
 
 def has_several_coordinators(properties: BucketProperties) -> bool:

@@ -42,14 +42,14 @@ from sadik.node.buckets.facts import (
     StagedCopy,
     StoredBucket,
     check_shared,
-    compared_facts,
-    gossiped_facts,
-    stored_facts,
+    compared_metadata,
+    gossiped_metadata,
+    stored_metadata,
     with_updates,
 )
 from sadik.node.buckets.facts import Bucket as Bucket
 from sadik.node.buckets.key_placement import KeyPlacement
-from sadik.node.buckets.lost_flushes import flushed_again
+from sadik.node.buckets.lost_flushes import recover_lost_flushes
 from sadik.node.buckets.properties import DEFAULTS
 from sadik.node.buckets.properties import BucketProperties as BucketProperties
 from sadik.node.buckets.properties import check_properties as check_properties
@@ -82,8 +82,8 @@ class BucketRegistry:
         leaving: The former spaces that the engine has not retired yet.
         tagged: The encoded rules by which buckets place their keys (``KeyPlacement.rules``).
         hasher: The cluster's hash function; None for BLAKE3.
-        paused, together, with_one: By name, the buckets that are paused, have ``together``, or have
-            ``updates=one``.
+        paused, together, with_one_coordinator: By name, the buckets that are paused, have ``together``, or
+            have ``updates=one``.
         converted: By name, the buckets with a conversion in progress.
         unbatched: By name, the buckets that the fast path must not serve: paused ones, and those with a
             resolver.
@@ -127,7 +127,7 @@ class BucketRegistry:
         self.paused: dict[bytes, Bucket] = {}
         self.converted: dict[bytes, Bucket] = {}
         self.together: dict[bytes, Bucket] = {}
-        self.with_one: dict[bytes, Bucket] = {}
+        self.with_one_coordinator: dict[bytes, Bucket] = {}
         self.unbatched: dict[bytes, Bucket] = {}
         self.caches: dict[bytes, Bucket] = {}
         self.on_caches: Listeners[[]] = Listeners()
@@ -158,7 +158,7 @@ class BucketRegistry:
             self._space_last = max(self._space_last, space, staged.space)
         orphans = self._orphan_spaces()
         try:
-            for bucket in flushed_again(engine, orphans, self.get):
+            for bucket in recover_lost_flushes(engine, orphans, self.get):
                 self.store(bucket)
                 self.by_name[bucket.name] = bucket
         except StorageError as error:
@@ -224,14 +224,14 @@ class BucketRegistry:
             LimitReached: The bucket is new, and there are ``BUCKETS_MAX`` already.
             StorageError: It cannot be persisted.
         """
-        self.check_room(name)
+        self.check_bucket_limit(name)
         bucket = self.for_merge(name)
         if bucket.is_removed:
             timestamps = bucket.timestamps.with_change(["is_removed"], 0)
             self.update(bucket, stamp=bucket.stamp + 1, timestamps=timestamps, is_removed=False)
         return bucket
 
-    def check_room(self, name: bytes) -> None:
+    def check_bucket_limit(self, name: bytes) -> None:
         """Raise ``LimitReached`` if the bucket is new, and there are ``BUCKETS_MAX`` already."""
         if len(self.by_name) >= BUCKETS_MAX and name not in self.by_name:
             raise LimitReached(f"there are {BUCKETS_MAX} buckets; no more can be made")
@@ -371,7 +371,7 @@ class BucketRegistry:
 
     def convert(self, name: bytes, conversion: Conversion) -> int:
         """Record a step of a conversion; returns the engine's ticket. Raises as ``for_write``."""
-        self.check_room(name)
+        self.check_bucket_limit(name)
         return self.update(self.for_merge(name), conversion=conversion)
 
     def staged_form(self, name: bytes) -> Bucket:
@@ -414,10 +414,10 @@ class BucketRegistry:
         """
         before = copy(bucket)
         if is_switched := attributes.get("generation", bucket.generation) != bucket.generation:
-            after = _set_facts(copy(bucket), attributes)
+            after = _set_attributes(copy(bucket), attributes)
             after.rule = self._placement.rule(after.prefix, after.properties, after.generation)
             self.before_switch(before, after)
-        _set_facts(bucket, attributes)
+        _set_attributes(bucket, attributes)
         properties = bucket.properties
         is_exact = bool(properties.consistent)
         conversion, staged = bucket.conversion, before.staged
@@ -461,10 +461,10 @@ class BucketRegistry:
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
         """Encode the metadata of some buckets, or of all stored ones, for ``merge`` on another node."""
         if keys is not None:
-            return msgspec.msgpack.encode([gossiped_facts(self.by_name[name]) for name in sorted(keys)])
+            return msgspec.msgpack.encode([gossiped_metadata(self.by_name[name]) for name in sorted(keys)])
         if not self._export:
             buckets = (self.by_name[name] for name in sorted(self.by_name))
-            self._export = msgspec.msgpack.encode([gossiped_facts(bucket) for bucket in buckets])
+            self._export = msgspec.msgpack.encode([gossiped_metadata(bucket) for bucket in buckets])
         return self._export
 
     def merge(self, data: bytes) -> bool:
@@ -486,13 +486,13 @@ class BucketRegistry:
             raise ProtocolError(f"more than {2 * BUCKETS_MAX} buckets")
         changed = False
         for entry in entries:
-            changed |= self._merge_one(entry)
+            changed |= self._merge_entry(entry)
         return changed
 
-    def _merge_one(self, entry: GossipedBucket) -> bool:
+    def _merge_entry(self, entry: GossipedBucket) -> bool:
         changed = not self.get(entry.name).stored
         bucket = self.for_merge(entry.name)
-        attributes = merging.merged_attributes(gossiped_facts(bucket), entry)
+        attributes = merging.merged_attributes(gossiped_metadata(bucket), entry)
         if entry.generation > bucket.generation:
             attributes |= {"generation": entry.generation, "floor": entry.floor}
         if entry.conversion is not None and (
@@ -537,14 +537,14 @@ class BucketRegistry:
 
     def store(self, bucket: Bucket) -> int:
         """Persist a bucket's metadata; returns the engine's ticket."""
-        ticket = self._engine.system_put(_PREFIX + bucket.name, msgspec.json.encode(stored_facts(bucket)))
+        ticket = self._engine.system_put(_PREFIX + bucket.name, msgspec.json.encode(stored_metadata(bucket)))
         bucket.stored = True
         self._update_indexes(bucket)
         return ticket
 
     def _update_indexes(self, bucket: Bucket) -> None:
         """Update the gossip summary, the flags and the indexes that are derived from a bucket's metadata."""
-        self.summary.put(bucket.name, compared_facts(bucket))
+        self.summary.put(bucket.name, compared_metadata(bucket))
         self._export = b""
         self._by_space[bucket.space] = bucket
         properties = bucket.properties
@@ -556,9 +556,9 @@ class BucketRegistry:
             self.tagged = self._placement.rules()
         if self._kinds is not None:
             self._kinds.add(bucket.properties)
-        _set_indexed(self.converted, bucket, belongs=bucket.is_converted)
+        _set_indexed(self.converted, bucket, belongs=bucket.is_converting)
         _set_indexed(self.together, bucket, belongs=bool(properties.together))
-        _set_indexed(self.with_one, bucket, belongs=properties.updates == "one")
+        _set_indexed(self.with_one_coordinator, bucket, belongs=properties.updates == "one")
         was_cache = bucket.name in self.caches
         _set_indexed(self.caches, bucket, belongs=bool(properties.evict))
         if was_cache or properties.evict:
@@ -566,13 +566,13 @@ class BucketRegistry:
         self.update_pause(bucket)
 
     def update_pause(self, bucket: Bucket) -> None:
-        """Pause or resume the writes of clients, after ``is_held`` or ``is_braked`` has changed."""
-        bucket.is_paused = bucket.is_held or bucket.is_braked or bucket.stops_writes
+        """Pause or resume the writes of clients, after ``is_held`` or ``is_write_throttled`` has changed."""
+        bucket.is_paused = bucket.is_held or bucket.is_write_throttled or bucket.stops_writes
         _set_indexed(self.paused, bucket, belongs=bucket.is_paused)
         _set_indexed(self.unbatched, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver))
 
 
-def _set_facts(bucket: Bucket, attributes: dict[str, Any]) -> Bucket:
+def _set_attributes(bucket: Bucket, attributes: dict[str, Any]) -> Bucket:
     for name, value in attributes.items():
         setattr(bucket, name, value)
     return bucket

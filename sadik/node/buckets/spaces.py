@@ -15,7 +15,7 @@ class SkippedSpaces:
     def __init__(self, buckets: BucketRegistry) -> None:
         self.buckets = buckets
         self._digest = b""
-        self._found: dict[Copies, list[int]] = {}
+        self._by_n: dict[Copies, list[int]] = {}
 
     def for_copies(self, n: Copies) -> list[int]:
         """Return the spaces to skip: other N, strongly consistent buckets, flushed data and staged copies."""
@@ -24,9 +24,9 @@ class SkippedSpaces:
             return unused
         digest = self.buckets.digest()
         if digest != self._digest:
-            self._digest, self._found = digest, {}
-        if n not in self._found:
+            self._digest, self._by_n = digest, {}
+        if n not in self._by_n:
             buckets = map(self.buckets.get, self.buckets.names())
             spaces = [bucket.space for bucket in buckets if bucket.properties.n != n or bucket.is_exact]
-            self._found[n] = [*spaces, *(space | ELEMENTS for space in spaces)]
-        return [*self._found[n], *unused]
+            self._by_n[n] = [*spaces, *(space | ELEMENTS for space in spaces)]
+        return [*self._by_n[n], *unused]

@@ -25,7 +25,7 @@ cdef class Batches:
     cdef Py_ssize_t _bytes_max
     cdef bint _has_replicas
     cdef public bint has_others, has_sites
-    cdef tuple _last_rules
+    cdef tuple _last_plan
     cdef public int64_t awake_until_ns
     cdef readonly Peers _peers
     cdef readonly TouchedKeys touched
@@ -42,7 +42,7 @@ cdef class Batches:
     cdef bint _admit(self, Flight flight, source) except -1
     @cython.locals(route_flags=int, routed=int, last_rules=tuple, span=BatchSpan)
     cpdef route(self, Flight flight, source)
-    cdef _rules_of(self, bucket, options)
+    cdef _plan_of(self, bucket, options)
     cdef _apply(self, Flight flight, source)
     cdef _fail_writes(self, Flight flight, source, error)
     cpdef ask(self, Flight flight, ticket)
@@ -54,4 +54,4 @@ cdef class Batches:
 
 
 @cython.locals(i=Py_ssize_t)
-cdef _with_place(Batch batch, unsigned char coordination)
+cdef _indices_where(Batch batch, unsigned char coordination)

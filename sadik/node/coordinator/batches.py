@@ -49,7 +49,7 @@ from sadik.node.coordinator.protocol import BucketProtocol
 from sadik.node.coordinator.quorum_tracker import QuorumTracker
 from sadik.node.coordinator.read_repair import ReadRepair
 from sadik.node.coordinator.refusals import encode_failures
-from sadik.node.coordinator.routing import Choice, Routes
+from sadik.node.coordinator.routing import Routes, RoutingInputs
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.coordinator.updates import Updates
 from sadik.node.data.store import Store
@@ -63,7 +63,7 @@ from sadik.storage.cold_reads import ColdRead
 from sadik.storage.engine import ReadBatch
 from sadik.storage.service import SyncService
 
-Rules = tuple[quorum.Table, int, int, int, int, int, int]
+QuorumPlan = tuple[quorum.Table, int, int, int, int, int, int]
 """A bucket's routing table, its R, W, PR and PW, and the W and PW of its replicas after a rebalancing."""
 
 TICK_MS: Final = 50
@@ -151,10 +151,10 @@ class Batches:
             policy=replica_selection,
         )
         self.updates = Updates(self, store, hints, fallback, instruments.refused)
-        self.on_routes(Routes(Choice(view)))
+        self.on_routes(Routes(RoutingInputs(view)))
 
     def __len__(self) -> int:
-        return len(self.quorums.flying)
+        return len(self.quorums.in_flight)
 
     @property
     def bytes_held(self) -> int:
@@ -199,12 +199,12 @@ class Batches:
         self._has_replicas = len(self.view.nodes) > 1
         self.has_others, self.has_sites = not self.is_alone, len(self.view.site_names) > 1
         # A one-entry cache: the properties of the most recently routed bucket, and its table and quorums.
-        self._last_rules: tuple[BucketProperties, Rules] | None = None
+        self._last_plan: tuple[BucketProperties, QuorumPlan] | None = None
         self.quorums.on_routes(routes)
 
     def oldest_view(self) -> int:
         """Return the number of the oldest view that routed a batch in flight, or else the current one."""
-        return next(iter(self.quorums.flying.values()), self.view.number)
+        return next(iter(self.quorums.in_flight.values()), self.view.number)
 
     def check_layout(self, node: NodeId, mark: int) -> None:
         """Compare this node's layout with that of a peer that has forwarded a request.
@@ -268,7 +268,7 @@ class Batches:
             options,
         )
         self.run(flight, _CLIENT)
-        return flight.is_far
+        return flight.is_cross_site
 
     def run(self, flight: Flight, source: int) -> None:
         """Route, apply and send a batch. ``source`` is its origin, such as ``quorum.CLIENT``."""
@@ -284,7 +284,7 @@ class Batches:
                     and flight.batch.has_place(_OTHER)
                     and not self.may_forward_contexts()
                 ):
-                    context_routing.keep_from_older_nodes(flight.batch)
+                    context_routing.withhold_contexts(flight.batch)
                 if flight.batch.writes and self.touched.is_recording:
                     self.touched.note_batch(flight.batch)
                 ticket = self._apply(flight, source)
@@ -347,18 +347,18 @@ class Batches:
             if span.bucket.is_exact:
                 self.protocol.route(flight, span, source, self.view)
                 continue
-            last_rules = self._last_rules
+            last_rules = self._last_plan
             if last_rules is not None and last_rules[0] is span.bucket.properties and options is None:
                 table, r, w, pr, pw, next_w, next_pw = last_rules[1]
             else:
-                table, r, w, pr, pw, next_w, next_pw = self._rules_of(span.bucket, options)
+                table, r, w, pr, pw, next_w, next_pw = self._plan_of(span.bucket, options)
             follows_gets = span.writes and has_contexts and 0 < table.n < table.nodes
             if (selector is not None or follows_gets) and source == _CLIENT and not flight.are_updates:
                 ranges = (
                     [*selector.tables(flight, span, table)] if selector else [(span.first, span.stop, table)]
                 )
                 if follows_gets and not flight.is_part:
-                    ranges = context_routing.follow_gets(flight, span, self.routes, ranges)
+                    ranges = context_routing.route_puts_after_gets(flight, span, self.routes, ranges)
                 for first, stop, range_table in ranges:
                     route_flags |= flight.tally.route(
                         first, stop, range_table, r, w, pr, pw, source, False, next_w, next_pw
@@ -383,7 +383,7 @@ class Batches:
                     is_hop_slow,
                 )
             route_flags |= routed
-        flight.is_far |= route_flags & _CROSS_SITE != 0
+        flight.is_cross_site |= route_flags & _CROSS_SITE != 0
         if route_flags & _HAS_UPDATES:
             flight.routes = self.routes
         if route_flags & _REFUSED:
@@ -393,7 +393,7 @@ class Batches:
             self._instruments.refused.value += refused
         return route_flags
 
-    def _rules_of(self, bucket: Bucket, options: RequestOptions | None) -> Rules:
+    def _plan_of(self, bucket: Bucket, options: RequestOptions | None) -> QuorumPlan:
         """Compute a bucket's routing table and quorum sizes, and cache them for the next batch."""
         properties = bucket.properties
         targets = self.view.targets(properties.n, bucket.name)
@@ -403,7 +403,7 @@ class Batches:
         # The cache is keyed by properties. That is unsafe while some bucket changes its N or its
         # coordinators, because two buckets with equal properties may then be routed differently.
         if options is None and not (self.view.layout.resized or self.has_earlier):
-            self._last_rules = properties, rules
+            self._last_plan = properties, rules
         return rules
 
     def _apply(self, flight: Flight, source: int) -> int:
@@ -426,7 +426,7 @@ class Batches:
         failed = refusals.fail_writes(flight.batch, error)
         self.health.look()
         if source != _PEER:
-            refusals.leave_to_others(flight.batch, failed, self.routes, self.node)
+            refusals.retry_elsewhere(flight.batch, failed, self.routes, self.node)
 
     def ask(self, flight: Flight, ticket: int) -> None:
         """Send a locally applied batch to the other nodes, and answer the runs that are already decided.
@@ -440,15 +440,15 @@ class Batches:
 
     def _run_updates(self, flight: Flight) -> None:
         """Run the operations on keys that have an update, after a quorum read of those keys."""
-        index = _with_place(flight.batch, columns.ASKING)
+        index = _indices_where(flight.batch, columns.ASKING)
         reads = flight.batch.pick(index, reading=True)
-        part = self._part_of(flight, index)
+        part = self._sub_batch(flight, index)
         part.are_updates = True
-        flight.is_far |= self.updates.run(part, reads)
+        flight.is_cross_site |= self.updates.run(part, reads)
 
     def _run_as_fallback(self, flight: Flight) -> None:
         """Coordinate the operations that have no reachable primary, with this node's hints as their store."""
-        part = self._part_of(flight, _with_place(flight.batch, columns.FALLBACK))
+        part = self._sub_batch(flight, _indices_where(flight.batch, columns.FALLBACK))
         self._store.lay_out(part.batch)
         part.is_fallback = True
         self.route(part, quorum.AS_FALLBACK)
@@ -464,9 +464,9 @@ class Batches:
                 continue
             for i in np.frombuffer(index, np.int32).tolist():
                 del flight.batch.errors[i]
-            self.run(self._part_of(flight, index), quorum.CLIENT)
+            self.run(self._sub_batch(flight, index), quorum.CLIENT)
 
-    def _part_of(self, flight: Flight, index: bytes) -> Flight:
+    def _sub_batch(self, flight: Flight, index: bytes) -> Flight:
         """Copy the operations ``index`` into a sub-batch, whose results are copied back into ``flight``."""
         batch = flight.batch.pick(index)
         batch.link()
@@ -489,6 +489,6 @@ class Batches:
         self.quorums.take_answers(flight, self.node, index, answers)
 
 
-def _with_place(batch: columns.Batch, coordination: int) -> bytes:
+def _indices_where(batch: columns.Batch, coordination: int) -> bytes:
     """Return the packed int32 indices of the operations that have this value in ``Batch.places``."""
     return array("i", [i for i in range(batch.count) if batch.places[i] == coordination]).tobytes()

@@ -17,7 +17,7 @@ Ranges = list[tuple[int, int, quorum.Table]]
 """Ranges of a batch's operations, each as (first, stop, routing table)."""
 
 
-def follow_gets(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges) -> Ranges:
+def route_puts_after_gets(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges) -> Ranges:
     """Route each put to the replica that answered the preceding get, for read-your-writes (Dynamo 5).
 
     The put's context contains a hash of that replica's name (``node_hint``). The rule applies only if this
@@ -51,7 +51,7 @@ def follow_gets(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges)
     return split
 
 
-def keep_from_older_nodes(batch: columns.Batch) -> None:
+def withhold_contexts(batch: columns.Batch) -> None:
     """Avoid forwarding operations with a context to peers whose version is too old for them.
 
     The first such operation, and all operations after it, get the status AGAIN.

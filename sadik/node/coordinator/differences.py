@@ -28,8 +28,8 @@ from sadik.members.view import View
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator import direct_reads, refusals
 from sadik.node.coordinator.flight import Flight, ReplicaRequest
-from sadik.node.coordinator.merged_reads import find_deleted_collections, show_merged
-from sadik.node.coordinator.read_repair import ReadRepair, find_stale, learn_differences, repair_own
+from sadik.node.coordinator.merged_reads import answer_from_merged, find_deleted_collections
+from sadik.node.coordinator.read_repair import ReadRepair, find_stale, merge_differences, repair_local_replica
 from sadik.node.data.items import READ_REPAIR, Item, encode_items
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
@@ -68,11 +68,11 @@ class DivergentReads:
         self._instruments = instruments
         self._run, self._keep_hint = run, keep_hint
 
-    def learn(self, request: ReplicaRequest, payload: bytes, flying: Iterable[Flight]) -> bytes | None:
+    def learn(self, request: ReplicaRequest, payload: bytes, in_flight: Iterable[Flight]) -> bytes | None:
         """Merge the version sets in a replica's reply to READS into the pending batch.
 
         Args:
-            flying: All batches in flight, oldest first.
+            in_flight: All batches in flight, oldest first.
         Returns:
             One byte per read, which is 0 if the reply does not count towards its quorum. None if the reply
             counts for all reads.
@@ -89,15 +89,15 @@ class DivergentReads:
             differences = direct_reads.take_first_answers(flight, request.index, differences)
         if not differences:
             return None
-        in_flight_since = self._underway_before(flight, flying)
-        is_counted = learn_differences(
+        in_flight_since = self._underway_before(flight, in_flight)
+        is_counted = merge_differences(
             flight, request.node, request.index, differences, self._store, self._instruments, in_flight_since
         )
         if flight.merged and flight.batch.writes:
-            self._adopt_counters(flight, flying)
+            self._propagate_counter_merges(flight, in_flight)
         return is_counted
 
-    def _adopt_counters(self, flight: Flight, flying: Iterable[Flight]) -> None:
+    def _propagate_counter_merges(self, flight: Flight, in_flight: Iterable[Flight]) -> None:
         """Include counter state that an increment has learned from a replica in all later increments.
 
         The state is merged into the local replica, and into the later batches in flight. That replica may
@@ -108,18 +108,18 @@ class DivergentReads:
         read_by_digest = {batch.digest(i): i for i in _increment_reads(flight) if i in flight.merged}
         if not read_by_digest:
             return
-        repair_own(
+        repair_local_replica(
             self._store, [(digest, batch.name(i), flight.merged[i]) for digest, i in read_by_digest.items()]
         )
-        for later in list(dropwhile(lambda other: other is not flight, flying))[1:]:
+        for later in list(dropwhile(lambda other: other is not flight, in_flight))[1:]:
             for i in _increment_reads(later):
                 if (source := read_by_digest.get(later.batch.digest(i))) is not None:
                     known = later.merged.get(i) or later.after(i)
                     later.merged[i] = versions.merge(known, flight.merged[source])
 
-    def _underway_before(self, flight: Flight, flying: Iterable[Flight]) -> int:
+    def _underway_before(self, flight: Flight, in_flight: Iterable[Flight]) -> int:
         """Return a timestamp below all writes of earlier batches in flight, or 0 if there are none."""
-        earlier = takewhile(lambda other: other is not flight, flying)
+        earlier = takewhile(lambda other: other is not flight, in_flight)
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
             return 0
@@ -139,7 +139,7 @@ class DivergentReads:
         if deleted := find_deleted_collections(flight, runs, now_ms):
             self._recreate_collections(flight, runs, deleted, decide)
         else:
-            show_merged(flight, runs, now_ms, self._store.run_context)
+            answer_from_merged(flight, runs, now_ms, self._store.run_context)
         return not deleted
 
     def _recreate_collections(self, flight: Flight, runs: list[int], keys: list[int], decide: Decide) -> None:
@@ -176,7 +176,7 @@ class DivergentReads:
             # tombstone, the client's retry reaches the handler.
             for item in items.values():
                 self._keep_hint(item)
-        if flight.is_fallback or not repair_own(store, list(items.values())):
+        if flight.is_fallback or not repair_local_replica(store, list(items.values())):
             end(is_made=False)
             return
         pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())
@@ -192,7 +192,7 @@ class DivergentReads:
             flight, view, self._instruments.repaired, now_ms, self._policy
         )
         if local_repairs:
-            repair_own(self._store, local_repairs)
+            repair_local_replica(self._store, local_repairs)
         for node, items in remote_repairs.items():
             # No reply is awaited. If the message is lost, the next read or anti-entropy finds the difference.
             self._peers.send(

@@ -183,7 +183,7 @@ class FallbackCoordinator(DotSource):
         with suppress(StorageError, LimitReached):
             self._keep(view, *item, view.targets(bucket.properties.n, bucket.name))
 
-    async def keep_hinted(self, digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:
+    async def copy_into_hints(self, digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:
         """Durably replace key-only hints by whole version sets, before this node drops those keys.
 
         Args:
@@ -191,7 +191,7 @@ class FallbackCoordinator(DotSource):
             items: Returns the version sets of some keys, given their indices in ``digests``.
         """
         ticket = 0
-        for owner, indices in self._hints.naming(digests).items():
+        for owner, indices in self._hints.indices_of_key_hints(digests).items():
             try:
                 ticket = self._hints.add_sets(owner, items(indices))
             except (StorageError, LimitReached) as error:

@@ -9,7 +9,7 @@ from sadik.kernels.native.quorum cimport Tally
 cdef class Flight:
     cdef public Batch batch
     cdef public object stops, done, options, stored, applied_at, deferred, shown
-    cdef public bint is_counted, is_fallback, is_far, is_part, is_internal, are_updates
+    cdef public bint is_counted, is_fallback, is_cross_site, is_part, is_internal, are_updates
     cdef public Py_ssize_t open, size
     cdef public dict fetched, merged, theirs
     cdef public list answered, reasons, held_runs

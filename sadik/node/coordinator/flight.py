@@ -56,7 +56,7 @@ class Flight:
             only writes has been sent.
         applied_at: The timestamp at which the local replica applied the batch; 0 if it takes no part.
         is_fallback: This node is not a primary of the keys, so it stores the writes as hints.
-        is_far: Some quorum needs a replica in another site.
+        is_cross_site: Some quorum needs a replica in another site.
         is_part: This is a sub-batch. Its results are copied into its parent, and only the parent retries
             misrouted operations.
         is_internal: No client receives the results of the reads, so they are not recomputed after a merge.
@@ -99,7 +99,7 @@ class Flight:
         self.tally = quorum.Tally(batch, stops)
         self.stored: ReadBatch | None = None
         self.applied_at = 0
-        self.is_fallback = self.is_far = self.is_part = self.is_internal = self.are_updates = False
+        self.is_fallback = self.is_cross_site = self.is_part = self.is_internal = self.are_updates = False
         self.open = self.size = 0
         self.deferred: DeferredReads | None = None
         self.fetched: dict[int, bytes] | None = None

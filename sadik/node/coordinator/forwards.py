@@ -135,7 +135,7 @@ class ForwardService:
         else:
             batches.refuse(flight, refusal)
             batches.ask(flight, 0)
-        if flight.is_far:
+        if flight.is_cross_site:
             self._awaited.pop(batch, None)
             self._run_waiting()
 

@@ -54,7 +54,7 @@ def find_deleted_collections(flight: Flight, runs: Iterable[int], now_ms: int) -
     ]
 
 
-def show_merged(flight: Flight, runs: Iterable[int], now_ms: int, run_context: RunContext) -> None:
+def answer_from_merged(flight: Flight, runs: Iterable[int], now_ms: int, run_context: RunContext) -> None:
     """Recompute the results of the reads in some runs from the merged version sets."""
     batch = flight.batch
     keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in flight.merged}
@@ -67,11 +67,13 @@ def show_merged(flight: Flight, runs: Iterable[int], now_ms: int, run_context: R
             if address[:KEY_DIGEST_BYTES] not in keys or not _is_answered_read(batch, i):
                 continue
             if batch.kinds[i] == columns.KEY:
-                key, key_at = typed.look(_seen(flight, i), flight.bucket(i).floor, now_ms), i
+                key, key_at = typed.look(_visible_set(flight, i), flight.bucket(i).floor, now_ms), i
                 continue
             if batch.kinds[i] == columns.CONTEXT_GET:
                 result = (
-                    None if address in ineffective else run_context(None, batch, now_ms, i, _seen(flight, i))
+                    None
+                    if address in ineffective
+                    else run_context(None, batch, now_ms, i, _visible_set(flight, i))
                 )
                 batch.answer(i, columns.OK if result else columns.AGAIN, result[0] if result else b"")
                 continue
@@ -107,8 +109,8 @@ class _Read:
         self._flight, self._batch, self._i, self._now_ms = flight, batch, i, now_ms
         self.kind = element[0] if element else 0
         self._key, self._may_be_hidden = key, bool(self.kind) and key_at in flight.merged
-        self._floor = key.bottom if self.kind else flight.bucket(i).floor
-        self._view = typed.look(_seen(flight, i), self._floor, now_ms, bool(self.kind))
+        self._hidden_through = key.bottom if self.kind else flight.bucket(i).floor
+        self._view = typed.look(_visible_set(flight, i), self._hidden_through, now_ms, bool(self.kind))
         if batch.kinds[i] == columns.GET:
             other, kinds = i - 1, [columns.ADD]
         else:
@@ -116,35 +118,37 @@ class _Read:
         is_pair = 0 <= other < batch.count and batch.digest(other) == batch.digest(i)
         is_done = is_pair and batch.status[other] <= columns.NOTHING
         self.write = other if is_done and batch.kinds[other] in kinds else -1
-        self._change = batch.kinds[other] if self.write >= 0 else None
+        self._write_kind = batch.kinds[other] if self.write >= 0 else None
 
     def answer(self) -> bool:
         """Store the read's result. Returns False if a handler must answer, or if the write had no effect."""
         batch, view = self._batch, self._view
         if self.kind not in (0, self._key.kind):
-            if has_value(self._key) or self._change in (columns.SET, columns.ADD):
+            if has_value(self._key) or self._write_kind in (columns.SET, columns.ADD):
                 return False
             view = _NOTHING
         elif not self._has_effect():
             return False
         elif view.kind:
             # Only a handler can tell whether a collection has any element. After a DELETE it has none.
-            return self._change == columns.DELETE
+            return self._write_kind == columns.DELETE
         payload = amounts.shown(view)
-        if payload is None or (self._change == columns.SET and self._is_first_write()):
+        if payload is None or (self._write_kind == columns.SET and self._is_first_write()):
             batch.answer(self._i, columns.NOTHING)
-            if self._change == columns.DELETE and self._had_ended():
+            if self._write_kind == columns.DELETE and self._was_already_gone():
                 # Other replicas know that the value was already gone, so the delete reports no removal.
                 batch.status[self.write] = columns.NOTHING
         elif batch.kinds[self._i] == columns.LOOK:
             batch.answer(self._i, columns.OK, _LOOK.pack(view.expires_at_ms, len(payload)))
         else:
-            batch.answer(self._i, columns.OK, payload if self._change is None else payload.partition(b".")[0])
+            batch.answer(
+                self._i, columns.OK, payload if self._write_kind is None else payload.partition(b".")[0]
+            )
         return True
 
     def is_counted(self) -> bool:
         """Return True if this read's increment is part of the merged sum, so that it must not be repeated."""
-        if self._change != columns.ADD or self._view.kind:
+        if self._write_kind != columns.ADD or self._view.kind:
             return False
         is_number = amounts.units_of(amounts.shown(self._view) or b"") is not None
         return is_number and _series_begins(self._batch.set(self.write)) > self._view.bottom
@@ -160,42 +164,42 @@ class _Read:
             # One node coordinates all such writes, so any other write came first, whatever its timestamp.
             return False
         (own,) = versions.decode(self._batch.set(self.write))[1]
-        entries, values = versions.decode(_seen(flight, i))
+        entries, values = versions.decode(_visible_set(flight, i))
         earlier = [value for value in values if (value.stamp, value.actor) < (own.stamp, own.actor)]
         # A later write may have replaced the value that the local replica had.
         return earlier != values and not any(
-            has_value(typed.look(stored, self._floor, self._now_ms, True))
+            has_value(typed.look(stored, self._hidden_through, self._now_ms, True))
             for stored in (versions.encode(entries, earlier), flight.after(i))
         )
 
-    def _had_ended(self) -> bool:
+    def _was_already_gone(self) -> bool:
         """Return True if other replicas know that a delete had nothing to remove.
 
         Called only if the read has found no value.
         """
         if self._i not in self._flight.merged:
             return self._may_be_hidden
-        seen = _seen(self._flight, self._i)
+        seen = _visible_set(self._flight, self._i)
         if self.kind or self._batch.newest_only[self._i] or typed.is_typed(seen):
             return True
         # A newer tombstone hides a concurrent value from GET, but the value is still a sibling.
-        return not versions.siblings(seen, self._floor, self._now_ms)
+        return not versions.siblings(seen, self._hidden_through, self._now_ms)
 
     def _has_effect(self) -> bool:
         """Return True if the command's write is effective in the merged version set, or if it has none."""
-        if self._change is None:
+        if self._write_kind is None:
             return True
-        if self._change == columns.ADD:
+        if self._write_kind == columns.ADD:
             return self.is_counted()
         written = self._batch.set(self.write)
-        if self._change == columns.SET:
-            return versions.stamp_max(written) > self._floor
+        if self._write_kind == columns.SET:
+            return versions.stamp_max(written) > self._hidden_through
         remaining = versions.merge(self._flight.merged.get(self._i) or self._flight.after(self._i), written)
         if self._batch.newest_only[self._i]:
             remaining = versions.keep_newest(remaining)
         if not typed.is_typed(remaining):
-            return not versions.siblings(remaining, self._floor, self._now_ms)
-        return not has_value(typed.look(remaining, self._floor, self._now_ms, bool(self.kind)))
+            return not versions.siblings(remaining, self._hidden_through, self._now_ms)
+        return not has_value(typed.look(remaining, self._hidden_through, self._now_ms, bool(self.kind)))
 
 
 def _is_answered_read(batch: columns.Batch, i: int) -> bool:
@@ -231,7 +235,7 @@ def _without_later_increments(batch: columns.Batch, i: int, merged: bytes) -> by
     return versions.encode(entries, sorted([own, *others]))
 
 
-def _seen(flight: Flight, i: int) -> bytes:
+def _visible_set(flight: Flight, i: int) -> bytes:
     """Return the version set that read ``i`` must see: the merged set without the batch's later writes.
 
     A pipeline must never see its own later writes. A replica may have received them before the read, through

@@ -34,7 +34,7 @@ class PolicySelector:
 
     Args:
         asked: The node's outstanding requests by request number, oldest first.
-        read_here: Hedges a forwarded read, by coordinating it on this node.
+        hedge_forwarded_reads: Hedges a forwarded read, by coordinating it on this node.
         send_deferred_reads: Hedges a batch's reads, by sending them to its spare replicas.
     Attributes:
         hedges: By request number, the monotonic time of each hedge whose delay differs from the default.
@@ -46,13 +46,13 @@ class PolicySelector:
         clock: Clock,
         asked: dict[int, ReplicaRequest],
         routes: Callable[[], Routes],
-        read_here: Callable[[ReplicaRequest], None],
+        hedge_forwarded_reads: Callable[[ReplicaRequest], None],
         send_deferred_reads: Callable[[Flight], object],
     ) -> None:
         self.hedges: dict[int, int] = {}
         self._guard = PolicyGuard(policy)
         self._asked, self._routes = asked, routes
-        self._read_here, self._send_deferred_reads = read_here, send_deferred_reads
+        self._read_here, self._send_deferred_reads = hedge_forwarded_reads, send_deferred_reads
         self._clock = clock
         self._ranking: tuple[NodeId, ...] = ()
         self._rank_due_ns = -_NEVER_NS

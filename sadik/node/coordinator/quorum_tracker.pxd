@@ -18,11 +18,11 @@ cpdef encode_share(Flight flight, int share_kind, index, owner, int64_t now_ns, 
 
 @cython.final
 cdef class QuorumTracker:
-    cdef readonly dict flying, asked
+    cdef readonly dict in_flight, asked
     cdef readonly object view, routes, differences, unanswered, selector
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
-    cdef public object standing_in, on_stand_in
+    cdef public object failover_buckets, on_failover_write
     cdef object _node, _sync, _hint_sync, _missed, _run_protocol, _health, _instruments
     cdef object _nodes, _view_number, _layout, _clock, _relay_sites
     cdef dict _replica_seconds
@@ -42,10 +42,10 @@ cdef class QuorumTracker:
     )
     cdef _send(self, Flight flight, nodes, list shares, ticket)
     @cython.locals(request=ReplicaRequest, seconds=HistogramChild)
-    cdef ReplicaRequest _answered(self, node, number)
+    cdef ReplicaRequest _pop_request(self, node, number)
     @cython.locals(request=ReplicaRequest, frame=frames.Frame)
     cpdef _on_sets(self, list replies)
-    cdef _taken_sets(self, ReplicaRequest request, payload)
+    cdef _check_set_statuses(self, ReplicaRequest request, payload)
     @cython.locals(request=ReplicaRequest, flight=Flight, frame=frames.Frame)
     cpdef _on_reads(self, list replies)
     @cython.locals(request=ReplicaRequest, frame=frames.Frame)
@@ -58,4 +58,4 @@ cdef class QuorumTracker:
     cdef bint _waits(self, Flight flight) except -1
     @cython.locals(tally=Tally, seconds=double, reads=Py_ssize_t, writes=Py_ssize_t, missed=Py_ssize_t)
     cdef _answer(self, Flight flight, runs)
-    cpdef hand_out(self, Flight flight, runs)
+    cpdef deliver(self, Flight flight, runs)

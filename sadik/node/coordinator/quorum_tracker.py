@@ -56,7 +56,7 @@ from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import MissedWrites
 from sadik.node.coordinator.flight import DeferredReads, Flight, ReplicaRequest
 from sadik.node.coordinator.policy_selector import PolicySelector
-from sadik.node.coordinator.relays import pass_on
+from sadik.node.coordinator.relays import encode_relay_request
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.unanswered import UnansweredRequests
 from sadik.node.data import items
@@ -116,7 +116,7 @@ class QuorumTracker:
 
     Attributes:
         view, routes: The current layout and live nodes, and the coordinator of each partition.
-        flying: The batches in flight, oldest first, each with the number of the view that routed it.
+        in_flight: The batches in flight, oldest first, each with the number of the view that routed it.
         bytes_held: The estimated memory of these batches.
         asked: The outstanding requests by request number, oldest first.
         misrouted: (batch, packed indices) of operations that their coordinator rejected during a layout
@@ -124,8 +124,9 @@ class QuorumTracker:
         hedge, near_hedge: Latency estimates that give the hedge delays: for the coordinators to which this
             node forwards, and for near replicas.
         selector: Applies the replica selection policy; None without one.
-        standing_in: The buckets whose next write may bypass a site, because a fallback site serves its keys.
-            That write is reported to ``on_stand_in``, so that the bypassed replicas are marked as stale.
+        failover_buckets: The buckets whose next write may bypass a site, because a fallback site serves its
+            keys. That write is reported to ``on_failover_write``, so that the bypassed replicas are marked as
+            stale.
     """
 
     def __init__(
@@ -142,12 +143,12 @@ class QuorumTracker:
         instruments: CoordinatorInstruments,
         policy: ReplicaSelection | None,
     ) -> None:
-        self.flying: dict[Flight, int] = {}
+        self.in_flight: dict[Flight, int] = {}
         self.bytes_held = 0
         self.asked: dict[int, ReplicaRequest] = {}
         self.misrouted: list[tuple[Flight, bytes]] = []
-        self.standing_in: Collection[bytes] = ()
-        self.on_stand_in: Callable[[bytes], None] | None = None
+        self.failover_buckets: Collection[bytes] = ()
+        self.on_failover_write: Callable[[bytes], None] | None = None
         self.hedge = HedgeDelays()
         self.near_hedge = HedgeDelays()
         self.differences = differences
@@ -159,7 +160,7 @@ class QuorumTracker:
                 health.clock,
                 self.asked,
                 lambda: self.routes,
-                self.unanswered.read_here,
+                self.unanswered.hedge_forwarded_reads,
                 self.send_deferred_reads,
             )
         self._node = node
@@ -190,8 +191,8 @@ class QuorumTracker:
 
     def note_write(self, bucket: bytes) -> None:
         """Report a write that this node coordinates or forwards, if a fallback site may be serving it."""
-        if bucket in self.standing_in and self.on_stand_in is not None:
-            self.on_stand_in(bucket)
+        if bucket in self.failover_buckets and self.on_failover_write is not None:
+            self.on_failover_write(bucket)
 
     def on_tick(self, now_ns: int) -> None:
         """Hedge slow reads, and time out overdue requests."""
@@ -199,12 +200,12 @@ class QuorumTracker:
             self.selector.drop_answered()
         self.unanswered.hedge_slow_reads(now_ns, () if self.selector is None else self.selector.hedges)
         for flight in [
-            flight for flight in self.flying if flight.deferred and flight.deferred.due_ns <= now_ns
+            flight for flight in self.in_flight if flight.deferred and flight.deferred.due_ns <= now_ns
         ]:
             self.send_deferred_reads(flight)
         if now_ns >= self._due_ns:
-            self.unanswered.lose_overdue(now_ns)
-            self._due_ns = min([flight.deadline_ns for flight in self.flying], default=NEVER_NS)
+            self.unanswered.abandon_overdue(now_ns)
+            self._due_ns = min([flight.deadline_ns for flight in self.in_flight], default=NEVER_NS)
 
     def stop(self) -> None:
         if self.selector is not None:
@@ -226,7 +227,7 @@ class QuorumTracker:
             self._answer(flight, runs)
         if not self._waits(flight):
             return
-        self.flying[flight] = self._view_number
+        self.in_flight[flight] = self._view_number
         batch = flight.batch
         if batch.writes == batch.count:
             flight.stored = None
@@ -248,7 +249,7 @@ class QuorumTracker:
         has_spares = False
         if self._has_sites and flight.batch.writes:
             shares, relayed = by_relay(shares, self._relay_sites)
-            if self.standing_in:
+            if self.failover_buckets:
                 for span in flight.batch.spans:
                     self.note_write(span.bucket.name)
         for position, (share_kind, number, replaced, sets, index) in enumerate(shares):
@@ -292,24 +293,24 @@ class QuorumTracker:
             elif share_kind == _HINT:
                 self._instruments.sloppy.value += len(index) // 4
             if relayed and position in relayed:
-                packet, relayed_requests = pass_on(
+                packet, relayed_requests = encode_relay_request(
                     flight, node, nodes, payload, relayed[position], self.asked, peers
                 )
                 if not peers.send(node, Kind.SPREAD, request, (packet,)):
-                    self.unanswered.lose_unsent([request, *relayed_requests])
+                    self.unanswered.abandon_unsent([request, *relayed_requests])
             elif (
                 share_kind == _FORWARD
                 and flight.options is not None
                 and any(quorums := flight.options.packed())
             ):
                 if not peers.send(node, Kind.FORWARD_QUORUMS, request, (quorums, payload)):
-                    self.unanswered.lose_unsent([request])
+                    self.unanswered.abandon_unsent([request])
             elif not peers.send(node, _KINDS[share_kind], request, (payload,)):
-                self.unanswered.lose_unsent([request])
+                self.unanswered.abandon_unsent([request])
         if has_spares:
-            self._defer_far_reads(flight, nodes, shares)
+            self._defer_spare_reads(flight, nodes, shares)
 
-    def _defer_far_reads(self, flight: Flight, nodes: Sequence[NodeId], shares: list[Share]) -> None:
+    def _defer_spare_reads(self, flight: Flight, nodes: Sequence[NodeId], shares: list[Share]) -> None:
         """Hold back the reads for spare replicas for as long as the near replicas usually take to reply."""
         near = [nodes[number] for what, number, *_ in shares if what == quorum.READ]
         patience_ns = max(map(self.near_hedge.patience_ns, near), default=0)
@@ -329,7 +330,7 @@ class QuorumTracker:
         deferred, flight.deferred = flight.deferred, None
         if deferred is None or not flight.tally.waiting:
             return False
-        self._instruments.far_reads.value += sum(len(share[4]) // 4 for share in deferred.shares)
+        self._instruments.remote_reads.value += sum(len(share[4]) // 4 for share in deferred.shares)
         # A share that cannot be sent fails synchronously, which must not release the batch.
         flight.open += 1
         self._send(flight, deferred.nodes, deferred.shares, 0)
@@ -338,7 +339,7 @@ class QuorumTracker:
 
     # Count.
 
-    def _answered(self, node: NodeId, number: int) -> ReplicaRequest | None:
+    def _pop_request(self, node: NodeId, number: int) -> ReplicaRequest | None:
         """Remove and return the request that a node or the local disk has answered; None if it is unknown."""
         request = self.asked.get(number)
         if request is None or request.node != node:
@@ -353,7 +354,7 @@ class QuorumTracker:
 
     def _on_disk(self, number: int, error: StorageFailed | None) -> None:
         """Count the completed fsync of a local write as this node's acknowledgement, or as its failure."""
-        if (request := self._answered(self._node, number)) is None:
+        if (request := self._pop_request(self._node, number)) is None:
             return
         is_counted = None
         if error is not None:
@@ -368,11 +369,11 @@ class QuorumTracker:
     def _on_sets(self, replies: Replies) -> None:
         """Count the acknowledgements of SETS and HINTED. A reply is empty if the node stored all sets."""
         for node, frame in replies:
-            if (request := self._answered(node, frame.request)) is not None:
+            if (request := self._pop_request(node, frame.request)) is not None:
                 payload = frame.payload
-                self.settle(request, self._taken_sets(request, payload) if payload else None)
+                self.settle(request, self._check_set_statuses(request, payload) if payload else None)
 
-    def _taken_sets(self, request: ReplicaRequest, payload: bytes) -> bytes:
+    def _check_set_statuses(self, request: ReplicaRequest, payload: bytes) -> bytes:
         """Return one byte per version set, which is 1 if the replica stored it. The others become hints."""
         flight, node, count = request.flight, request.node, len(request.index) // 4
         if len(payload) != count:
@@ -388,7 +389,7 @@ class QuorumTracker:
     def _on_reads(self, replies: Replies) -> None:
         """Count the replies to READS. A reply is empty if all of the replica's version sets match."""
         for node, frame in replies:
-            if (request := self._answered(node, frame.request)) is None:
+            if (request := self._pop_request(node, frame.request)) is None:
                 continue
             flight = request.flight
             if flight.deferred is not None:
@@ -399,7 +400,7 @@ class QuorumTracker:
                 # in memory until the batch ends.
                 flight.size += len(payload)
                 self.bytes_held += len(payload)
-                is_counted = self.differences.learn(request, payload, self.flying)
+                is_counted = self.differences.learn(request, payload, self.in_flight)
             if request.owner is None:
                 flight.answered.append((node, request.index))
             self.settle(request, is_counted)
@@ -407,7 +408,7 @@ class QuorumTracker:
     def _on_answers(self, replies: Replies) -> None:
         """Handle the replies to FORWARD, which contain the results of the forwarded operations."""
         for node, frame in replies:
-            if (request := self._answered(node, frame.request)) is None:
+            if (request := self._pop_request(node, frame.request)) is None:
                 continue
             self.hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
             try:
@@ -433,7 +434,7 @@ class QuorumTracker:
         """
         misrouted = refusals.set_forwarded_errors(flight.batch, index, wanted, failures, node)
         if node != self._node:
-            refusals.leave_to_others(flight.batch, index, self.routes, node)
+            refusals.retry_elsewhere(flight.batch, index, self.routes, node)
         if not misrouted or flight.is_part:
             return index
         self.misrouted.append((flight, array("i", misrouted).tobytes()))
@@ -460,7 +461,7 @@ class QuorumTracker:
         """Answer newly decided runs. If nothing is outstanding, release the batch and start read repair."""
         if runs:
             self._answer(flight, runs)
-        if self._waits(flight) or self.flying.pop(flight, None) is None:
+        if self._waits(flight) or self.in_flight.pop(flight, None) is None:
             return
         self.bytes_held -= flight.size
         if flight.theirs:
@@ -492,9 +493,9 @@ class QuorumTracker:
                 self._write_seconds.observe(seconds, writes)
             # Any operations that remain were forwarded, and their coordinators record them.
             flight.is_counted = True
-        self.hand_out(flight, runs)
+        self.deliver(flight, runs)
 
-    def hand_out(self, flight: Flight, runs: list[int]) -> None:
+    def deliver(self, flight: Flight, runs: list[int]) -> None:
         """Pass the results of some runs to the batch's callback, unless a takeover withholds them."""
         if flight.held_runs is not None:
             flight.held_runs += runs

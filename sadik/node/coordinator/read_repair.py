@@ -1,6 +1,6 @@
 """Read repair (Dynamo 5): find the replicas that a read has shown to be stale, and what they lack.
 
-``differences.py`` calls this module. ``learn_differences`` merges each divergent reply into the pending
+``differences.py`` calls this module. ``merge_differences`` merges each divergent reply into the pending
 batch, and ``merged_reads.py`` answers the clients from the result. When the batch ends, ``find_stale`` lists
 the merged version sets that each replica lacks. A ``ReadRepair`` policy may skip some of these repairs.
 """
@@ -57,7 +57,7 @@ class _StaleCopy(NamedTuple):
     cause: str
 
 
-def learn_differences(
+def merge_differences(
     flight: Flight,
     node: NodeId,
     index: bytes,
@@ -99,7 +99,9 @@ def learn_differences(
             if (
                 readable
                 and has_copy
-                and _is_in_step(remote_set, flight.before(i), store, flight.applied_at, in_flight_since)
+                and _differs_by_own_writes(
+                    remote_set, flight.before(i), store, flight.applied_at, in_flight_since
+                )
             ):
                 continue
             known = flight.merged.get(i) or flight.after(i)
@@ -124,7 +126,7 @@ def learn_differences(
     return bytes(is_counted)
 
 
-def _is_in_step(
+def _differs_by_own_writes(
     remote_set: bytes, before: bytes, store: Store, applied_at: int, in_flight_since: int
 ) -> bool:
     """Return True if a replica differs only by recent writes of this node, so that it can be ignored.
@@ -254,7 +256,7 @@ def _stale_copies(flight: Flight, view: View, now_ms: int) -> Iterator[_StaleCop
                 yield _StaleCopy(i, node, item, "stale" if remote_set else "missing")
 
 
-def repair_own(store: Store, items: Sequence[Item]) -> bool:
+def repair_local_replica(store: Store, items: Sequence[Item]) -> bool:
     """Merge other replicas' version sets into the local replica. Returns True if it accepted them all."""
     try:
         return max(store.merge_items(items)) <= replica.KNOWN

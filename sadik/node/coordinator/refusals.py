@@ -222,7 +222,9 @@ def set_refusal_errors(
                 continue
             refused += 1
             write = bool(batch.kinds[index] & columns.WRITES)
-            shortages = (_shortage(*side, partition, view, write=write) for side in replicas[: 1 + write])
+            shortages = (
+                _quorum_shortage(*side, partition, view, write=write) for side in replicas[: 1 + write]
+            )
             batch.errors[index] = next(filter(None, shortages), None) or (
                 problem
                 if problem is not None and view.me in targets.primaries[partition]
@@ -234,7 +236,7 @@ def set_refusal_errors(
     return refused
 
 
-def _shortage(
+def _quorum_shortage(
     targets: Targets,
     reachable: selection.Numbers,
     quorum_sizes: QuorumSizes,
@@ -285,7 +287,7 @@ def _shortage_of_site(primaries: list[int], asked: list[int], view: View) -> Quo
     return None
 
 
-def leave_to_others(batch: columns.Batch, index: bytes | Sequence[int], routes: Routes, node: NodeId) -> None:
+def retry_elsewhere(batch: columns.Batch, index: bytes | Sequence[int], routes: Routes, node: NodeId) -> None:
     """Give AGAIN to the operations that ``node`` refused to coordinate, if another replica can do so.
 
     Args:

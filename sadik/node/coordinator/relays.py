@@ -30,7 +30,7 @@ from sadik.node.quorums.selection import Relayed
 
 log = logging.getLogger("sadik.coordinator")
 
-Sets = Callable[[Sequence[tuple[NodeId, Frame]]], None]
+MergeSets = Callable[[Sequence[tuple[NodeId, Frame]]], None]
 """A callback that merges the version sets in SETS messages, and acknowledges them to their senders."""
 
 
@@ -61,7 +61,7 @@ class Passed(Packed, array_like=True, frozen=True):
     packet: bytes
 
 
-def pass_on(
+def encode_relay_request(
     flight: Flight,
     node: NodeId,
     nodes: Sequence[NodeId],
@@ -96,10 +96,10 @@ class Relays:
         merge_sets: Merges relayed version sets as if their coordinator had sent them directly.
     """
 
-    def __init__(self, peers: Peers, merge_sets: Sets, view: Callable[[], View]) -> None:
+    def __init__(self, peers: Peers, merge_sets: MergeSets, view: Callable[[], View]) -> None:
         self._view = view
         self._peers = peers
-        self._take = merge_sets
+        self._merge_sets = merge_sets
         peers.on_batch(Kind.SPREAD, self._on_spread)
         peers.on_batch(Kind.PASSED, self._on_passed)
 
@@ -118,10 +118,10 @@ class Relays:
         view = self._view()
         sites = dict(zip(view.nodes, view.sites, strict=True))
         is_new = np.frombuffer(batch.status, np.uint8, batch.count) == replica.MERGED
-        is_far = [
+        is_cross_site = [
             reason == HINT and sites.get(node, 0) > 0 for node, reason in zip(senders, reasons, strict=True)
         ]
-        is_new &= np.repeat(is_far, np.diff([0, *stops]))
+        is_new &= np.repeat(is_cross_site, np.diff([0, *stops]))
         if not is_new.any():
             return
         partitions = view.partitions_of(batch.count, batch.digests)
@@ -158,7 +158,7 @@ class Relays:
                 if not self._peers.send(NodeId(target.node), Kind.PASSED, target.request, (payload,)):
                     self._peers.send(node, Kind.SPREAD | REPLY, target.request, (b"",))
         if local_sets:
-            self._take(local_sets)
+            self._merge_sets(local_sets)
 
     def _on_passed(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         unwrapped: list[tuple[NodeId, Frame]] = []
@@ -170,4 +170,4 @@ class Relays:
                 continue
             unwrapped.append((NodeId(passed.origin), Frame(Kind.SETS, frame.request, passed.packet)))
         if unwrapped:
-            self._take(unwrapped)
+            self._merge_sets(unwrapped)

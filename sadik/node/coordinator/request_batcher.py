@@ -29,7 +29,7 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.older_nodes import OlderNodes
 from sadik.node.coordinator.prefetch import Prefetcher
 from sadik.node.coordinator.readiness import Readiness
-from sadik.node.coordinator.updates import News
+from sadik.node.coordinator.updates import NewerSets
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
 from sadik.storage.cold_reads import ColdRead
@@ -38,7 +38,7 @@ _BATCH_REQUESTS_MAX: Final = 1024
 _BATCH_BYTES: Final = 1 << 20
 
 
-class _Group:
+class _RequestGroup:
     """A batch with one operation and one future per request. A deadline of 0 is set at submission."""
 
     def __init__(self, bucket: bytes, options: RequestOptions | None, deadline_ns: int = 0) -> None:
@@ -46,8 +46,8 @@ class _Group:
         self.batch = columns.Batch()
         self.futures: list[asyncio.Future[bytes]] = []
 
-    def pick(self, indices: Sequence[int]) -> _Group:
-        group = _Group(self.bucket, self.options, self.deadline_ns)
+    def pick(self, indices: Sequence[int]) -> _RequestGroup:
+        group = _RequestGroup(self.bucket, self.options, self.deadline_ns)
         group.batch = self.batch.pick(array("i", indices).tobytes())
         group.futures = [self.futures[index] for index in indices]
         return group
@@ -64,7 +64,7 @@ class RequestBatcher:
         self.pending: set[asyncio.Future[bytes]] = set()
         self._batches, self._store, self._readiness, self._older = batches, store, readiness, older
         self._loop = asyncio.get_running_loop()
-        self._open: dict[tuple[bytes, RequestOptions | None], _Group] = {}
+        self._open: dict[tuple[bytes, RequestOptions | None], _RequestGroup] = {}
 
     def add(
         self,
@@ -79,7 +79,7 @@ class RequestBatcher:
         name = digest.address_name(self._store.bucket(bucket).name, key)
         group = self._open.get((bucket, options))
         if group is None or len(group.futures) == _BATCH_REQUESTS_MAX or group.batch.used > _BATCH_BYTES:
-            group = self._open[bucket, options] = _Group(bucket, options)
+            group = self._open[bucket, options] = _RequestGroup(bucket, options)
             self._loop.call_soon(self._submit, group)
         group.batch.append(kind, name, payload, ttl_ms or -1)
         future: asyncio.Future[bytes] = self._loop.create_future()
@@ -87,7 +87,7 @@ class RequestBatcher:
         self.pending.add(future)
         return future
 
-    def _submit(self, group: _Group) -> None:
+    def _submit(self, group: _RequestGroup) -> None:
         if self._open.get((group.bucket, group.options)) is group:
             del self._open[group.bucket, group.options]
         group.deadline_ns = group.deadline_ns or self._batches.deadline_ns(group.options)
@@ -102,7 +102,7 @@ class RequestBatcher:
             for future in group.futures:
                 self._end(future, error)
 
-    def _on_answers(self, group: _Group, batch: columns.Batch, indices: Sequence[int]) -> None:
+    def _on_answers(self, group: _RequestGroup, batch: columns.Batch, indices: Sequence[int]) -> None:
         """Resolve the futures of decided requests, and retry the requests that were not executed."""
         reads, retries = [], []
         undone = [index for index in indices if batch.status[index] == columns.AGAIN]
@@ -131,7 +131,7 @@ class RequestBatcher:
         if retries:
             self._retry(group, retries)
 
-    async def _fetch(self, group: _Group, cold: ColdRead) -> None:
+    async def _fetch(self, group: _RequestGroup, cold: ColdRead) -> None:
         try:
             async with asyncio.timeout((group.deadline_ns - self._batches.now_ns()) / 1e9):
                 await self._prefetcher.fetch(self._store.bucket(group.bucket), cold)
@@ -141,7 +141,7 @@ class RequestBatcher:
         else:
             self._resubmit(group)
 
-    def _may_read_here(self, group: _Group, index: int, error: SadikError | None) -> bool:
+    def _may_read_here(self, group: _RequestGroup, index: int, error: SadikError | None) -> bool:
         """Return True if a get that did not succeed should be repeated as a quorum read from this node."""
         if group.batch.kinds[index] != columns.CONTEXT_GET or self._store.bucket(group.bucket).stops_reads:
             return False
@@ -149,7 +149,7 @@ class RequestBatcher:
             return not self._batches.is_alone
         return group.batch.status[index] == columns.AGAIN
 
-    def _on_read(self, group: _Group, flight: Flight, newer_sets: News) -> None:
+    def _on_read(self, group: _RequestGroup, flight: Flight, newer_sets: NewerSets) -> None:
         """Resolve gets from the result of their quorum read."""
         batch, now_ms, unread = group.batch, self._store.clock.wall_ms(), []
         for index, future in enumerate(group.futures):
@@ -165,13 +165,13 @@ class RequestBatcher:
         if unread:
             self._retry(group, unread)
 
-    def _on_forwarded(self, group: _Group, index: int, outcome: bytes | Exception) -> None:
+    def _on_forwarded(self, group: _RequestGroup, index: int, outcome: bytes | Exception) -> None:
         if isinstance(outcome, Misrouted):
             self._retry(group, [index])
         else:
             self._end(group.futures[index], outcome)
 
-    def _retry(self, group: _Group, indices: list[int]) -> None:
+    def _retry(self, group: _RequestGroup, indices: list[int]) -> None:
         """Resubmit requests until their deadline.
 
         If they are only a part of their batch, the other requests may have crowded them out, so they are
@@ -191,7 +191,7 @@ class RequestBatcher:
             for future in retry_group.futures:
                 self._end(future, error)
 
-    def _resubmit(self, group: _Group) -> None:
+    def _resubmit(self, group: _RequestGroup) -> None:
         """Submit the requests that their callers have not cancelled."""
         self.pending.difference_update([future for future in group.futures if future.done()])
         group.batch.link()

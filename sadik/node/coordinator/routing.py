@@ -40,7 +40,7 @@ _TABLES_MAX: Final = 128
 """Limits the cached tables, because a policy may give a new ranking every millisecond."""
 
 
-class Mode(NamedTuple):
+class RoutingMode(NamedTuple):
     """The bucket properties that affect the choice of coordinators. ``is_local`` stands for ``w=local``."""
 
     updates: Literal["one", "anywhere", "spread"] = "spread"
@@ -48,15 +48,15 @@ class Mode(NamedTuple):
     home: str = ""
 
 
-def mode_of(bucket: Bucket) -> Mode | None:
+def mode_of(bucket: Bucket) -> RoutingMode | None:
     """Return a bucket's routing mode, or None if it is routed in the default way."""
     properties = bucket.properties
     is_local, home, updates = properties.w == "local", properties.home or "", properties.updates
     if bucket.is_exact or not (is_local or home or updates in ("one", "anywhere")):
         return None
     if are_updates_anywhere(properties):
-        return Mode("anywhere", is_local, home)
-    return Mode("one" if updates == "one" else "spread", is_local, home)
+        return RoutingMode("anywhere", is_local, home)
+    return RoutingMode("one" if updates == "one" else "spread", is_local, home)
 
 
 class Lag(NamedTuple):
@@ -75,7 +75,7 @@ class Lag(NamedTuple):
     is_contested: bool = False
 
 
-class Rule(NamedTuple):
+class RoutingRule(NamedTuple):
     """A bucket's routing mode, resolved against one view of the cluster.
 
     Attributes:
@@ -119,7 +119,7 @@ class Topology(NamedTuple):
         return links
 
 
-class Choice(NamedTuple):
+class RoutingInputs(NamedTuple):
     """The cluster state from which each key's coordinator is computed.
 
     Attributes:
@@ -134,22 +134,22 @@ class Choice(NamedTuple):
     view: View
     passed_over: frozenset[NodeId] = frozenset()
     missing: frozenset[NodeId] = frozenset()
-    modes: Mapping[bytes, Mode] = {}
+    modes: Mapping[bytes, RoutingMode] = {}
     topology: Topology = Topology()
     nearest: tuple[str, ...] = ()
     unfit: frozenset[NodeId] = frozenset()
     lags: Mapping[bytes, Lag] = {}
 
-    def rule(self, bucket: Bucket) -> Rule:
+    def rule(self, bucket: Bucket) -> RoutingRule:
         """Resolve a bucket's mode. With ``updates=one``, its name picks the node, which spreads the load."""
         view, mode = self.view, self.modes.get(bucket.name)
         targets, count = view.targets(bucket.properties.n, bucket.name), len(view.nodes)
         if mode is None:
-            return Rule(targets)
-        rule = Rule(targets, is_anywhere=mode.updates == "anywhere")
+            return RoutingRule(targets)
+        rule = RoutingRule(targets, is_anywhere=mode.updates == "anywhere")
         if len(view.site_names) > 1 and (mode.is_local or mode.home):
             ranks, lag = self.ranks(mode.home), self.lags.get(bucket.name, rule.lag)
-            rule = Rule(targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), lag)
+            rule = RoutingRule(targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), lag)
         if mode.updates != "one" or not targets.everywhere:
             return rule
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
@@ -163,14 +163,14 @@ class Choice(NamedTuple):
         order = [home, *sorted(names)] if home else [names[0], *self.nearest, *sorted(names)]
         return tuple([order.index(names[site]) for site in self.view.sites])
 
-    def coordinators(self, rule: Rule) -> Numbers:
+    def coordinators(self, rule: RoutingRule) -> Numbers:
         """Return the coordinator of each partition's updates, which is a fallback if no primary is left."""
         nearest = selection.coordinators(rule.targets)
         if rule.leader is not None:
             return np.full_like(nearest, rule.leader)
         return self._best(rule.targets.primaries, rule, nearest)
 
-    def skipped(self, rule: Rule) -> frozenset[NodeId]:
+    def skipped(self, rule: RoutingRule) -> frozenset[NodeId]:
         """Return the down or unfit primaries that are bypassed, because a later site serves their keys."""
         if not rule.is_local:
             return frozenset()
@@ -186,11 +186,11 @@ class Choice(NamedTuple):
         unlinked = self.missing | self.topology.indirect
         return np.array(self.view.up, dtype=np.bool_) | mask_of(self.view.nodes, unlinked)
 
-    def linked(self) -> Choice:
+    def linked(self) -> RoutingInputs:
         """Return these inputs restricted to the nodes that this node has a direct link to."""
         return self._replace(missing=frozenset(), topology=Topology())
 
-    def _best(self, candidates: Numbers, rule: Rule, otherwise: Numbers) -> Numbers:
+    def _best(self, candidates: Numbers, rule: RoutingRule, otherwise: Numbers) -> Numbers:
         if not candidates.size:
             return otherwise
         nodes, topology, ranks = self.view.nodes, self.topology, np.array(rule.ranks, dtype=np.int64)
@@ -208,7 +208,7 @@ class Choice(NamedTuple):
         )
 
 
-class Serving(NamedTuple):
+class ServingSites(NamedTuple):
     """The sites that serve one bucket, by partition, in a cluster with several sites.
 
     Attributes:
@@ -228,7 +228,7 @@ class Serving(NamedTuple):
     needs_anti_entropy: bool = False
 
 
-class Updaters(NamedTuple):
+class UpdateCoordinators(NamedTuple):
     """The coordinators of one bucket's updates, by partition.
 
     Attributes:
@@ -263,8 +263,8 @@ class Routes:
             nodes last changed.
     """
 
-    choice: Choice
-    earlier: tuple[Choice, ...] = ()
+    choice: RoutingInputs
+    earlier: tuple[RoutingInputs, ...] = ()
     avoided: frozenset[NodeId] = frozenset()
     holds_updates: bool = False
     disagreeing: frozenset[NodeId] = frozenset()
@@ -275,10 +275,10 @@ class Routes:
     site: Routes | None = None
     responsive: frozenset[NodeId] = frozenset()
     has_run_anti_entropy: bool = False
-    _serving: dict[object, Serving] = field(default_factory=dict, compare=False)
-    _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
+    _serving: dict[object, ServingSites] = field(default_factory=dict, compare=False)
+    _updaters: dict[object, UpdateCoordinators] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
-    _for_clients: dict[Rule, list[list[int]]] = field(default_factory=dict, init=False, compare=False)
+    _for_clients: dict[RoutingRule, list[list[int]]] = field(default_factory=dict, init=False, compare=False)
     _direct: dict[tuple[object, ...], bytes] = field(
         default_factory=dict, init=False, compare=False, repr=False
     )
@@ -319,10 +319,10 @@ class Routes:
         r = sizes.r if sizes.r >= 0 else n // 2 + 1
         return sizes._replace(r=max(r, min(r + len({*map(node_of, self.refilling)}), n - self.unreached)))
 
-    def _rules(self, bucket: Bucket) -> tuple[Rule, ...]:
+    def _rules(self, bucket: Bucket) -> tuple[RoutingRule, ...]:
         return tuple([inputs.rule(bucket) for inputs in (self.choice, *self.earlier)])
 
-    def serving(self, bucket: Bucket) -> Serving | None:
+    def serving(self, bucket: Bucket) -> ServingSites | None:
         """The sites that serve a bucket; None in a cluster with one site."""
         if len(self.view.site_names) < 2:
             return None
@@ -333,7 +333,7 @@ class Routes:
             self._serving[key] = self._serving_by(*key)
         return self._serving[key]
 
-    def _serving_by(self, rule: Rule, reads_majority: bool) -> Serving:
+    def _serving_by(self, rule: RoutingRule, reads_majority: bool) -> ServingSites:
         choice, targets, quorums, sites = self.choice, rule.targets, [], []
         ranks = (self.site or self).choice.ranks()
         is_relayed = self._lacks_majority(targets) & (reads_majority and not rule.is_local)
@@ -352,16 +352,16 @@ class Routes:
                 is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
                 is_relayed |= local.is_sloppy & (local.group & is_indirect).any(axis=1)
         if not rule.ranks:
-            return Serving(None, quorums, is_relayed, quorums[0])
+            return ServingSites(None, quorums, is_relayed, quorums[0])
         is_relayed |= selection.sites_of(targets, selection.coordinators(targets, sites=sites[0])) != sites[0]
         if not (rule.is_local and self.responsive and targets.n):
-            return Serving(sites[0], quorums, is_relayed, quorums[0])
+            return ServingSites(sites[0], quorums, is_relayed, quorums[0])
         # Anti-entropy makes only this node's own replicas current, and all of its reads include them.
         is_own = (targets.primaries == targets.me).any(axis=1) & (sites[0] == 0)
         is_current = is_own & self.has_run_anti_entropy
-        rows = selection.is_stand_in(targets, quorums[0], sites[0], rule.ranks) & ~is_current
+        rows = selection.is_fallback_quorum(targets, quorums[0], sites[0], rule.ranks) & ~is_current
         reads = selection.all_voters(targets, quorums[0], self.responsive, rows)
-        return Serving(sites[0], quorums, is_relayed, reads, bool((rows & is_own).any()))
+        return ServingSites(sites[0], quorums, is_relayed, reads, bool((rows & is_own).any()))
 
     def local_quorums(self, bucket: Bucket) -> LocalQuorums | None:
         """The ``local`` quorums of a bucket's reads; None in a cluster with one site."""
@@ -390,7 +390,7 @@ class Routes:
             routes._for_clients[rule] = [[numbers[view.nodes[at]] for at in row] for row in rows]
         return routes._for_clients[rule]
 
-    def updaters(self, bucket: Bucket) -> Updaters:
+    def updaters(self, bucket: Bucket) -> UpdateCoordinators:
         """Return a bucket's update coordinators. With ``updates=anywhere``, only pops use them."""
         if (routes := self.of(bucket)) is not self:
             return routes.updaters(bucket)
@@ -420,7 +420,7 @@ class Routes:
                 waits |= is_unlinked
                 linked = self.choice.linked()
                 chosen = np.where(is_unlinked, linked.coordinators(linked.rule(bucket)), chosen)
-            self._updaters[rules] = Updaters(chosen, waits, relays)
+            self._updaters[rules] = UpdateCoordinators(chosen, waits, relays)
         return self._updaters[rules]
 
     def _lacks_majority(self, targets: Targets) -> Mask:

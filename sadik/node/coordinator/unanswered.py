@@ -46,34 +46,34 @@ class UnansweredRequests:
         self._asked = quorums.asked
         self._missed = missed
         self._hedged = hedged
-        peers.on_batch(Kind.SPREAD | REPLY, self._on_unpassed)
+        peers.on_batch(Kind.SPREAD | REPLY, self._on_relay_failed)
 
     def on_link_down(self, node: NodeId, reason: str) -> None:
         """Abandon the requests sent to, or relayed by, a disconnected node. They may have arrived."""
         for number, request in list(self._asked.items()):
             if node in (request.node, request.relay) and request.what != quorum.DISK:
                 if request.what == quorum.FORWARD:
-                    self.read_here(request)
-                self._lose(number, f"its link broke: {reason}")
+                    self.hedge_forwarded_reads(request)
+                self._abandon(number, f"its link broke: {reason}")
 
-    def _on_unpassed(self, replies: Replies) -> None:
+    def _on_relay_failed(self, replies: Replies) -> None:
         """Abandon the requests that a relay could not forward (``relays.py``)."""
         for node, frame in replies:
             if frame.request in self._asked and self._asked[frame.request].relay == node:
-                self._lose(frame.request, f"node {node} does not reach it")
+                self._abandon(frame.request, f"node {node} does not reach it")
 
-    def lose_unsent(self, numbers: list[int]) -> None:
+    def abandon_unsent(self, numbers: list[int]) -> None:
         """Abandon requests that could not be queued on their link."""
         for number in numbers:
-            self._lose(number, "its queue is full, or its link is down", sent=False)
+            self._abandon(number, "its queue is full, or its link is down", sent=False)
 
-    def lose_overdue(self, now_ns: int) -> None:
+    def abandon_overdue(self, now_ns: int) -> None:
         """Abandon the requests of the batches that have reached their deadline."""
         for number, request in list(self._asked.items()):
             if request.flight.deadline_ns <= now_ns and number in self._asked:
-                self._lose(number, "it did not answer in time")
+                self._abandon(number, "it did not answer in time")
 
-    def lose_needless(self, nodes: Collection[NodeId], before_ns: int) -> None:
+    def abandon_unneeded(self, nodes: Collection[NodeId], before_ns: int) -> None:
         """Abandon the old requests to unresponsive replicas, if all operations of their batches are decided.
 
         Otherwise these requests would pile up until the link closes, and then all become hints in one turn.
@@ -82,9 +82,9 @@ class UnansweredRequests:
         for number, request in list(old):
             is_needless = request.what != quorum.FORWARD and not request.flight.tally.waiting
             if is_needless and request.node in nodes and number in self._asked:
-                self._lose(number, "it did not answer in time")
+                self._abandon(number, "it did not answer in time")
 
-    def _lose(self, number: int, reason: str, *, sent: bool = True) -> None:
+    def _abandon(self, number: int, reason: str, *, sent: bool = True) -> None:
         request = self._asked.pop(number)
         if request.what == quorum.FORWARD:
             self.give_up(request, reason, sent=sent)
@@ -110,9 +110,9 @@ class UnansweredRequests:
         patience_ns = self._quorums.hedge.patience_ns
         for number, request in [pair for pair in self._asked.items() if pair[1].what == quorum.FORWARD]:
             if number not in scheduled and now_ns - request.sent_ns > patience_ns(request.node):
-                self.read_here(request)
+                self.hedge_forwarded_reads(request)
 
-    def read_here(self, request: ReplicaRequest) -> None:
+    def hedge_forwarded_reads(self, request: ReplicaRequest) -> None:
         """Hedge forwarded reads: return them for a retry from this node, and ignore their later reply."""
         flight, index = request.flight, request.index
         if all(flight.batch.kinds[i] & columns.WRITES for i in memoryview(index).cast("i")):
@@ -145,7 +145,7 @@ class UnansweredRequests:
             flight.batch.errors[i] = (
                 outcome_unknown if flight.batch.kinds[i] & columns.WRITES else read_failed
             )
-        refusals.leave_to_others(flight.batch, index, self._quorums.routes, node)
+        refusals.retry_elsewhere(flight.batch, index, self._quorums.routes, node)
         self._quorums.decide(flight, flight.tally.finish(index))
 
 

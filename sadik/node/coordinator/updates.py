@@ -50,7 +50,7 @@ from sadik.storage.engine import ERROR
 if TYPE_CHECKING:
     from sadik.node.coordinator.batches import Batches
 
-News = dict[int, bytes]
+NewerSets = dict[int, bytes]
 """By index of a read, a version set that the local replica may lack. It is empty for an unreadable record."""
 
 # Module-level copies, which the compiled module reads without an attribute lookup.
@@ -116,7 +116,7 @@ class Updates:
         batch: columns.Batch,
         deadline_ns: int,
         options: RequestOptions | None,
-        then: Callable[[Flight, News], None],
+        then: Callable[[Flight, NewerSets], None],
         is_update: bool = False,
     ) -> bool:
         """Read a batch of GETs from R replicas, with this node as coordinator.
@@ -140,7 +140,7 @@ class Updates:
             refusals.leave(batch, stored.taken)
         replica.look(batch, stored)
         batches.ask(flight, 0)
-        return flight.is_far
+        return flight.is_cross_site
 
     def _uses_hints(self, batch: columns.Batch) -> bool:
         """Return True if a batch reads a key that may have hints here, or is not replicated here."""
@@ -153,7 +153,7 @@ class Updates:
         self,
         flight: Flight,
         view: View | None,
-        on_read: Callable[[Flight, News], None],
+        on_read: Callable[[Flight, NewerSets], None],
         batch: columns.Batch,
         runs: Sequence[int],
     ) -> None:
@@ -183,7 +183,7 @@ class Updates:
         on_read = partial(self._run, part, self._batches.routes)
         return self.ask(question, part.deadline_ns, part.options, on_read, True)
 
-    def _run(self, part: Flight, routes: Routes, quorum_read: Flight, newer_sets: News) -> None:
+    def _run(self, part: Flight, routes: Routes, quorum_read: Flight, newer_sets: NewerSets) -> None:
         """Step 2: merge the replies, and run the operations on the keys that are now up to date locally."""
         batches, batch = self._batches, part.batch
         now_ns = monotonic_ns(self._store.clock)
@@ -195,14 +195,14 @@ class Updates:
             # Another node may coordinate these keys by now. After a pause of this process, the message that
             # says so may still be unread in a socket.
             refusals.leave(batch, 0)
-        elif blocked := self._unfit_keys(batch, quorum_read, newer_sets):
+        elif blocked := self._blocked_keys(batch, quorum_read, newer_sets):
             for index in range(batch.count):
                 if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in blocked:
                     refusals.end(batch, index, blocked[key])
         batches.run(part, quorum.ASKED)
 
-    def _unfit_keys(
-        self, batch: columns.Batch, quorum_read: Flight, newer_sets: News
+    def _blocked_keys(
+        self, batch: columns.Batch, quorum_read: Flight, newer_sets: NewerSets
     ) -> dict[bytes, SadikError | None]:
         """Merge the replies (``_merge_answers``), and return the keys that the kernel must not update.
 
@@ -228,7 +228,7 @@ class Updates:
                     blocked.setdefault(digest[:KEY_DIGEST_BYTES], None)
         return blocked
 
-    def _merge_answers(self, reads: columns.Batch, newer_sets: News) -> dict[bytes, SadikError | None]:
+    def _merge_answers(self, reads: columns.Batch, newer_sets: NewerSets) -> dict[bytes, SadikError | None]:
         """Merge the version sets from a quorum read into the local replica.
 
         Returns:
@@ -259,7 +259,7 @@ class Updates:
         records: list[Record],
         options: RequestOptions | None,
         deadline_ns: int,
-        then: Callable[[Flight, News], None],
+        then: Callable[[Flight, NewerSets], None],
         refuse: Callable[[SadikError], None],
         is_update: bool = False,
     ) -> None:

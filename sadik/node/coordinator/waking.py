@@ -51,7 +51,7 @@ class Waking:
         self._ticked_ns: int | None = None
         self._linked: set[NodeId] = set()
         # The peers that have neither answered the latest probe nor opened a new link since.
-        self._unheard: set[NodeId] = set()
+        self._unconfirmed: set[NodeId] = set()
         self._held: dict[Callable[[], object], None] = {}
         self._poller: asyncio.TimerHandle | None = None
         self._polls = 0
@@ -78,7 +78,7 @@ class Waking:
     def is_stale(self, peer: NodeId) -> bool:
         """Return True if a request forwarded by this peer may predate a pause, and must not be executed."""
         self._detect_pause()
-        return peer in self._unheard
+        return peer in self._unconfirmed
 
     def has_paused_since(self, begun_ns: int) -> bool:
         """Return True if this node has paused, or was demoted by a peer, since the monotonic time given."""
@@ -96,7 +96,7 @@ class Waking:
     def probe(self) -> None:
         """Probe all peers, and treat the requests that each forwards as stale until it has replied."""
         self._probed_ns, self._batches.awake_until_ns = self._now_ns(), 0
-        self._unheard |= self._linked
+        self._unconfirmed |= self._linked
         for peer in sorted(self._linked):
             self._ask(peer)
 
@@ -111,8 +111,8 @@ class Waking:
         self._detect_pause()
         self._ticked_ns = now_ns = self._now_ns()
         if now_ns - self._probed_ns > self._timeout_ms * 1_000_000:
-            self._unheard &= self._linked
-        if self._poller is None and not self._unheard:
+            self._unconfirmed &= self._linked
+        if self._poller is None and not self._unconfirmed:
             self._batches.awake_until_ns = now_ns + self._awake_ns
 
     def _detect_pause(self) -> None:
@@ -129,10 +129,10 @@ class Waking:
         self._polls += 1
         view = self._batches.view
         heard = [
-            node for node, up in zip(view.nodes, view.up, strict=True) if up and node not in self._unheard
+            node for node, up in zip(view.nodes, view.up, strict=True) if up and node not in self._unconfirmed
         ]
         is_enough = not self._awaits_all and is_node_majority(heard, view.nodes)
-        if self._polls >= _POLLS_MIN and (is_enough or not self._unheard):
+        if self._polls >= _POLLS_MIN and (is_enough or not self._unconfirmed):
             self._release()
         else:
             self._poller = asyncio.get_running_loop().call_later(_POLL_S, self._poll)
@@ -148,14 +148,14 @@ class Waking:
     def _on_reply(self, peer: NodeId, probed_ns: int, outcome: bytes | Exception) -> None:
         self._detect_pause()
         if probed_ns == self._probed_ns and self._peers.is_up(peer):
-            self._unheard.discard(peer)
+            self._unconfirmed.discard(peer)
 
     def _on_link_up(self, peer: Identity) -> None:
         self._linked.add(peer.node)
-        if self._awaits_all and peer.node in self._unheard:
+        if self._awaits_all and peer.node in self._unconfirmed:
             asyncio.get_running_loop().call_soon(self._ask, peer.node)
         else:
-            self._unheard.discard(peer.node)
+            self._unconfirmed.discard(peer.node)
 
     def _on_link_down(self, peer: NodeId, reason: str) -> None:
         self._detect_pause()

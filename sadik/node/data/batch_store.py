@@ -31,7 +31,7 @@ from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.change_feed import ChangeFeed
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.data.items import hash_names
-from sadik.node.data.memory import MemoryLimit, growing
+from sadik.node.data.memory import MemoryLimit, growing_sets
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.records import DotSource, Record, RecordOwner, draw_actor
 from sadik.node.data.stamps import GAP, StampBound
@@ -163,7 +163,7 @@ class BatchStore(RecordOwner):
         # A value that the batch writes may grow by all of the batch's bytes, and each operation may read it.
         # If even that fits the limit, no closer check is needed.
         fits = batch.count * batch.used <= self.read_bytes_max or not self._reads_own_writes(batch)
-        count = batch.count if fits else self._answerable(batch)
+        count = batch.count if fits else self._count_within_limit(batch)
         return self._read(count, batch.digests if digests is None else digests)
 
     def _reads_own_writes(self, batch: columns.Batch) -> bool:
@@ -185,10 +185,10 @@ class BatchStore(RecordOwner):
         key. Otherwise its vector clock entry would cover, and so delete, values that only other replicas
         still have.
         """
-        if self._losses.has_news():
+        if self._losses.has_new_losses():
             self.redraw_actor()
 
-    def _answerable(self, batch: columns.Batch) -> int:
+    def _count_within_limit(self, batch: columns.Batch) -> int:
         """Return the number of leading operations whose replies together stay within the read limit.
 
         The engine limits the bytes that it reads, but does not see reads of values that the same batch
@@ -343,7 +343,7 @@ class BatchStore(RecordOwner):
         """
         try:
             self.lay_out(batch, True)
-            refused = self._leave_out_growing(batch) if self.memory.is_overfull else None
+            refused = self._skip_growing_sets(batch) if self.memory.is_overfull else None
             ticket = self._merge(batch)
         except StorageError:
             batch.status[:] = bytes((NOT_STORED,)) * batch.count
@@ -354,14 +354,14 @@ class BatchStore(RecordOwner):
             raise self.memory.error()
         return ticket
 
-    def _leave_out_growing(self, batch: columns.Batch) -> list[int]:
+    def _skip_growing_sets(self, batch: columns.Batch) -> list[int]:
         """Blank out version sets that need more memory, so the merge skips them. Returns their indices."""
-        refused = growing(self.engine, batch)
+        refused = growing_sets(self.engine, batch)
         for index in refused:
             batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
         return refused
 
-    def _leave_out_misplaced(self, batch: columns.Batch) -> None:
+    def _skip_misplaced_sets(self, batch: columns.Batch) -> None:
         """Blank out version sets hashed for another generation of their bucket, as a late hint's may be."""
         received = bytes(batch.digests)
         hash_names(batch, self.buckets.tagged, self.buckets.hasher)
@@ -379,7 +379,7 @@ class BatchStore(RecordOwner):
                 # Only the leader writes to a strongly consistent bucket. A blank set is rejected as invalid.
                 batch.payload_lengths[8 * span.first : 8 * span.stop] = bytes(8 * (span.stop - span.first))
         if may_be_misplaced:
-            self._leave_out_misplaced(batch)
+            self._skip_misplaced_sets(batch)
         stored = self.read(batch)
         now_ms = max(0, wall_ms(self.clock))
         stamp_limit = limit_at(now_ms, self._offset_max_ms)

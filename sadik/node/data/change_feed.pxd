@@ -16,6 +16,6 @@ cdef class ChangeFeed:
     digests=bytearray, indices=list, i=Py_ssize_t, high=Py_ssize_t, low=Py_ssize_t, token=cython.ulonglong,
     offset=Py_ssize_t
 )
-cdef list _sifted(Batch batch, bytearray sieve, dict tokens)
+cdef list _with_listeners(Batch batch, bytearray sieve, dict tokens)
 @cython.locals(writes=list, i=Py_ssize_t)
 cdef list _written(Batch batch, Py_ssize_t first, Py_ssize_t stop)

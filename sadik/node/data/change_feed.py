@@ -150,12 +150,12 @@ class ChangeFeed:
         """Notify the listeners of a write that the engine has accepted."""
         by_bucket: dict[bytes, list[Item]] = {}
         for digest, name, stored in self._removed:
-            self._tell_key(digest, name, stored)
+            self._notify_key(digest, name, stored)
             by_bucket.setdefault(name[1 : 1 + name[0]], []).append((digest, name, stored))
         if batch is not None:
-            for i in _sifted(batch, self._sieve, self._of_keys):
+            for i in _with_listeners(batch, self._sieve, self._of_keys):
                 if stored := batch.set(i):
-                    self._tell_key(batch.digest(i), batch.name(i), stored)
+                    self._notify_key(batch.digest(i), batch.name(i), stored)
             for bucket, first, stop, _ in batch.buckets() if self._of_buckets or self._tracked else ():
                 if bucket in self._tracked:
                     self._tracked[bucket].update([item[:2] for item in _written(batch, first, stop)])
@@ -167,12 +167,12 @@ class ChangeFeed:
         for end in self._ends:
             end()
 
-    def tell_expired(self, digest: bytes) -> None:
+    def notify_expired(self, digest: bytes) -> None:
         """Report a record that has expired, but stays in the store unchanged."""
         self.prepare(None, [digest])
         self.tell(None)
 
-    def _tell_key(self, digest: bytes, name: bytes, stored: bytes) -> None:
+    def _notify_key(self, digest: bytes, name: bytes, stored: bytes) -> None:
         for listener in self._of_keys.get(token_of(digest), ()):
             listener(digest, name, stored)
 
@@ -186,7 +186,7 @@ def _written(batch: columns.Batch, first: int, stop: int) -> list[Item]:
     return writes
 
 
-def _sifted(batch: columns.Batch, sieve: bytearray, tokens: dict[int, Any]) -> list[int]:
+def _with_listeners(batch: columns.Batch, sieve: bytearray, tokens: dict[int, Any]) -> list[int]:
     """Return the indices of the operations whose keys have a listener."""
     digests, indices = batch.digests, []
     for i in range(batch.count):

@@ -48,7 +48,7 @@ class FencedBackdating(Backdating):
         self.fence = self.changes = self.floor = 0
         self._hybrid = hybrid
         # The timestamp at which the last possible network partition ended; ``STAMP_MAX`` during one.
-        self._healed = 0
+        self._partition_ended = 0
         # By digest, the timestamp to which a record has skipped. Each record skips once per fence, because
         # repeated skips could overtake a blind write.
         self._skipped: dict[bytes, int] = {}
@@ -59,18 +59,18 @@ class FencedBackdating(Backdating):
         # Ignore timestamps beyond the limit, which come from a wrong clock.
         candidates = [self.fence, hybrid.last, hybrid.wall(), *map(stamp_at, peer_clocks_ms)]
         fence = max(stamp for stamp in candidates if stamp <= limit) + STEP
-        self._move(fence, 1 + (self.changes if self._is_recent(self.fence, fence) else 0))
+        self._set_fence(fence, 1 + (self.changes if self._is_recent(self.fence, fence) else 0))
 
     def merge_fence(self, fence: int, changes: int) -> None:
         """Merge another node's fence, unless it comes from a wrong clock."""
         if fence <= self._hybrid.limit():
             latest, fences = max(fence, self.fence), [(fence, changes), (self.fence, self.changes)]
-            self._move(latest, max(count for stamp, count in fences if self._is_recent(stamp, latest)))
+            self._set_fence(latest, max(count for stamp, count in fences if self._is_recent(stamp, latest)))
 
     def _is_recent(self, earlier: int, fence: int) -> bool:
         return fence - earlier <= stamp_at(self.reach_ms)
 
-    def _move(self, fence: int, changes: int) -> None:
+    def _set_fence(self, fence: int, changes: int) -> None:
         if (fence, changes) == (self.fence, self.changes):
             return
         self.fence, self.changes, self._skipped = fence, changes, {}
@@ -83,9 +83,9 @@ class FencedBackdating(Backdating):
     def note_unreachable(self, count: int) -> None:
         """Record the number of unreachable nodes. Two may form a quorum that accepts writes of its own."""
         if count > 1:
-            self._healed = STAMP_MAX
-        elif self._healed == STAMP_MAX:
-            self._healed = self._hybrid.wall()
+            self._partition_ended = STAMP_MAX
+        elif self._partition_ended == STAMP_MAX:
+            self._partition_ended = self._hybrid.wall()
 
     def series_earliest(self, fresh: int, is_cache: bool) -> int:
         """Return the timestamp above which a new series of increments starts, given a ``fresh`` one.
@@ -93,7 +93,7 @@ class FencedBackdating(Backdating):
         A series stays above the fence, because a failed update would otherwise hide all its increments. It is
         not backdated into a network partition either, where an earlier DEL on the other side would hide them.
         """
-        return max(fresh - SERIES_REACH, self.fence, self._healed, self.evicted if is_cache else 0)
+        return max(fresh - SERIES_REACH, self.fence, self._partition_ended, self.evicted if is_cache else 0)
 
     def least(self, digest: bytes, stored: bytes, known: int, actor: int, is_cache: bool) -> int:
         """Return the lowest timestamp at which an update outranks those of earlier coordinators.

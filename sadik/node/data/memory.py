@@ -89,7 +89,7 @@ def _value_bytes(stored: bytes) -> int:
     )
 
 
-def growing(engine: Engine, batch: columns.Batch) -> list[int]:
+def growing_sets(engine: Engine, batch: columns.Batch) -> list[int]:
     """Return the indices of the incoming version sets whose merge would take more memory on this node.
 
     A delete never counts. No node can purge its tombstone, and so free memory, before all replicas have it.

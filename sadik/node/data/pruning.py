@@ -149,7 +149,7 @@ def _tombstone_of(newest: versions.Value, values: Sequence[versions.Value]) -> v
     metadata = b""
     if newest.kind == typed.HEAD and newest.expires_at_ms >= 0 and not newest.payload[16]:
         covered = [value for value in values if not _is_part(value)]
-        if all(value.kind == typed.HEAD and _floor(value) <= _floor(newest) for value in covered):
+        if all(value.kind == typed.HEAD and _clear_order(value) <= _clear_order(newest) for value in covered):
             metadata = newest.payload[:8]
     return newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=metadata, payload=b"")
 
@@ -207,7 +207,7 @@ def prune_key(
         # The key is live. Keep the newest value for the expiry, the head with the greatest clear timestamp,
         # and the last creation for the kind.
         kept = {newest} if newest else set()
-        kept |= {max(heads, key=_floor)} if heads else set()
+        kept |= {max(heads, key=_clear_order)} if heads else set()
         # The head of a counter creates no collection.
         created = [head for head in heads if head.payload[16]]
         kept |= {max(created, key=_creation)} if created else set()
@@ -282,7 +282,7 @@ def _sets_expiry(head: versions.Value) -> bool:
     return head.expires_at_ms != -1 or int.from_bytes(head.payload[8:16], "little") != head.stamp
 
 
-def _floor(head: versions.Value) -> tuple[int, int, int]:
+def _clear_order(head: versions.Value) -> tuple[int, int, int]:
     """Return the sort key of a head by its clear timestamp."""
     return int.from_bytes(head.payload[:8], "little"), *_age(head)
 

@@ -389,9 +389,9 @@ class Record:
         self._set_stored(written, False)
         key = self if self.owner is None else self.owner
         if key._expires_at_ms != -1:
-            key.extend_end(stamp)
+            key.extend_expiry_over(stamp)
 
-    def extend_end(self, stamp: int) -> None:
+    def extend_expiry_over(self, stamp: int) -> None:
         """Make sure that the key's expiry also applies to a write with this timestamp. Raises as ``put``.
 
         A fast clock may give a write a timestamp after the expiry time. The head is then rewritten, because
@@ -465,7 +465,7 @@ class Record:
         )
         self._set_stored(versions.forget(written, dot_source.horizon), False)
         if self.owner is not None:
-            self.owner.extend_end(stamp)
+            self.owner.extend_expiry_over(stamp)
 
     def expire(self, expires_at_ms: int) -> None:
         """Set the expiry of an existing key, or remove it with -1. Raises as ``put``.
@@ -592,7 +592,7 @@ class Record:
                 self, max(newest, covered), stamp, flags == _TOMBSTONE, may_repeat
             )
             if stamp == newest:
-                current = _before(current, stamp)
+                current = _reopen_timestamp(current, stamp)
         if flags & _TOMBSTONE and gone_at_ms > 0:
             # The tombstone may expire with the values that it replaces, since it then has nothing to hide.
             expires_at_ms = gone_at_ms
@@ -611,7 +611,7 @@ class Record:
             self.owner is None,
         )
         if self.owner is not None and not flags and self.owner._expires_at_ms != -1:
-            self.owner.extend_end(stamp)
+            self.owner.extend_expiry_over(stamp)
 
     def _stamp_above(self, stored: int, known: int = 0) -> int:
         """Return a new timestamp above those of the key and of the write's context.
@@ -660,7 +660,7 @@ def require_values(record: Record) -> None:
         raise WrongType
 
 
-def _before(stored: bytes, stamp: int) -> bytes:
+def _reopen_timestamp(stored: bytes, stamp: int) -> bytes:
     """Drop all values, and lower the clock below ``stamp``, so that a write can reuse that timestamp."""
     return versions.encode([(actor, min(seen, stamp - 1)) for actor, seen in versions.context(stored)], [])
 

@@ -158,7 +158,7 @@ class Store(BatchStore):
             return {}
         stored = self._read(len(hashed_keys), b"".join(named.digest for named in hashed_keys.values()))
         if stored.taken < len(hashed_keys):
-            raise self.too_much()
+            raise self.read_limit_error()
         offsets = memoryview(stored.offsets).cast("q")
         records: dict[Address, Record] = {}
         for index, (address, named) in enumerate(hashed_keys.items()):
@@ -178,7 +178,7 @@ class Store(BatchStore):
         if repeats:
             bytes_asked = offsets[-1] + sum(len(records[address].stored) for address in repeats)
             if bytes_asked > max(self.read_bytes_max, offsets[-1]):
-                raise self.too_much()
+                raise self.read_limit_error()
         return records
 
     def record_of(self, named: HashedKey, stored: bytes, *, base: bytes, readable: bool = True) -> Record:
@@ -206,7 +206,7 @@ class Store(BatchStore):
     def has_elements(self, record: Record) -> bool:
         return self.observer.has_elements(record, self.buckets.get(record.bucket), self.clock)
 
-    def too_much(self, bytes_max: int = 0) -> LimitReached:
+    def read_limit_error(self, bytes_max: int = 0) -> LimitReached:
         """Return the error for a request whose keys exceed a size limit, by default ``read_bytes_max``."""
         limit = bytes_max or self.read_bytes_max
         return LimitReached(f"the keys of this request hold more than {limit} bytes; ask for fewer at once")

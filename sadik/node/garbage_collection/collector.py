@@ -87,7 +87,7 @@ class Collector:
         self.expiring: dict[bytes, int] = {}
         self._counting: dict[bytes, int] = {}
         # The records with a TTL that this scan has found.
-        self._awaited = 0
+        self._ttl_records = 0
         self.sibling_keys = self.siblings_max = 0
         self._sibling_keys = self._siblings_max = 0
         self._tombstones = TombstoneSweeper(store, self._to_leaders)
@@ -112,7 +112,7 @@ class Collector:
 
     def begin_scan(self) -> None:
         self.is_scanning, self._counting = True, {}
-        self._awaited = self._sibling_keys = self._siblings_max = 0
+        self._ttl_records = self._sibling_keys = self._siblings_max = 0
 
     def prune_page(self, page: Sequence[Entry]) -> None:
         """Prune a page of the full scan. Digest order keeps the elements of a collection together."""
@@ -122,7 +122,7 @@ class Collector:
         self.is_first_scan = self.is_scanning = False
         self.expiring = self._counting
         self.sibling_keys, self.siblings_max = self._sibling_keys, self._siblings_max
-        if len(self._store.deadlines) > 2 * self._awaited + _OBSOLETE_MAX:
+        if len(self._store.deadlines) > 2 * self._ttl_records + _OBSOLETE_MAX:
             # Most deadlines belong to keys that were flushed or overwritten. The next scan finds the valid
             # ones again.
             self._store.deadlines, self.is_first_scan = deadlines.Deadlines(), True
@@ -204,7 +204,7 @@ class Collector:
             elif (remaining := self._prune_set(bucket, entry.name, stored, decoded, now_ms)) != stored:
                 changed.append((entry, remaining))
             elif self._store.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= now_ms:
-                self._store.changes.tell_expired(entry.digest)
+                self._store.changes.notify_expired(entry.digest)
             waiting.append(entry)
         self._to_leaders([entry for entry, bucket in records if bucket.is_exact], now_ms)
         self._write(changed, now_ms)
@@ -306,7 +306,7 @@ class Collector:
         stored, is_key = entry.value or b"", not entry.space & ELEMENTS
         _, values = decoded = versions.decode(stored)
         if any(value.expires_at_ms > now_ms for value in values):
-            self._awaited += 1
+            self._ttl_records += 1
             if is_key:
                 self._counting[bucket.name] = self._counting.get(bucket.name, 0) + 1
         if len(values) > 1 and is_key:
@@ -316,7 +316,7 @@ class Collector:
                 self._siblings_max = max(self._siblings_max, live)
         return self._prune_set(bucket, entry.name, stored, decoded, now_ms)
 
-    def without_forgotten(self, name: bytes, stored: bytes, by_age: bool = False) -> bytes:
+    def without_purgeable(self, name: bytes, stored: bytes, by_age: bool = False) -> bytes:
         """Return a version set without the tombstones and expired values that may be purged now.
 
         Anti-entropy compares these sets, so that replicas match even if only one of them has purged.

@@ -49,7 +49,7 @@ class TombstoneSweeper:
         self._proven = 0
         # The latest time requested through ``has_swept``: so far, when the current sweep began, and when the
         # last finished sweep began.
-        self._asked_ms = self._began_ms = self._swept_ms = -1
+        self._requested_ms = self._began_ms = self._swept_ms = -1
         # The buckets in which the sweep examines all dead records, and those in which it examines the dead
         # keys that still have elements.
         self._exact: set[bytes] = set()
@@ -60,12 +60,12 @@ class TombstoneSweeper:
     def has_swept(self, since_ms: int) -> bool:
         """Return True if a sweep has checked all keys that were dead at a time; otherwise request one."""
         now_ms = self._clock.wall_ms()
-        if now_ms < self._asked_ms:
+        if now_ms < self._requested_ms:
             # The clock was set back.
-            self._asked_ms = self._began_ms = self._swept_ms = -1
+            self._requested_ms = self._began_ms = self._swept_ms = -1
         if self._swept_ms >= since_ms:
             return True
-        self._asked_ms = max(self._asked_ms, min(since_ms, now_ms))
+        self._requested_ms = max(self._requested_ms, min(since_ms, now_ms))
         return False
 
     def step(self, now_ms: int) -> bool:
@@ -99,7 +99,7 @@ class TombstoneSweeper:
         store, rested_ns = self._store, self._clock.monotonic_ns() - self._ended_ns
         if rested_ns < min(_REST_FACTOR * self._wasted_ns, _REST_MAX_NS):
             return False
-        is_asked = self._asked_ms > self._swept_ms
+        is_asked = self._requested_ms > self._swept_ms
         # The next proof asks for a sweep anyway. If sweeps are long, that one serves this proof, too.
         if not is_asked and self._read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False
@@ -111,7 +111,7 @@ class TombstoneSweeper:
             self._ended_ns, self._wasted_ns = self._ended_ns + rested_ns, 0
             return False
         self._after, self._proven, self._wasted_ns = b"", store.proven_max, 0
-        self._began_ms, self._read = self._asked_ms, 0
+        self._began_ms, self._read = self._requested_ms, 0
         return True
 
     def _purgeable(self, entries: Sequence[Entry], bucket: Bucket) -> list[Entry]:

@@ -77,7 +77,7 @@ class Failback(BackgroundWorker):
         for name, holders in self._stand_ins.by_bucket().items():
             bucket = self._buckets.get(name)
             returning = sorted(ready.intersection(node for nodes in holders.values() for node in nodes))
-            if returning[:1] == [self._batches.node] and not bucket.is_converted:
+            if returning[:1] == [self._batches.node] and not bucket.is_converting:
                 # Without a home, the clients of other sites keep their coordinators, and need no pause.
                 sites = {*zones.values()} if bucket.properties.home else {*map(zones.get, holders)}
                 spared = tuple(node for node, site in zones.items() if site not in sites)

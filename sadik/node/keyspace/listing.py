@@ -192,7 +192,7 @@ class BucketLister:
                 if not wanted.size:
                     return BucketPage(keys, 0)
                 cursor = max(cursor, int(wanted[0]) << shift)
-            shares = self._shares(view, bucket, wanted, width)
+            shares = self._assign_partitions(view, bucket, wanted, width)
             if not shares:
                 if keys:
                     break
@@ -213,7 +213,9 @@ class BucketLister:
             width += width * is_whole
         return BucketPage(keys, cursor)
 
-    def _shares(self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int) -> Shares:
+    def _assign_partitions(
+        self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int
+    ) -> Shares:
         """Assign the first ``wanted`` partitions to the nodes that list them. Keys are numbers of nodes.
 
         Other nodes get up to ``width`` partitions, and this node gets its own between them. The result is
@@ -309,7 +311,9 @@ class BucketLister:
                 names = sum([len(entry.name) for entry in page])
                 if size + names > PAGE_BYTES:
                     page = page[: max(1, len(page) * (PAGE_BYTES - size) // max(1, names))]
-                gaps = max([gaps, *(self._gap_at(entry.digest) for entry in page if entry.value is None)])
+                gaps = max(
+                    [gaps, *(self._report_unreadable(entry.digest) for entry in page if entry.value is None)]
+                )
                 select = _keys_with_values if request.with_hidden else self._existing_keys
                 living = await cached(partial(select, bucket, page))
                 found |= living
@@ -338,7 +342,7 @@ class BucketLister:
                 return NodeList(found, last if has_more else b"", gaps)
         return NodeList(found, b"", gaps)
 
-    def _gap_at(self, digest: bytes) -> ListingGaps:
+    def _report_unreadable(self, digest: bytes) -> ListingGaps:
         """Report an unreadable record for repair, and return the kind of gap that it causes.
 
         The leader of a strongly consistent partition gives that partition up.

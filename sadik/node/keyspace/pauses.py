@@ -54,7 +54,7 @@ class WritePauses(Feature):
         before_reply: Awaited with a bucket's name before this node confirms a conversion's pause.
     Args:
         running: Returns this node and all nodes that any path of links leads to.
-        give_back: ``Takeover.give_back``.
+        finish_failback: ``Takeover.finish_failback``.
     """
 
     def __init__(
@@ -68,10 +68,10 @@ class WritePauses(Feature):
         meter: UsageMeter,
         timeout_ms: int,
         running: Callable[[], set[NodeId]],
-        give_back: Callable[[bytes, Collection[NodeId]], Awaitable[None]],
+        finish_failback: Callable[[bytes, Collection[NodeId]], Awaitable[None]],
     ) -> None:
         self.before_reply: Callable[[bytes], Awaitable[None]] = lambda name: asyncio.sleep(0)
-        self._running, self._give_back = running, give_back
+        self._running, self._give_back = running, finish_failback
         self._barrier = barrier
         self._store, self._buckets = store, store.buckets
         self._sync = sync
@@ -118,8 +118,8 @@ class WritePauses(Feature):
 
     def brake(self, bucket: Bucket, *, is_on: bool) -> None:
         """Pause the writes of this node's own clients to a cache, or end that pause."""
-        if is_on != bucket.is_braked:
-            bucket.is_braked = is_on
+        if is_on != bucket.is_write_throttled:
+            bucket.is_write_throttled = is_on
             self._buckets.update_pause(bucket)
             self.on_bucket(bucket.name)
 
@@ -160,9 +160,9 @@ class WritePauses(Feature):
         During the pause of a conversion, each node replies only when its requests have ended. Raises as
         ``hold``.
         """
-        return await self._ask_all(nodes, self._with_facts(PauseRequest(name)))
+        return await self._ask_all(nodes, self._with_metadata(PauseRequest(name)))
 
-    def _with_facts(self, request: PauseRequest) -> PauseRequest:
+    def _with_metadata(self, request: PauseRequest) -> PauseRequest:
         # A full disk may have kept this node from recording a new bucket.
         return replace(request, facts=self._buckets.export({request.bucket} & self._buckets.by_name.keys()))
 
@@ -204,7 +204,7 @@ class WritePauses(Feature):
             yield
             # Gossip brings the metadata to a node that does not respond now.
             with suppress(Unavailable):
-                await self._ask_all(nodes, self._with_facts(hold))
+                await self._ask_all(nodes, self._with_metadata(hold))
         except SadikError:
             await self._resume(nodes, request)
             raise
@@ -213,10 +213,10 @@ class WritePauses(Feature):
     async def _resume(self, nodes: Collection[NodeId], request: PauseRequest) -> None:
         """End the holds before their leases do."""
         with suppress(Unavailable):
-            await self._ask_all(nodes, self._with_facts(request))
+            await self._ask_all(nodes, self._with_metadata(request))
 
     async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
-        timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else None
+        timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converting else None
         outcomes = await self._endpoint.ask_all(sorted(nodes), request, timeout_ms=timeout_ms)
         for node, reply in replies_in(outcomes).items():
             if node != self._peers.node:
@@ -233,7 +233,7 @@ class WritePauses(Feature):
         if request.repairs and not await self._exchange.compare_with_live(_REPAIR_MS):
             raise Unavailable("its anti-entropy has not reached all nodes that are up")
         is_drained = not request.repairs and await self._hold_or_release(sender, request)
-        absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converted else set()
+        absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converting else set()
         if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
             if conversion.phase <= ConversionPhase.PREPARED and (
                 returned := [*filter(self._peers.is_up, absent)]

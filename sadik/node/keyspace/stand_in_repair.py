@@ -20,7 +20,7 @@ _ROUND_MS: Final = 600_000
 _RETRIES: Final = Backoff(1000, 15_000)
 
 
-class StandInRepair(BackgroundWorker):
+class FallbackSiteRepair(BackgroundWorker):
     """At a fallback site, runs anti-entropy with all live replicas whenever the available nodes change."""
 
     def __init__(self, takeover: Takeover, exchange: Exchanges) -> None:

@@ -22,7 +22,9 @@ _PAGE_KEYS: Final = 256
 _PAGE_BYTES: Final = 4 * 1024 * 1024
 
 
-async def end_doubt(store: Store, proofs: ProofRecord, participant: ProofParticipant, pace: Pace) -> None:
+async def accept_lost_regions(
+    store: Store, proofs: ProofRecord, participant: ProofParticipant, pace: Pace
+) -> None:
     """Accept the loss of the unreadable regions, and remove the old records that no other replica has.
 
     Call this after anti-entropy with all nodes, which has rewritten every key that another replica has.

@@ -38,9 +38,9 @@ class Horizon:
         self._is_manual = not exchange_interval_ms
         self._rounds = 0
         self._horizon_ms = horizon_ms
-        self._complete_ms: int | None = None
+        self._all_up_since_ms: int | None = None
         self._waiting_ms: int | None = None
-        self._looked_ms: int | None = None
+        self._checked_ms: int | None = None
 
     @property
     def rounded_up(self) -> int:
@@ -62,15 +62,15 @@ class Horizon:
         # Anti-entropy skips nodes for which hints wait. After this long, such a node counts as down.
         missed = self._waiting_ms is not None and now_ms - self._waiting_ms >= self._catch_up_ms
         # A long pause of this node counts as an absence, too, although all others seem to have stayed up.
-        passed_ms = 0 if self._looked_ms is None else now_ms - self._looked_ms
-        self._looked_ms = now_ms
+        passed_ms = 0 if self._checked_ms is None else now_ms - self._checked_ms
+        self._checked_ms = now_ms
         if passed_ms >= _CATCH_UP_MS or missed or not all(up):
-            self._complete_ms, self._rounds = None, rounds
-        elif self._complete_ms is None:
-            self._complete_ms = now_ms
-        elif now_ms - self._complete_ms < self._catch_up_ms:
+            self._all_up_since_ms, self._rounds = None, rounds
+        elif self._all_up_since_ms is None:
+            self._all_up_since_ms = now_ms
+        elif now_ms - self._all_up_since_ms < self._catch_up_ms:
             # Time during which anti-entropy skips a node does not count as catch-up time.
-            self._complete_ms += passed_ms if waiting else 0
+            self._all_up_since_ms += passed_ms if waiting else 0
         elif not waiting and (not self._is_manual or rounds > self._rounds):
             self.stamp = stamp_at(max(0, now_ms - self._horizon_ms))
         return self.stamp

@@ -82,7 +82,7 @@ class ProofLeader(BackgroundWorker):
         self._members = members
         self._participant = participant
         self._margin_ms = margin_ms
-        self._first: Replies = {}
+        self._initial_replies: Replies = {}
         self._waited_s = 0.0
 
     async def _run(self) -> None:
@@ -102,8 +102,8 @@ class ProofLeader(BackgroundWorker):
         is_partial, cluster = {*nodes} != self._members.present(), self._participant.cluster()
         if is_partial:
             self._members.check_level(levels.ABSENCES, "proofs", among=nodes)
-        self._first = await self._ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
-        if len({cluster, *(reply.cluster for reply in self._first.values())}) > 1:
+        self._initial_replies = await self._ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
+        if len({cluster, *(reply.cluster for reply in self._initial_replies.values())}) > 1:
             raise Unavailable("the members have different layouts, members or links")
         before = await self._drain()
         await self._step(ProofStep.GIVE_BACK)
@@ -142,16 +142,18 @@ class ProofLeader(BackgroundWorker):
         self, step: ProofStep, after: Mapping[NodeId, int] | None = None, proof: Proof = NO_PROOF
     ) -> Replies:
         """Poll all members until each has finished a step, and return their replies."""
-        directories = [reply.directory for reply in self._first.values() if step == ProofStep.FORGET]
+        directories = [
+            reply.directory for reply in self._initial_replies.values() if step == ProofStep.FORGET
+        ]
         requests = {
             node: ProofRequest(step, first.epoch, after[node] if after else 0, proof, directories)
-            for node, first in self._first.items()
+            for node, first in self._initial_replies.items()
         }
         replies: Replies = {}
         while True:
             replies |= await self._ask(requests)
             for node in requests:
-                if replies[node].epoch != self._first[node].epoch:
+                if replies[node].epoch != self._initial_replies[node].epoch:
                     raise Unavailable(f"node {node} has seen a restart, a broken link, a move or a restore")
             requests = {node: request for node, request in requests.items() if replies[node].waits}
             if not requests:

@@ -29,7 +29,7 @@ from sadik.node.ranges import LAST_DIGEST
 from sadik.node.repair.hint_records import Hint
 from sadik.node.repair.hint_replay import Primaries
 from sadik.node.repair.hints import HintPage, HintStore
-from sadik.node.repair.holdings import WithoutForgotten
+from sadik.node.repair.holdings import WithoutPurgeable
 from sadik.storage.log_engine import LogEngine
 
 _PAGE_KEYS: Final = 512
@@ -52,12 +52,12 @@ class PartialProofs:
         store: Store,
         hints: HintStore,
         primaries_of: Primaries,
-        without_forgotten: WithoutForgotten,
+        without_purgeable: WithoutPurgeable,
         pace: Pace,
     ) -> None:
         self.census = Census()
         self._store, self._hints, self._pace = store, hints, pace
-        self._primaries_of, self._without_forgotten = primaries_of, without_forgotten
+        self._primaries_of, self._without_purgeable = primaries_of, without_purgeable
         self._now_ns = store.clock.monotonic_ns
         self._has_census = False
         # The proof for which hints are being checked, and the scan position of each remaining owner.
@@ -139,7 +139,7 @@ class PartialProofs:
                 merged = versions.merge(stored, hinted)
                 if not merged or self.census.may_purge((digest, name, merged), proven):
                     return True
-                remaining = self._without_forgotten(name, merged, False)
+                remaining = self._without_purgeable(name, merged, False)
                 if not remaining or self.census.may_purge((digest, name, remaining), proven):
                     return True
         if stored is None or hinted:

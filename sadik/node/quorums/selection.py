@@ -13,7 +13,7 @@ distance, so this node's site is 0. A table has one row per partition.
 | Which node coordinates updates? | ``update_coordinators``, ``update_relay`` |
 | Which site serves a bucket that has ``w=local``? | ``serving_primaries`` |
 | Which replies make a ``local`` quorum? | ``local_quorums``, ``joint_quorums`` |
-| Which ``local`` quorums may miss acknowledged writes? | ``is_stand_in``, ``all_voters`` |
+| Which ``local`` quorums may miss acknowledged writes? | ``is_fallback_quorum``, ``all_voters`` |
 | Which partitions have too few replicas for a quorum? | ``lacks_quorum`` |
 | Which nodes count for a read of a collection? | ``read_quorum``, ``comparison_quorum`` |
 | Which replica passes writes on within a remote site? | ``by_relay`` |
@@ -329,7 +329,7 @@ def all_voters(targets: Targets, local: LocalQuorums, voters: Collection[NodeId]
     )
 
 
-def is_stand_in(targets: Targets, local: LocalQuorums, sites: Integers, ranks: Sequence[int]) -> Mask:
+def is_fallback_quorum(targets: Targets, local: LocalQuorums, sites: Integers, ranks: Sequence[int]) -> Mask:
     """Return a mask of the partitions whose quorum may not intersect the quorums of their first site.
 
     That is the case if a fallback site serves the partition, or if its quorum is sloppy.

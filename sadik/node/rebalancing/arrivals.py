@@ -27,7 +27,7 @@ _WRITE_NS: Final = 2_000_000_000
 
 
 class _StoredShare(msgspec.Struct, array_like=True, frozen=True):
-    """The stored form of an ``ArrivedShare``. Partitions are uint16 each."""
+    """The stored form of an ``ShareProgress``. Partitions are uint16 each."""
 
     copied: bytes
     under_way: dict[int, bytes]
@@ -39,7 +39,7 @@ class _StoredArrivals(msgspec.Struct, array_like=True, frozen=True):
     shares: dict[Copies, _StoredShare]
 
 
-class ArrivedShare:
+class ShareProgress:
     """The progress of rebalancing for the buckets with one N.
 
     Attributes:
@@ -60,7 +60,7 @@ class ArrivedShare:
             self.under_way.pop(partition, None)
 
 
-class Arrivals:
+class CopyProgressStore:
     """Stores the progress of rebalancing for each N, for one version of the layout.
 
     Raises:
@@ -73,18 +73,18 @@ class Arrivals:
         self._written_ns = clock.monotonic_ns()
         self._written = b""
         self._version = -1
-        self._shares: dict[Copies, ArrivedShare] = {}
+        self._shares: dict[Copies, ShareProgress] = {}
         for name, value in engine.system_items():
             if name == _NAME:
                 self._written = value
                 with reading("data that moves"):
                     self._load(msgspec.msgpack.decode(value, type=_StoredArrivals))
 
-    def share(self, version: int, n: Copies) -> ArrivedShare:
+    def share(self, version: int, n: Copies) -> ShareProgress:
         """Return the progress for one N. Another version of the layout resets all progress."""
         if version != self._version:
             self._version, self._shares = version, {}
-        return self._shares.setdefault(n, ArrivedShare())
+        return self._shares.setdefault(n, ShareProgress())
 
     def forget_comparisons(self) -> None:
         """Drop the results of all comparisons, and keep those of the pages."""
@@ -123,7 +123,7 @@ class Arrivals:
     def _load(self, stored: _StoredArrivals) -> None:
         self._version = stored.version
         for n, kept in stored.shares.items():
-            share = self._shares[n] = ArrivedShare()
+            share = self._shares[n] = ShareProgress()
             share.copied.update(unpack(kept.copied, 2))
             share.under_way.update(kept.under_way)
             for node, partitions in kept.compared.items():

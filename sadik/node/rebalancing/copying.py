@@ -33,7 +33,7 @@ from sadik.node.data.store import Store
 from sadik.node.pace import Pace
 from sadik.node.quorums import selection
 from sadik.node.ranges import digest_range
-from sadik.node.rebalancing.arrivals import Arrivals, ArrivedShare
+from sadik.node.rebalancing.arrivals import CopyProgressStore, ShareProgress
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_page
 from sadik.node.repair.exchange_comparison import ExchangeProgress as ComparisonProgress
 from sadik.node.repair.exchange_comparison import MerkleComparison
@@ -57,7 +57,7 @@ ERRORS_KEPT: Final = 8
 
 @dataclass(slots=True)
 class CopyProgress:
-    """The progress of the current or last call of ``bring``.
+    """The progress of the current or last call of ``fetch_partitions``.
 
     Attributes:
         partitions: The number of partitions to fetch.
@@ -81,7 +81,7 @@ class PartitionFetcher:
     Args:
         begin: Gives the message that opens a comparison. A peer with another layout refuses it.
     Attributes:
-        progress: Replaced by the next call of ``bring``.
+        progress: Replaced by the next call of ``fetch_partitions``.
     """
 
     def __init__(
@@ -107,13 +107,13 @@ class PartitionFetcher:
         self._begin = begin
         self._pause_s = pause_ms / 1000
         self._bits = holdings.trees.partition_bits
-        self._arrivals = Arrivals(store.engine, clock)
+        self._arrivals = CopyProgressStore(store.engine, clock)
         self._resumed_ns = 0
         self._sites: Mapping[NodeId, int] = {}
         self.progress = CopyProgress()
         store.buckets.on_resize.subscribe(self._arrivals.forget_comparisons)
 
-    async def bring(
+    async def fetch_partitions(
         self,
         version: int,
         n: Copies,
@@ -157,7 +157,7 @@ class PartitionFetcher:
 
     # Pages
 
-    async def _copy(self, n: Copies, share: ArrivedShare, sources: Mapping[int, Sequence[NodeId]]) -> None:
+    async def _copy(self, n: Copies, share: ShareProgress, sources: Mapping[int, Sequence[NodeId]]) -> None:
         """Fetch the pages of all partitions that are not copied yet."""
         failed: set[NodeId] = set()
         uncopied = sorted(sources.keys() - share.copied)
@@ -168,7 +168,7 @@ class PartitionFetcher:
     async def _copy_some(
         self,
         n: Copies,
-        share: ArrivedShare,
+        share: ShareProgress,
         partitions: Sequence[int],
         sources: Mapping[int, Sequence[NodeId]],
         failed: set[NodeId],
@@ -193,7 +193,7 @@ class PartitionFetcher:
                 raise errors.exceptions[0] from errors
 
     async def _copy_from(
-        self, node: NodeId, n: Copies, share: ArrivedShare, groups: deque[list[int]], failed: set[NodeId]
+        self, node: NodeId, n: Copies, share: ShareProgress, groups: deque[list[int]], failed: set[NodeId]
     ) -> None:
         """Fetch groups of partitions from a node, one after the other, until none is left or it fails."""
         while groups and node not in failed:
@@ -203,7 +203,7 @@ class PartitionFetcher:
                 failed.add(node)
                 self._note_failure(node, error)
 
-    async def _copy_group(self, node: NodeId, n: Copies, share: ArrivedShare, partitions: list[int]) -> None:
+    async def _copy_group(self, node: NodeId, n: Copies, share: ShareProgress, partitions: list[int]) -> None:
         after = share.under_way.get(partitions[0], b"")
         while partitions:
             page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, 2), after))
@@ -235,7 +235,9 @@ class PartitionFetcher:
 
     # Comparisons
 
-    async def _compare(self, n: Copies, share: ArrivedShare, sources: Mapping[int, Sequence[NodeId]]) -> None:
+    async def _compare(
+        self, n: Copies, share: ShareProgress, sources: Mapping[int, Sequence[NodeId]]
+    ) -> None:
         """Compare the copied partitions with each of their old replicas, once."""
         old_replicas = {node for nodes in sources.values() for node in nodes}
         for node in sorted(old_replicas, key=lambda node: (self._sites[node], node)):
@@ -296,7 +298,7 @@ class PartitionFetcher:
             self.progress.errors.append(f"{node}: {error}")
 
 
-def _groups(partitions: Sequence[int], share: ArrivedShare) -> list[list[int]]:
+def _groups(partitions: Sequence[int], share: ShareProgress) -> list[list[int]]:
     """Group partitions into requests. Only the first partition of a group may be partly copied."""
     groups: list[list[int]] = []
     for partition in partitions:

@@ -275,7 +275,8 @@ class MoveService(BackgroundWorker):
         old_sites, new_sites = [zones[node] for node in old], [zones[node] for node in new]
         quorums = [quorum_sizes_of(kind, None, len(old)) for kind in kinds]
         return any(
-            _may_hide_write(sizes, zones[receiver], unknown_sites, old_sites, new_sites) for sizes in quorums
+            _may_hold_write_quorum(sizes, zones[receiver], unknown_sites, old_sites, new_sites)
+            for sizes in quorums
         )
 
     def is_over(self) -> bool:
@@ -389,7 +390,9 @@ class MoveService(BackgroundWorker):
                 if not self._members.reports.is_whole(node, layout.mark):
                     self._incomplete_reasons = {layout.mark: f"node {node} first copies the data to its site"}
                     return
-            compared = await self._fetcher.bring(layout.mark, change.copies, old, sites, neighbours)
+            compared = await self._fetcher.fetch_partitions(
+                layout.mark, change.copies, old, sites, neighbours
+            )
             for partition, nodes in old.items():
                 # If all old replicas have left the cluster, their data is lost.
                 still_members = [node for node in nodes if node in present]
@@ -465,7 +468,9 @@ def _replicas(
     return old, new
 
 
-def _may_hide_write(sizes: QuorumSizes, own: str, unknown: list[str], old: list[str], new: list[str]) -> bool:
+def _may_hold_write_quorum(
+    sizes: QuorumSizes, own: str, unknown: list[str], old: list[str], new: list[str]
+) -> bool:
     """Whether the unsynced old replicas may hold a write quorum that matters to a new replica.
 
     With local write quorums, a site's writes stay with that site's replicas. So another site matters only if

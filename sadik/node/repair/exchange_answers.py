@@ -32,7 +32,7 @@ class ExchangeResponder:
         self._trees = holdings.trees
         self._begin = begin
 
-    def answer(self, request: messages.Question) -> bytes:
+    def answer(self, request: messages.ExchangeRequest) -> bytes:
         """Return the encoded reply to a peer's request.
 
         Raises:
@@ -42,13 +42,13 @@ class ExchangeResponder:
         match request:
             case messages.Begin():
                 own_begin = self._begin()
-                reason = messages.OTHER_FACTS if request.layout == own_begin.layout else _OTHER_LAYOUT
+                reason = messages.BUCKETS_DIFFER if request.layout == own_begin.layout else _OTHER_LAYOUT
                 allowed = request == own_begin
                 return encode(
                     messages.Begun("" if allowed else reason, self._trees.counts if allowed else [])
                 )
             case messages.Roots():
-                return encode(self._flags(request))
+                return encode(self._compare_roots(request))
             case messages.Nodes():
                 return encode(self._children(request))
             case messages.Keys():
@@ -61,7 +61,7 @@ class ExchangeResponder:
             case messages.Same():
                 return encode(self._compare(request))
 
-    def _flags(self, request: messages.Roots) -> messages.Flags:
+    def _compare_roots(self, request: messages.Roots) -> messages.Flags:
         partitions = _numbers(request.partitions, 2, messages.PARTITIONS_MAX, self._trees.partitions)
         peer_roots = messages.split(request.roots, merkle.HASH_BYTES)
         if len(peer_roots) != len(partitions):

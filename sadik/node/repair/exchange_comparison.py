@@ -52,7 +52,7 @@ from sadik.storage.engine import DIGEST_BYTES
 CANDIDATES_MAX: Final = 32768
 """The most differing keys collected before a pause. They take 5 MiB, and 1 M keys need 31 pauses."""
 _FLUSH_WAIT_MS: Final = 5000
-_MUCH: Final = 1 / 8
+_BULK_COPY_FRACTION: Final = 1 / 8
 """A replica that lacks this fraction of some partitions' keys gets these partitions in bulk.
 
 A key in a bulk page takes a twentieth of the time of an individual repair, but pages also carry the values
@@ -145,7 +145,7 @@ class MerkleComparison:
         self._pause = pause
         self._merge_moving = merge_moving
         self.covered: set[int] = set()
-        self._missed: set[int] = set()
+        self._incomplete: set[int] = set()
         """The partitions in which this node could not get some record."""
         self._candidates: list[tuple[bytes, int, int]] = []
         """Digests that differ, with both sides' fingerprints as listed."""
@@ -180,7 +180,7 @@ class MerkleComparison:
         self._progress.partitions_total += len(shared)
         built = shared if self._trees.are_built else []
         self._skip(len(shared) - len(built))
-        self._missed.clear()
+        self._incomplete.clear()
         self.covered.clear()
         differing = await self._find_different(n, built)
         if differing:
@@ -199,7 +199,7 @@ class MerkleComparison:
             # The peer may have met records that it cannot read only as it listed its keys.
             for part in _parts(differing, messages.PARTITIONS_MAX):
                 await self._ask_roots(n, part)
-        self.covered |= set(differing) - self._missed
+        self.covered |= set(differing) - self._incomplete
 
     async def _find_different(self, n: Copies, partitions: Sequence[int]) -> list[int]:
         """Return the partitions whose root differs at the peer. Equal and unbuilt ones count as done."""
@@ -208,7 +208,7 @@ class MerkleComparison:
             flags = await self._ask_roots(n, part)
             different += [p for p, flag in zip(part, flags, strict=True) if flag == messages.DIFFERENT]
             equal = {p for p, flag in zip(part, flags, strict=True) if flag == messages.EQUAL}
-            self.covered |= equal - self._missed
+            self.covered |= equal - self._incomplete
             self._skip(flags.count(messages.UNBUILT))
             self._progress.partitions_done += flags.count(messages.EQUAL)
         return different
@@ -220,7 +220,7 @@ class MerkleComparison:
         reply = await messages.ask(self._call, request, messages.Flags)
         if len(reply.flags) != len(partitions) or max(reply.flags) > messages.UNBUILT:
             raise ProtocolError(f"no flags of {len(partitions)} partitions: {reply.flags[:32]!r}")
-        self._missed.update(messages.unpack(reply.unreadable, 2))
+        self._incomplete.update(messages.unpack(reply.unreadable, 2))
         return reply.flags
 
     def _skip(self, unbuilt: int) -> None:
@@ -231,7 +231,7 @@ class MerkleComparison:
         """Descend the trees of some partitions, and return the differing leaves by global number."""
         await wait_for_flushes(self._trees)
         built = partitions if self._trees.are_built else []
-        self._missed.update(set(partitions) - set(built))
+        self._incomplete.update(set(partitions) - set(built))
         # Keep these trees, because a rebuild during the descent would show false differences.
         trees = {partition: self._trees.tree(n, partition) for partition in built}
         differing = {partition: messages.pack([0], 4) for partition in built}
@@ -251,7 +251,7 @@ class MerkleComparison:
                 if differing.pop(partition, None) is None:
                     raise ProtocolError(f"partition {partition} is said to be unbuilt, and was not asked for")
                 self._progress.unbuilt += 1
-                self._missed.add(partition)
+                self._incomplete.add(partition)
             child_bytes = merkle.LEAF_BYTES if level + 1 == shape.depth else merkle.HASH_BYTES
             block = child_bytes * (child_width // width)
             if len(reply.hashes) != block * sum(map(len, differing.values())) // 4:
@@ -278,7 +278,7 @@ class MerkleComparison:
             partition: count / max(count, (1 << bits) - trees.sums(n, partition).tolist().count(0))
             for partition, count in Counter([leaf >> bits for leaf in leaves]).items()
         }
-        dense = {partition: share for partition, share in shares.items() if share >= _MUCH}
+        dense = {partition: share for partition, share in shares.items() if share >= _BULK_COPY_FRACTION}
         if not (sampled := [leaf for leaf in leaves if leaf >> bits in dense][: messages.LEAVES_MAX]):
             return leaves
         sample = await self._list(n, sampled, b"")
@@ -286,7 +286,9 @@ class MerkleComparison:
             await self._gather(sample)
             return sorted({*leaves}.difference(sampled))
         # The sample has only differing leaves, so scale its key count up to the whole partitions.
-        threshold = _MUCH * max(sample.total * len(dense) / sum(dense.values()), messages.PAGE_KEYS_MAX)
+        threshold = _BULK_COPY_FRACTION * max(
+            sample.total * len(dense) / sum(dense.values()), messages.PAGE_KEYS_MAX
+        )
         if len(sample.differing) < threshold:
             return leaves
         self._fetched = self._sent = 0
@@ -378,10 +380,10 @@ class MerkleComparison:
                 moving.add(key)
                 if not self._merge_moving:
                     self._progress.keys_moving += 1
-                    self._missed.add(self._trees.partition_of(key))
+                    self._incomplete.add(self._trees.partition_of(key))
                     continue
             if remote.stored is None:
-                self._missed.add(self._trees.partition_of(key))
+                self._incomplete.add(self._trees.partition_of(key))
             to_repair[key] = remote
             if remote.whole and remote.stored != local.stored:
                 incoming.append((key, remote.name, remote.whole))
@@ -392,7 +394,7 @@ class MerkleComparison:
             self._fetched += len(repaired - moving)
             for (key, _, _), status in zip(incoming, statuses, strict=True):
                 if status > replica.KNOWN:
-                    self._missed.add(self._trees.partition_of(key))
+                    self._incomplete.add(self._trees.partition_of(key))
         outgoing: list[Item] = []
         for key, remote in to_repair.items():
             local = self._holdings.look(key)
@@ -486,7 +488,7 @@ def read_items(
             name, whole = named_set
             if whole:
                 _check_set(key, name, whole, holdings.hasher)
-            stored = holdings.without_forgotten(name, whole, False) if whole else b""
+            stored = holdings.without_purgeable(name, whole, False) if whole else b""
             peer_keys.append(LocalKey(name, stored, whole=whole, is_moved=status == messages.MOVED))
         else:
             raise ProtocolError(f"a key of status {status}, or without its version set")

@@ -57,7 +57,7 @@ BucketCopies = (
     Annotated[int, msgspec.Meta(ge=1, le=COPIES_MAX)] | Annotated[str, msgspec.Meta(max_length=2048)]
 )
 """The type of a bucket's ``Copies`` in messages, with its limits."""
-OTHER_FACTS: Final = "the two nodes know different buckets at the moment"
+BUCKETS_DIFFER: Final = "the two nodes know different buckets at the moment"
 
 
 class Begin(Packed, tag=1, frozen=True):
@@ -119,7 +119,7 @@ class Same(Packed, tag=6, frozen=True):
     fingerprints: bytes
 
 
-Question = Begin | Roots | Nodes | Keys | Sets | Same
+ExchangeRequest = Begin | Roots | Nodes | Keys | Sets | Same
 
 
 class Begun(Packed, frozen=True):
@@ -182,7 +182,7 @@ Call = Callable[[bytes], Awaitable[bytes]]
 """Sends a node an EXCHANGE call, and returns the reply's payload."""
 
 
-async def ask(call: Call, question: Question, kind: type[Reply]) -> Reply:
+async def ask(call: Call, question: ExchangeRequest, kind: type[Reply]) -> Reply:
     """Send a request, and decode its reply.
 
     Raises:
@@ -195,10 +195,10 @@ async def ask(call: Call, question: Question, kind: type[Reply]) -> Reply:
     return reply
 
 
-def decode_question(payload: Buffer) -> Question:
+def decode_exchange_request(payload: Buffer) -> ExchangeRequest:
     """Decode a request, or raise ``ProtocolError``. The caller checks the values of its fields."""
     try:
-        request: Question = _QUESTIONS.decode(payload)
+        request: ExchangeRequest = _REQUEST_DECODER.decode(payload)
     except DECODE_ERRORS as error:
         raise ProtocolError(f"not a question of an exchange: {error}") from error
     return request
@@ -223,4 +223,4 @@ def pack(numbers: Sequence[int], size: int) -> bytes:
     return np.array(numbers, dtype=f"<u{size}").tobytes()
 
 
-_QUESTIONS: Final = msgspec.msgpack.Decoder(Question)
+_REQUEST_DECODER: Final = msgspec.msgpack.Decoder(ExchangeRequest)

@@ -109,7 +109,7 @@ class Exchanges(BackgroundWorker):
             node has to initiate.
         last_with_live: The number of the last round that has compared everything with every live node.
         merges_moving: Rounds also merge the keys that clients are writing to.
-        end_doubt: Makes the engine accept the loss of the log regions that it cannot read.
+        accept_lost_regions: Makes the engine accept the loss of the log regions that it cannot read.
         refill: Returns the bulk copier for one exchange (``rebalancing/refills.py``), or None if bulk copying
             is not allowed.
         on_empty: Called with each new value of ``is_empty``.
@@ -131,7 +131,7 @@ class Exchanges(BackgroundWorker):
         hints: HintStore,
         pace: Pace,
         refill: Callable[[NodeId, ExchangeProgress, Callable[[], None]], PageCopier | None],
-        end_doubt: Callable[[], Awaitable[None]],
+        accept_lost_regions: Callable[[], Awaitable[None]],
         pause_ms: int = PAUSE_MS,
     ) -> None:
         super().__init__("exchange")
@@ -142,7 +142,7 @@ class Exchanges(BackgroundWorker):
         self._clock = clock
         self._entropy = entropy
         self._interval_ms = interval_ms
-        self._facts = facts
+        self._buckets_digest = facts
         self._secure = secure
         self._hints = hints
         self._pace = pace
@@ -161,7 +161,7 @@ class Exchanges(BackgroundWorker):
         self.rounds_begun = self.last_complete = self.last_with_live = self._rounds_when_empty = 0
         self._is_empty = self.merges_moving = False
         self.on_empty: Listeners[[bool]] = Listeners()
-        self.refill, self.end_doubt = refill, end_doubt
+        self.refill, self.accept_lost_regions = refill, accept_lost_regions
         self._losses_repaired = self._gaps = self._gaps_filled = 0
         self._gap_buckets: set[bytes] = set()
         self._resumed_ns = 0
@@ -286,7 +286,7 @@ class Exchanges(BackgroundWorker):
 
     def begin(self) -> Begin:
         """Return the message that opens an exchange, with this node's layout and bucket digest."""
-        return Begin(self._view.layout.mark if self._view is not None else -1, self._facts())
+        return Begin(self._view.layout.mark if self._view is not None else -1, self._buckets_digest())
 
     # Rounds
 
@@ -349,18 +349,13 @@ class Exchanges(BackgroundWorker):
                     self._gap_buckets.clear()
             if requested and partition is None and failures == self._failures and not self._round.unbuilt:
                 self.last_with_live = self.rounds_begun
-            if (
-                has_all
-                and view is self._view
-                and failures == self._failures
-                and not self._has_left_out_keys()
-            ):
+            if has_all and view is self._view and failures == self._failures and not self._has_skipped_keys():
                 self.last_complete = self.rounds_begun
         finally:
             self._running = False
             self._peer = ""
 
-    def _has_left_out_keys(self) -> bool:
+    def _has_skipped_keys(self) -> bool:
         progress = self._round
         is_whole = self.is_complete and all(self._holdings.trees.unreadable.values())
         return bool(progress.unbuilt or progress.keys_moving or progress.keys_refused or not is_whole)
@@ -382,7 +377,7 @@ class Exchanges(BackgroundWorker):
                 progress.unbuilt + progress.keys_repaired + progress.keys_unreadable + progress.keys_refused
             )
             if not left and not self._errors:
-                await self.end_doubt()
+                await self.accept_lost_regions()
                 log.warning("what could not be read is given up: all other nodes have been compared with")
 
     async def _exchange(self, node: NodeId, partition: int | None, *, everybody: bool) -> None:
@@ -426,7 +421,7 @@ class Exchanges(BackgroundWorker):
                 await comparison(begin=self.begin()).run()
                 return
             except Unavailable as error:
-                if not retries or str(error) != messages.OTHER_FACTS:
+                if not retries or str(error) != messages.BUCKETS_DIFFER:
                     raise
             await self._pause()
 
@@ -458,7 +453,7 @@ class Exchanges(BackgroundWorker):
 
     async def _answer(self, node: NodeId, payload: bytes) -> bytes:
         await self._pace.rest()
-        request = messages.decode_question(payload)
+        request = messages.decode_exchange_request(payload)
         if isinstance(request, messages.Roots | messages.Nodes):
             await wait_for_flushes(self._holdings.trees)
         began_ns = self._clock.monotonic_ns()

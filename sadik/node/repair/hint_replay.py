@@ -56,8 +56,8 @@ Primaries = Callable[[bytes, bytes], Sequence[NodeId]]
 
 PAGE_HINTS: Final = 256
 """The number of hints that are read or removed in one step of some 2 ms."""
-PARCEL_BYTES_MAX: Final = 1024 * 1024
-PARCELS_MAX: Final = 4
+PACKET_BYTES_MAX: Final = 1024 * 1024
+PACKETS_MAX: Final = 4
 """The most packets in flight to one owner. They hide the owner's fsync of some ten milliseconds."""
 OWNERS_MAX: Final = 4
 """The most owners that get hints concurrently. So about 16 MiB are in flight at most."""
@@ -242,7 +242,7 @@ class HintReplay(BackgroundWorker):
             delivery.after = digest.digest(delivery.owner.encode())
         try:
             async with asyncio.TaskGroup() as group:
-                for _ in range(PARCELS_MAX):
+                for _ in range(PACKETS_MAX):
                     group.create_task(self._deliver_pages(delivery))
         except Exception as error:
             # Catch everything, because an error here would cancel the deliveries to all other owners.
@@ -275,7 +275,7 @@ class HintReplay(BackgroundWorker):
             hints: list[Hint] = []
             try:
                 hints, delivery.after = self._store.take(
-                    delivery.owner, delivery.after, PAGE_HINTS, PARCEL_BYTES_MAX
+                    delivery.owner, delivery.after, PAGE_HINTS, PACKET_BYTES_MAX
                 )
                 if delivery.after is None and delivery.begins_late:
                     delivery.after, delivery.begins_late = b"", False
@@ -287,9 +287,13 @@ class HintReplay(BackgroundWorker):
                 self._store.release(hints)
 
     def _may_continue(self, delivery: _HintDelivery) -> bool:
-        return not delivery.failed and not self._has_moved(delivery) and self._is_reachable(delivery.owner)
+        return (
+            not delivery.failed
+            and not self._has_left_or_rejoined(delivery)
+            and self._is_reachable(delivery.owner)
+        )
 
-    def _has_moved(self, delivery: _HintDelivery) -> bool:
+    def _has_left_or_rejoined(self, delivery: _HintDelivery) -> bool:
         """Whether the owner has left or rejoined the layout since the round began."""
         return delivery.is_gone != (delivery.owner not in self._layout)
 
@@ -297,7 +301,7 @@ class HintReplay(BackgroundWorker):
         """Send some hints, and remove those that their recipients have stored."""
         while hints and self._may_continue(delivery):
             began_ns = self._clock.monotonic_ns()
-            sets = sets_to_send(hints, self._local_sets, PARCEL_BYTES_MAX)
+            sets = sets_to_send(hints, self._local_sets, PACKET_BYTES_MAX)
             part, hints = hints[: len(sets)], hints[len(sets) :]
             sets = [
                 hint.set
@@ -315,7 +319,7 @@ class HintReplay(BackgroundWorker):
                 delivery,
                 [(hint, version_set) for hint, version_set in zip(part, sets, strict=True) if version_set],
             )
-            if self._has_moved(delivery):
+            if self._has_left_or_rejoined(delivery):
                 # A delivery to a node that has left does not count. The next round serves the primaries.
                 delivered = []
             delivered += [hint for hint, version_set in zip(part, sets, strict=True) if version_set == b""]

@@ -62,13 +62,13 @@ class _HintOwner(OwnerRange):
         taken: By hint digest, whether a hint that is being delivered was written again meanwhile.
         oldest_ms: As in ``OwnerStatistics``.
         walk: The cursor of the scan for expired hints; None while no scan is running.
-        walk_oldest_ms: The oldest time that this scan has seen, or the time of its start.
+        scan_oldest_ms: The oldest time that this scan has seen, or the time of its start.
     """
 
     def __init__(self, owner: NodeId, oldest_ms: int, now_ms: int, walk: bytes | None = None) -> None:
         super().__init__(owner)
         self.taken: dict[bytes, bool] = {}
-        self.oldest_ms, self.walk_oldest_ms, self.walk = oldest_ms, now_ms, walk
+        self.oldest_ms, self.scan_oldest_ms, self.walk = oldest_ms, now_ms, walk
 
     def touch(self, digests: Buffer) -> None:
         """Note new writes to these hint digests, so that a delivery in flight does not remove them."""
@@ -125,9 +125,9 @@ class HintStore:
             # Earlier versions stored totals under this digest.
             engine.remove(bytes(DIGEST_BYTES))
         self._find_owners()
-        self.has_sets = self._finds_sets()
+        self.has_sets = self._any_owner_has_sets()
         # The statistics take milliseconds, which the first hint of an outage should not cost.
-        self._room = bytes_max - engine.statistics().live_bytes
+        self._free_bytes = bytes_max - engine.statistics().live_bytes
         # A filter: by the first two bytes of a digest, whether a hint may have a set. Partitions share none.
         self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
         self._stored = sum(map(self._count, self._owners.values()))
@@ -172,7 +172,7 @@ class HintStore:
                 taken, keys, hint_ids, stored.status, stored.data, stored.offsets, value, starts, lengths
             )
             if new.added:
-                self._take_room(new.name_bytes + new.added * (len(value) + RECORD_BYTES))
+                self._reserve_bytes(new.name_bytes + new.added * (len(value) + RECORD_BYTES))
                 self._ticket = self._engine.write_batch(
                     new.added,
                     new.places,
@@ -211,7 +211,7 @@ class HintStore:
         self._merge(self._owner(owner), items, local=False, forced=is_only_copy)
         return self._ticket
 
-    def naming(self, digests: bytes) -> dict[NodeId, list[int]]:
+    def indices_of_key_hints(self, digests: bytes) -> dict[NodeId, list[int]]:
         """By owner, the indices of the keys whose hints rely on this node's own version sets."""
         indices: dict[NodeId, list[int]] = {}
         count = len(digests) // DIGEST_BYTES
@@ -246,7 +246,7 @@ class HintStore:
         if changed:
             records = [(hint_id, name, hints[hint_id].encode()) for hint_id, name in changed.items()]
             size = sum(RECORD_BYTES + len(name) + len(value) for _, name, value in records)
-            self._take_room(size, forced=forced)
+            self._reserve_bytes(size, forced=forced)
             if not self.has_sets:
                 self._prefixes = bytearray(_PREFIXES)
             for hint_id in changed:
@@ -264,13 +264,13 @@ class HintStore:
         if unreadable:
             self.on_sets_lost()
 
-    def _take_room(self, size: int, *, forced: bool = False) -> None:
-        if size > self._room and not forced:
+    def _reserve_bytes(self, size: int, *, forced: bool = False) -> None:
+        if size > self._free_bytes and not forced:
             # Ask the engine only when the estimate runs out, because that costs as much as a small batch.
-            self._room = self._bytes_max - self._engine.statistics().live_bytes
-            if size > self._room:
+            self._free_bytes = self._bytes_max - self._engine.statistics().live_bytes
+            if size > self._free_bytes:
                 raise LimitReached(f"hints fill the {self._bytes_max} bytes they may have")
-        self._room -= size
+        self._free_bytes -= size
 
     def _owner(self, node: NodeId) -> _HintOwner:
         """Return the state of an owner. A new one is registered only once it has hints.
@@ -374,7 +374,7 @@ class HintStore:
     def _count(self, owner: _HintOwner) -> int:
         return self._engine.count(owner.key_space) + self._engine.count(owner.set_space)
 
-    def _finds_sets(self) -> bool:
+    def _any_owner_has_sets(self) -> bool:
         return any(self._engine.count(owner.set_space) for owner in self._owners.values())
 
     def may_have_sets(self, digests: Buffer) -> bool:
@@ -503,16 +503,16 @@ class HintStore:
         now_ms = self._clock.wall_ms()
         for owner in self._owners.values():
             if owner.walk is None and owner.oldest_ms <= now_ms - self.age_ms():
-                owner.walk, owner.walk_oldest_ms = b"", now_ms
+                owner.walk, owner.scan_oldest_ms = b"", now_ms
             if owner.walk is not None:
                 break
         else:
             return False
         page = self._page(owner, owner.walk, _PAGE_HINTS, _READ_BYTES_MAX)
         owner.walk = page.after
-        owner.walk_oldest_ms = min([owner.walk_oldest_ms, *(hint.stored_ms for hint in page.hints)])
+        owner.scan_oldest_ms = min([owner.scan_oldest_ms, *(hint.stored_ms for hint in page.hints)])
         if page.after is None:
-            owner.oldest_ms = owner.walk_oldest_ms
+            owner.oldest_ms = owner.scan_oldest_ms
         # Any old hint that remains is under delivery, so do not search again at once.
         return owner.walk is not None or owner.oldest_ms > now_ms - self.age_ms()
 
@@ -550,7 +550,7 @@ class HintStore:
             self._ended[ending] += gone
             if gone == present:
                 self._owners.pop(owner.owner, None)
-            self.has_sets = self._finds_sets()
+            self.has_sets = self._any_owner_has_sets()
             if self._engine.count(owner.set_space) < sets:
                 self.on_sets_lost()
         return gone

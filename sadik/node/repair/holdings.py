@@ -22,7 +22,7 @@ from sadik.node.repair.exchange_messages import PAGE_BYTES_MAX, PAGE_KEYS_MAX, L
 from sadik.node.repair.oversized import OversizedSets
 from sadik.storage.engine import DIGEST_BYTES, Engine
 
-WithoutForgotten = Callable[[bytes, bytes, bool], bytes]
+WithoutPurgeable = Callable[[bytes, bytes, bool], bytes]
 """Strips purgeable tombstones. Takes a name, a version set, and whether to purge by age alone."""
 
 
@@ -54,7 +54,7 @@ class ExchangeStore:
     Args:
         merge: Merges each item into the local replica. Returns a status of ``kernels.replica.merge`` for
             each, or another status if the item was not stored.
-        without_forgotten: Strips from a version set the tombstones that every node may purge. Otherwise one
+        without_purgeable: Strips from a version set the tombstones that every node may purge. Otherwise one
             node's garbage collector would purge a tombstone, and anti-entropy would bring it back, forever.
         hasher: ``BucketRegistry.hasher``.
 
@@ -68,7 +68,7 @@ class ExchangeStore:
         buckets: Callable[[bytes], Bucket],
         trees: Trees,
         merge: Callable[[Sequence[Item]], bytes],
-        without_forgotten: WithoutForgotten,
+        without_purgeable: WithoutPurgeable,
         oversized: OversizedSets,
         hasher: Hasher | None = None,
     ) -> None:
@@ -78,7 +78,7 @@ class ExchangeStore:
         self.trees = trees
         self.bits = trees.partition_bits + trees.leaf_bits
         self.merge = merge
-        self.without_forgotten = without_forgotten
+        self.without_purgeable = without_purgeable
         self._buckets = buckets
 
     def look(self, digest: bytes) -> LocalKey:
@@ -89,7 +89,7 @@ class ExchangeStore:
                 return LocalKey(b"", None, space=entry.space)
             if bucket_of(entry, self._buckets) is not None:
                 listed = versions.fingerprint(digest, entry.value)
-                without_garbage = self.without_forgotten(entry.name, entry.value, False)
+                without_garbage = self.without_purgeable(entry.name, entry.value, False)
                 return LocalKey(entry.name, without_garbage, listed, whole=bytes(entry.value))
         return LocalKey(b"", None if self.engine.in_doubt else b"")
 
@@ -107,7 +107,7 @@ class ExchangeStore:
         """
         if not local.stored or local.stored == theirs:
             return local.stored == (theirs or b"")
-        return self.without_forgotten(local.name, local.stored, True) == theirs
+        return self.without_purgeable(local.name, local.stored, True) == theirs
 
     def list_keys(self, n: Copies, leaves: Sequence[int], after: bytes) -> Listing:
         """A page of the keys of buckets with property ``n`` in some leaves.

@@ -14,12 +14,12 @@ SUSPECTED: Final = "it did not respond to another node"
 SLOW: Final = "it is much slower than its peers"
 OVERLOADED: Final = "too many of its requests wait for other nodes"
 
-_FIRST_PATIENCES: Final = 10
+_FIRST_BACKOFF_TIMEOUTS: Final = 10
 """The first backoff period, in multiples of ``--takeover-ms``."""
 _DOUBLINGS_MAX: Final = 6
 
 
-class Absence:
+class DemotionBackoff:
     """Decides when this node ends its demotion. After startup it waits only until it has caught up.
 
     Attributes:
@@ -28,22 +28,22 @@ class Absence:
 
     def __init__(self, patience_ns: int, now_ns: int) -> None:
         self.reason = STARTS
-        self._first_ns = _FIRST_PATIENCES * patience_ns
-        self._while_ns = 0
-        self._well_ns = self._returned_ns = now_ns
+        self._first_ns = _FIRST_BACKOFF_TIMEOUTS * patience_ns
+        self._backoff_ns = 0
+        self._healthy_since_ns = self._returned_ns = now_ns
 
     def begin(self, reason: str, now_ns: int) -> None:
         """Start a demotion. The backoff doubles if the last one ended within the longest period."""
         longest_ns = self._first_ns << _DOUBLINGS_MAX
         is_relapse = now_ns - self._returned_ns < longest_ns
-        self._while_ns = min(max(2 * self._while_ns * is_relapse, self._first_ns), longest_ns)
-        self.reason, self._well_ns = reason, now_ns
+        self._backoff_ns = min(max(2 * self._backoff_ns * is_relapse, self._first_ns), longest_ns)
+        self.reason, self._healthy_since_ns = reason, now_ns
 
-    def note_unwell(self, now_ns: int) -> None:
-        self._well_ns = now_ns
+    def note_unhealthy(self, now_ns: int) -> None:
+        self._healthy_since_ns = now_ns
 
     def is_over(self, now_ns: int, *, is_behind: bool) -> bool:
-        return not is_behind and now_ns - self._well_ns >= self._while_ns
+        return not is_behind and now_ns - self._healthy_since_ns >= self._backoff_ns
 
     def end(self, now_ns: int) -> None:
         self._returned_ns = now_ns

@@ -41,8 +41,8 @@ from enum import Enum
 from sadik.comms.messages import encode
 from sadik.ids import NodeId
 from sadik.kernels import digest
-from sadik.node.coordinator.routing import Choice
-from sadik.node.takeover.messages import Terms, ToldView
+from sadik.node.coordinator.routing import RoutingInputs
+from sadik.node.takeover.messages import ReportedView, RoutingTerms
 
 
 class Change(Enum):
@@ -72,25 +72,25 @@ class Agreement:
     """The takeover state of one scope: this node's terms, its peers' views, and what is unconfirmed.
 
     Attributes:
-        told: The latest view that each linked node has reported.
+        reported: The latest view that each linked node has reported.
         choice: The current inputs from which each key's coordinator is computed.
         earlier: The previous values of ``choice`` since the last confirmed one; empty if the current one is
             confirmed. Comparing them with ``choice`` shows which keys this node has gained.
         tag: A digest of the terms.
     """
 
-    def __init__(self, me: NodeId, terms: Terms, choice: Choice) -> None:
+    def __init__(self, me: NodeId, terms: RoutingTerms, choice: RoutingInputs) -> None:
         self.terms = terms
-        self.told: dict[NodeId, ToldView] = {}
+        self.reported: dict[NodeId, ReportedView] = {}
         self.choice = choice
-        self.earlier: tuple[Choice, ...] = ()
+        self.earlier: tuple[RoutingInputs, ...] = ()
         self.tag = _tag_of(terms)
         self._me = me
         # The nodes that were demoted when this node returned, and may not know of that return.
         self._unaware: set[NodeId] = set()
         self._has_rival = False
 
-    def adopt(self, terms: Terms, choice: Choice) -> Change:
+    def adopt(self, terms: RoutingTerms, choice: RoutingInputs) -> Change:
         """Switch to new terms or routing inputs, and return the effect on the updates in flight."""
         before, only_passes_over = self.terms, _only_passes_over(self.terms, terms)
         if (self.earlier or not only_passes_over) and self.choice not in self.earlier:
@@ -106,7 +106,7 @@ class Agreement:
             return Change.DOUBT
         return Change.NONE if only_passes_over else Change.DRAIN
 
-    def _find_rivals(self, before: Terms) -> None:
+    def _find_rivals(self, before: RoutingTerms) -> None:
         """Detect a node that has returned concurrently (rule 5). All keys then wait for ``confirm``."""
         terms, me = self.terms, self._me
         if before.is_passed_over(me) and not terms.is_passed_over(me):
@@ -115,7 +115,7 @@ class Agreement:
             if terms.epochs.get(node, 0) > before.epochs[node]:
                 self._has_rival = True
                 self._unaware.remove(node)
-            elif node in self.told and self.told[node].terms.epochs.get(me) == terms.epochs[me]:
+            elif node in self.reported and self.reported[node].terms.epochs.get(me) == terms.epochs[me]:
                 self._unaware.remove(node)
 
     @property
@@ -123,7 +123,7 @@ class Agreement:
         """True while this node is demoted and a linked node has another layout. It then begins no updates."""
         terms = self.terms
         return terms.is_passed_over(self._me) and any(
-            view.terms.layout != terms.layout for view in self.told.values()
+            view.terms.layout != terms.layout for view in self.reported.values()
         )
 
     @property
@@ -133,7 +133,7 @@ class Agreement:
 
     def agrees(self, node: NodeId) -> bool:
         """Whether a node has reported the current terms, and has drained its earlier updates."""
-        view = self.told.get(node)
+        view = self.reported.get(node)
         return view is not None and view.is_drained and view.terms == self.terms
 
     def lagging(self, members: Collection[NodeId]) -> list[NodeId]:
@@ -148,19 +148,21 @@ class Agreement:
 
     def disagreeing(self) -> frozenset[NodeId]:
         """The linked nodes that know another layout or other buckets."""
-        return frozenset(node for node, view in self.told.items() if not view.terms.has_facts_of(self.terms))
+        return frozenset(
+            node for node, view in self.reported.items() if not view.terms.has_same_metadata(self.terms)
+        )
 
     def confirm(self) -> None:
         """Release the updates of gained keys. The caller must check that no node is ``lagging``."""
         self.earlier, self._has_rival = (), False
 
 
-def _only_passes_over(before: Terms, after: Terms) -> bool:
+def _only_passes_over(before: RoutingTerms, after: RoutingTerms) -> bool:
     """Whether ``after`` differs from ``before`` at most by further demotions."""
-    return after.has_facts_of(before) and all(
+    return after.has_same_metadata(before) and all(
         epoch <= before.epochs.get(node, 0) | 1 for node, epoch in after.epochs.items()
     )
 
 
-def _tag_of(terms: Terms) -> int:
+def _tag_of(terms: RoutingTerms) -> int:
     return int.from_bytes(digest.digest(encode(terms))[:7], "big")

@@ -47,17 +47,17 @@ class EarlierUpdates:
         self._on_checked = on_checked
         self._waiting: dict[Flight, None] = {}
         # By batch under validation, the number of outstanding replies to CONFLICTS.
-        self._checked: dict[Flight, int] = {}
+        self._awaited_replies: dict[Flight, int] = {}
         peers.serve(Kind.CONFLICTS, self._serve)
 
     @property
     def is_empty(self) -> bool:
-        return not (self._waiting or self._checked)
+        return not (self._waiting or self._awaited_replies)
 
     def add(self) -> None:
         """Start tracking all batches with updates that are in flight now."""
         self._waiting |= dict.fromkeys(
-            batch for batch in self._batches.quorums.flying if batch.routes is not None
+            batch for batch in self._batches.quorums.in_flight if batch.routes is not None
         )
 
     def doubt(self, is_doubted: Callable[[Flight], bool]) -> None:
@@ -78,20 +78,20 @@ class EarlierUpdates:
     def _check(self, flight: Flight, routes: Routes) -> None:
         """Ask the other primaries whether they have used the keys of a batch's updates."""
         # The count starts at 1, so that it cannot reach 0 before all requests are sent.
-        self._checked[flight] = 1
+        self._awaited_replies[flight] = 1
         keys = keys_of(flight.batch)
         timeout_ms = max((self._batches.deadline_ns() - self._batches.now_ns()) // 1_000_000, 1)
-        for node, index in self._rivals(flight, routes).items():
+        for node, index in self._rival_primaries(flight, routes).items():
             request = ConflictsRequest(keys[index].tobytes(), routes.view.layout.mark)
-            self._checked[flight] += 1
+            self._awaited_replies[flight] += 1
             callback = partial(self._on_answer, flight, node, index)
             try:
                 self._peers.ask(node, Kind.CONFLICTS, encode(request), timeout_ms, callback)
             except SadikError as error:
                 callback(error)
-        self._count(flight)
+        self._count_reply(flight)
 
-    def _rivals(self, flight: Flight, routes: Routes) -> dict[NodeId, list[int]]:
+    def _rival_primaries(self, flight: Flight, routes: Routes) -> dict[NodeId, list[int]]:
         """Return the other primaries of a batch's updates, each with the indices of its operations.
 
         A node is left out if it has been demoted all the time and no node reaches it, because it has
@@ -117,18 +117,18 @@ class EarlierUpdates:
         for i in index:
             if not isinstance(outcome, bytes) or flight.batch.digest(i)[:8] in outcome:
                 refusals.end(flight.batch, i, Unavailable(text, maybe_applied=True))
-        if self._count(flight):
+        if self._count_reply(flight):
             self._on_checked()
 
-    def _count(self, flight: Flight) -> bool:
+    def _count_reply(self, flight: Flight) -> bool:
         """Count one reply to CONFLICTS. After the last one, release the client replies and return True."""
-        self._checked[flight] -= 1
-        if self._checked[flight]:
+        self._awaited_replies[flight] -= 1
+        if self._awaited_replies[flight]:
             return False
-        del self._checked[flight]
+        del self._awaited_replies[flight]
         runs, flight.held_runs = flight.held_runs, None
         if runs:
-            self._batches.quorums.hand_out(flight, runs)
+            self._batches.quorums.deliver(flight, runs)
         return True
 
     def _serve(self, node: NodeId, payload: bytes) -> bytes:

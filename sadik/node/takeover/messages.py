@@ -16,7 +16,7 @@ Marks = dict[bytes, tuple[NodeId, ...]]
 """By bucket, the primaries marked as stale: they may lack writes that a fallback site acknowledged."""
 
 
-class Terms(Packed, frozen=True):
+class RoutingTerms(Packed, frozen=True):
     """The part of a view on which nodes must agree. Nodes with equal terms choose the same coordinators.
 
     Attributes:
@@ -33,12 +33,12 @@ class Terms(Packed, frozen=True):
     def is_passed_over(self, node: NodeId) -> bool:
         return self.epochs.get(node, 0) % 2 == 1
 
-    def has_facts_of(self, other: Terms) -> bool:
+    def has_same_metadata(self, other: RoutingTerms) -> bool:
         """Whether both have the same layout and buckets."""
         return self.layout == other.layout and self.buckets == other.buckets
 
 
-class ToldView(Packed, frozen=True):
+class ReportedView(Packed, frozen=True):
     """A node's takeover view, the payload of a PING. It is sent on each data link after every change.
 
     Attributes:
@@ -61,7 +61,7 @@ class ToldView(Packed, frozen=True):
         refills_caches: Like ``is_refilling``, but only for caches without ``w=local``.
     """
 
-    terms: Terms
+    terms: RoutingTerms
     is_drained: bool
     reached: tuple[NodeId, ...]
     hinted: tuple[NodeId, ...]

@@ -1,6 +1,6 @@
 """The buckets' routing modes, and the digest by which nodes check that they agree on them.
 
-A ``Mode`` holds the properties of a bucket that affect the choice of its coordinators.
+A ``RoutingMode`` holds the properties of a bucket that affect the choice of its coordinators.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import msgspec
 
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.routing import Mode, mode_of
+from sadik.node.coordinator.routing import RoutingMode, mode_of
 
 
 class BucketModes:
@@ -17,11 +17,11 @@ class BucketModes:
 
     Attributes:
         by_name: Copied on each change, because earlier routing inputs still refer to the old dict.
-        digest: ``Terms.buckets``.
+        digest: ``RoutingTerms.buckets``.
     """
 
     def __init__(self, buckets: BucketRegistry) -> None:
-        self.by_name: dict[bytes, Mode] = {}
+        self.by_name: dict[bytes, RoutingMode] = {}
         self.digest = 0
         self._buckets = buckets
         self._stamps: dict[bytes, int] = {}

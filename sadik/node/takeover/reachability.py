@@ -11,15 +11,17 @@ from collections.abc import Collection, Mapping
 
 from sadik.ids import NodeId
 from sadik.node.coordinator.routing import Topology
-from sadik.node.takeover.messages import Terms, ToldView
+from sadik.node.takeover.messages import ReportedView, RoutingTerms
 
 
-def reached_by(views: Collection[ToldView]) -> set[NodeId]:
+def reached_by(views: Collection[ReportedView]) -> set[NodeId]:
     """The nodes that the sender of any of the views reaches."""
     return set[NodeId]().union(*[view.reached for view in views])
 
 
-def distances(down: Collection[NodeId], views: Collection[ToldView], node_count: int) -> dict[NodeId, int]:
+def distances(
+    down: Collection[NodeId], views: Collection[ReportedView], node_count: int
+) -> dict[NodeId, int]:
     """The number of hops to each node in ``down`` that the sender of one of the views can reach."""
     hops_by_node, reached = {}, reached_by(views if down else ())
     reports = [view.distances for view in views if view.distances]
@@ -31,7 +33,7 @@ def distances(down: Collection[NodeId], views: Collection[ToldView], node_count:
 
 
 def distances_to_report(
-    down: Collection[NodeId], peers: Mapping[NodeId, ToldView], node_count: int
+    down: Collection[NodeId], peers: Mapping[NodeId, ReportedView], node_count: int
 ) -> dict[NodeId, int]:
     """Return the distances to ``down`` nodes via those peers that some other peer has no link to."""
     if not down:
@@ -41,7 +43,7 @@ def distances_to_report(
 
 
 def topology_of(
-    reached: Mapping[NodeId, Collection[NodeId]], indirect: Collection[NodeId], terms: Terms
+    reached: Mapping[NodeId, Collection[NodeId]], indirect: Collection[NodeId], terms: RoutingTerms
 ) -> Topology:
     """Combine the nodes that this node and each of its peers reach. Either end can declare a link broken."""
     live = {*reached, *indirect}

@@ -26,26 +26,26 @@ import msgspec
 
 from sadik.ids import NodeId, is_node_majority, node_of
 from sadik.members.view import View
-from sadik.node.coordinator.routing import Choice, Lag, Mode
-from sadik.node.takeover.absence import STARTS, Absence
+from sadik.node.coordinator.routing import Lag, RoutingInputs, RoutingMode
+from sadik.node.takeover.absence import STARTS, DemotionBackoff
 from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
-from sadik.node.takeover.messages import SiteOrder, Terms, ToldView
+from sadik.node.takeover.messages import ReportedView, RoutingTerms, SiteOrder
 from sadik.node.takeover.reachability import distances, reached_by, topology_of
 
 
-class Situation(NamedTuple):
+class NodeSituation(NamedTuple):
     """A snapshot of what this node knows about itself and its links, as input to ``Scope.step``.
 
     Attributes:
         up, down: The other nodes of the layout.
         reached: The nodes of ``up`` that are not overdue.
         is_last_primary: Returns whether some key of this node has no other primaries than the given nodes.
-        modes_digest: ``Terms.buckets``.
+        modes_digest: ``RoutingTerms.buckets``.
         linking_ns: The time within which a link to a healthy node comes up.
         grace_ns: The time for which gained keys also wait for a demoted node.
         is_linking: This node's first link is so new that others may still come up.
-        is_sure: This process has not been paused lately, so a broken link is not its own fault.
+        trusts_link_failures: This process has not been paused lately, so a broken link is not its own fault.
         own_reason: Why this node should demote itself, or ``""``.
         is_behind: This node lacks data, or a peer has hints for it.
         is_refilling: This node has lost its data, and has not yet copied all of it back.
@@ -59,12 +59,12 @@ class Situation(NamedTuple):
     reached: list[NodeId]
     is_silent: Callable[[NodeId], bool]
     is_last_primary: Callable[[Collection[NodeId]], bool]
-    modes: Mapping[bytes, Mode]
+    modes: Mapping[bytes, RoutingMode]
     modes_digest: int
     linking_ns: int
     grace_ns: int
     is_linking: bool
-    is_sure: bool
+    trusts_link_failures: bool
     own_reason: str
     is_behind: bool
     is_refilling: bool
@@ -78,17 +78,23 @@ class Scope:
         updates: The updates that this node must drain before it demotes itself.
 
     Attributes:
-        heard: The greatest known epoch of each node. ``step`` makes these the current terms.
+        merged_epochs: The greatest known epoch of each node. ``step`` makes these the current terms.
         is_leaving: This node begins no updates, because it is about to demote itself.
         changed_ns: When the terms last changed.
     """
 
     def __init__(
-        self, me: NodeId, terms: Terms, choice: Choice, updates: EarlierUpdates, patience_ns: int, now_ns: int
+        self,
+        me: NodeId,
+        terms: RoutingTerms,
+        choice: RoutingInputs,
+        updates: EarlierUpdates,
+        patience_ns: int,
+        now_ns: int,
     ) -> None:
-        self.heard = terms.epochs
+        self.merged_epochs = terms.epochs
         self.agreement = Agreement(me, terms, choice)
-        self.absence = Absence(patience_ns, now_ns)
+        self.absence = DemotionBackoff(patience_ns, now_ns)
         self.is_leaving = False
         self.changed_ns = self._started_ns = now_ns
         self._me, self._updates = me, updates
@@ -105,26 +111,26 @@ class Scope:
         agreement = self.agreement
         return not (self._awaited or agreement.earlier or agreement.choice.missing or self.is_leaving)
 
-    def hear(self, node: NodeId, view: ToldView) -> bool:
+    def hear(self, node: NodeId, view: ReportedView) -> bool:
         """Merge the view of another node. Returns True if that demotes this node."""
-        self.agreement.told[node] = view
-        self.heard = merged(self.heard, view.terms.epochs)
-        is_demoted = self.heard.get(self._me, 0) > self.agreement.terms.epochs.get(self._me, 0)
+        self.agreement.reported[node] = view
+        self.merged_epochs = merged(self.merged_epochs, view.terms.epochs)
+        is_demoted = self.merged_epochs.get(self._me, 0) > self.agreement.terms.epochs.get(self._me, 0)
         # A greater even epoch of this node dates from before its restart. Make that odd too.
-        self.heard = passing_over(self.heard, [self._me] * is_demoted)
+        self.merged_epochs = passing_over(self.merged_epochs, [self._me] * is_demoted)
         return is_demoted
 
-    def step(self, now: Situation) -> Change:
+    def step(self, now: NodeSituation) -> Change:
         """Demote suspects, demote or return this node, and recompute the routing inputs."""
         members = self._members(now.view)
-        self.heard = passing_over(self.heard, self._suspects(now, members))
-        self._step_aside_or_return(now, members)
+        self.merged_epochs = passing_over(self.merged_epochs, self._suspects(now, members))
+        self._demote_self_or_return(now, members)
         before, terms = self.agreement.terms, self._terms(now)
         if terms != before:
             self.changed_ns = now.now_ns
         return self.agreement.adopt(terms, self._choice(now, terms, members))
 
-    def confirm_if_agreed(self, now: Situation) -> None:
+    def confirm_if_agreed(self, now: NodeSituation) -> None:
         """Release the updates of gained keys once all undemoted members agree (rule 2).
 
         For ``grace_ns``, responsive demoted members must agree too, because they may coordinate some keys.
@@ -145,8 +151,8 @@ class Scope:
     def agrees(self, node: NodeId) -> bool:
         return self.agreement.agrees(node)
 
-    def _terms(self, now: Situation) -> Terms:
-        return Terms(self.heard, now.view.layout.mark, now.modes_digest)
+    def _terms(self, now: NodeSituation) -> RoutingTerms:
+        return RoutingTerms(self.merged_epochs, now.view.layout.mark, now.modes_digest)
 
     def _members(self, view: View) -> Collection[NodeId]:
         return frozenset(view.nodes)
@@ -157,7 +163,7 @@ class Scope:
         """Whether this node and ``others`` are a majority. If not, this node may be the one cut off."""
         return is_node_majority([self._me, *others], members)
 
-    def _suspects(self, now: Situation, members: Collection[NodeId]) -> list[NodeId]:
+    def _suspects(self, now: NodeSituation, members: Collection[NodeId]) -> list[NodeId]:
         """Return the members that this node demotes now.
 
         A member is demoted if it is overdue, if its link has just broken, if it is down and no peer reaches
@@ -173,20 +179,20 @@ class Scope:
         # So only an undemoted node that was not paused takes a broken link as the peer's failure.
         is_undemoted, last_view = not self.is_passed_over, agreement.choice.view
         reached = reached_by(
-            [agreement.told[node] for node in now.up if node in agreement.told] if down else ()
+            [agreement.reported[node] for node in now.up if node in agreement.reported] if down else ()
         )
         for node in down:
             was_up = node in last_view.nodes and last_view.up[last_view.nodes.index(node)]
-            if (is_undemoted and now.is_sure and was_up) or (now.up and node not in reached):
+            if (is_undemoted and now.trusts_link_failures and was_up) or (now.up and node not in reached):
                 suspects.append(node)
         awaited = [*down, *(agreement.lagging(members) if agreement.earlier and is_undemoted else ())]
         self._awaited = {node: self._awaited.get(node, now.now_ns) for node in awaited}
         since_ns = now.now_ns - now.linking_ns
         return suspects + [node for node, at_ns in self._awaited.items() if at_ns < since_ns]
 
-    def _choice(self, now: Situation, terms: Terms, members: Collection[NodeId]) -> Choice:
+    def _choice(self, now: NodeSituation, terms: RoutingTerms, members: Collection[NodeId]) -> RoutingInputs:
         """Build the inputs from which each key's coordinator is computed."""
-        view, reported = now.view, self.agreement.told
+        view, reported = now.view, self.agreement.reported
         # Links come up one by one, and the first may lead only to a fallback. So keep waiting for the missing
         # nodes, instead of acting as one side of a network partition.
         waits = now.is_linking or self._may_demote(now.up, members)
@@ -197,12 +203,12 @@ class Scope:
         reached = {self._me: tuple(now.reached)} if view.me >= 0 else {}
         reached |= {peer: report.reached for peer, report in peers.items()}
         topology = topology_of(reached, distances(now.down, peers.values(), len(view.nodes)), terms)
-        return Choice(view, frozenset(passed_over), frozenset(missing), now.modes, topology)
+        return RoutingInputs(view, frozenset(passed_over), frozenset(missing), now.modes, topology)
 
     # This node.
 
-    def _step_aside_or_return(self, now: Situation, members: Collection[NodeId]) -> None:
-        is_unfit, epoch = bool(now.own_reason), self.heard.get(self._me, 0)
+    def _demote_self_or_return(self, now: NodeSituation, members: Collection[NodeId]) -> None:
+        is_unfit, epoch = bool(now.own_reason), self.merged_epochs.get(self._me, 0)
         if epoch % 2 == 0:
             wants_demotion = is_unfit and not now.view.alone
             if wants_demotion and not self.is_leaving:
@@ -210,29 +216,29 @@ class Scope:
                 self._updates.look()
             self.is_leaving = wants_demotion and not self._updates.is_empty
             if wants_demotion and not self.is_leaving:
-                self.heard = passing_over(self.heard, [self._me])
+                self.merged_epochs = passing_over(self.merged_epochs, [self._me])
             return
         self.is_leaving = False
         if not now.view.alone and (is_unfit or not self._is_in_touch(now, members)):
-            self.absence.note_unwell(now.now_ns)
+            self.absence.note_unhealthy(now.now_ns)
         elif self.is_passed_over and (
             self._is_needed(now, members) or self.absence.is_over(now.now_ns, is_behind=now.is_behind)
         ):
-            self.heard = merged(self.heard, {self._me: epoch + 1})
+            self.merged_epochs = merged(self.merged_epochs, {self._me: epoch + 1})
             self.absence.end(now.now_ns)
 
-    def _is_in_touch(self, now: Situation, members: Collection[NodeId]) -> bool:
+    def _is_in_touch(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether this node reaches all members that its peers reach, and knows their layout and buckets."""
         terms, known = self._terms(now), {*now.reached, self._me, *({*now.view.nodes} - {*members})}
         return bool(now.reached) and all(
             known.issuperset(view.reached)
             and (node not in members or self._me in view.reached)
-            and (node not in members or view.terms.has_facts_of(terms) or terms.is_passed_over(node))
-            for node, view in self.agreement.told.items()
+            and (node not in members or view.terms.has_same_metadata(terms) or terms.is_passed_over(node))
+            for node, view in self.agreement.reported.items()
             if node in now.reached
         )
 
-    def _is_needed(self, now: Situation, members: Collection[NodeId]) -> bool:
+    def _is_needed(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether some key may have no undemoted primary, so that this node should return at once."""
         others = [node for node in members if node_of(node) != node_of(self._me)]
         demoted = list(filter(self.agreement.terms.is_passed_over, others))
@@ -248,7 +254,7 @@ class SiteScope(Scope):
 
     Attributes:
         order: The sites by distance. It determines the witnesses, so the site's nodes must agree on it.
-        lags: The buckets with stale replicas (``Choice.lags``), for the next step.
+        lags: The buckets with stale replicas (``RoutingInputs.lags``), for the next step.
     """
 
     order: SiteOrder = 0, ()
@@ -259,7 +265,7 @@ class SiteScope(Scope):
         """Whether this node has been demoted ever since it started."""
         return self.is_passed_over and self.absence.reason == STARTS
 
-    def hear(self, node: NodeId, view: ToldView) -> bool:
+    def hear(self, node: NodeId, view: ReportedView) -> bool:
         terms = msgspec.structs.replace(view.terms, epochs=view.site_epochs or {})
         return super().hear(node, msgspec.structs.replace(view, terms=terms))
 
@@ -268,7 +274,7 @@ class SiteScope(Scope):
 
     def _members(self, view: View) -> Collection[NodeId]:
         """Return this site's nodes, except those of version 0.4.0, which run such updates anywhere."""
-        reported = self.agreement.told
+        reported = self.agreement.reported
         here = [node for node, site in zip(view.nodes, view.sites, strict=True) if not site]
         return [node for node in here if node not in reported or reported[node].site_epochs is not None]
 
@@ -276,7 +282,7 @@ class SiteScope(Scope):
         """Half of the site's nodes suffice, so that in a site of two either node can take over."""
         return not is_node_majority({*members} - {self._me, *others}, members)
 
-    def _is_linking(self, now: Situation) -> bool:
+    def _is_linking(self, now: NodeSituation) -> bool:
         """Whether links may still come up, even if this node has none yet after its start.
 
         A local quorum may need no link, so such a node could otherwise coordinate before it hears from any
@@ -284,8 +290,8 @@ class SiteScope(Scope):
         """
         return bool(now.down) and (now.is_linking or now.now_ns - self._started_ns < now.linking_ns)
 
-    def _choice(self, now: Situation, terms: Terms, members: Collection[NodeId]) -> Choice:
-        choice, reported = super()._choice(now, terms, members), self.agreement.told
+    def _choice(self, now: NodeSituation, terms: RoutingTerms, members: Collection[NodeId]) -> RoutingInputs:
+        choice, reported = super()._choice(now, terms, members), self.agreement.reported
         site_views = [reported[node] for node in members if node in reported]
         self.order = max([self.order, *(view.site_order for view in site_views)])
         are_all_healthy = choice.passed_over.isdisjoint(members) and {*now.reached, self._me}.issuperset(
@@ -308,7 +314,7 @@ class SiteScope(Scope):
             missing=missing, nearest=self.order[1], unfit=now.degraded | unfit, lags=self.lags
         )
 
-    def _is_in_touch(self, now: Situation, members: Collection[NodeId]) -> bool:
+    def _is_in_touch(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Also require that a starting node has learned whether other sites keep hints for it."""
         if self.is_starting and self._is_linking(now):
             return False
@@ -317,7 +323,7 @@ class SiteScope(Scope):
             return False
         return not now.reached or super()._is_in_touch(now, members)
 
-    def _is_needed(self, now: Situation, members: Collection[NodeId]) -> bool:
+    def _is_needed(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether this node should return at once, because it is alone in its site or a peer is demoted.
 
         A site may have only two replicas of a key. A starting node is not needed, because another site serves

@@ -29,7 +29,7 @@ from sadik.node.background import wait_all
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.routing import Choice, Mode, Routes
+from sadik.node.coordinator.routing import Routes, RoutingInputs, RoutingMode
 from sadik.node.coordinator.waking import PROBE, TICK_NS, Waking
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.load import LoadMonitor
@@ -39,11 +39,11 @@ from sadik.node.takeover.absence import SLOW, SUSPECTED
 from sadik.node.takeover.agreement import Change, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.fitness import Fitness, Refill
-from sadik.node.takeover.messages import Terms, ToldView
+from sadik.node.takeover.messages import ReportedView, RoutingTerms
 from sadik.node.takeover.modes import BucketModes
 from sadik.node.takeover.reachability import distances_to_report
-from sadik.node.takeover.scopes import Scope, SiteScope, Situation
-from sadik.node.takeover.stand_ins import StandIns
+from sadik.node.takeover.scopes import NodeSituation, Scope, SiteScope
+from sadik.node.takeover.stand_ins import SiteFailover
 
 log = logging.getLogger("sadik.members")
 
@@ -63,7 +63,7 @@ _WINDOW_VIEWS: Final = 256
 _Scope = TypeVar("_Scope", bound=Scope)
 
 
-class _Held(NamedTuple):
+class _HeldCommand(NamedTuple):
     """Commands that wait for new routes, for a message from a silent node, or for their deadline."""
 
     resume: Callable[[], None]
@@ -118,20 +118,20 @@ class Takeover:
         self._site = self._open(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
         self._scopes: tuple[Scope, ...] = (self._cluster,)
         self._agreement = self._cluster.agreement
-        self.stand_ins = StandIns(
-            self._me, buckets, self._agreement.told, stored.get(MARKS), partial(store, MARKS)
+        self.stand_ins = SiteFailover(
+            self._me, buckets, self._agreement.reported, stored.get(MARKS), partial(store, MARKS)
         )
         self.on_stale: Listeners[[]] = Listeners()
-        self._told: ToldView | None = None
+        self._own_view: ReportedView | None = None
         self._overdue: list[NodeId] = []
         self._suspected: frozenset[NodeId] = frozenset()
-        self._held: list[_Held] = []
+        self._held: list[_HeldCommand] = []
         self._poller: asyncio.TimerHandle | None = None
         self._ticked_ns = self._first_link_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
-        self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
+        self._is_settled = self._is_updating = self._needs_update = self._is_stopped = False
         self._work = 0
-        links.take_view = self._on_told
+        links.take_view = self._on_peer_view
         self._health.on_change.subscribe(self._update)
         self.on_health: Listeners[[Collection[NodeId], Collection[NodeId]]] = Listeners()
         self.on_demoted: Listeners[[]] = Listeners()
@@ -141,11 +141,11 @@ class Takeover:
     def _open(self, kind: type[_Scope], stored: bytes | None, *, is_shared: bool) -> _Scope:
         """Make a scope from its stored epochs. This node starts demoted in one that it shares with others."""
         with reading("epochs"):
-            epochs = {} if stored is None else decoded(stored, Terms).epochs
+            epochs = {} if stored is None else decoded(stored, RoutingTerms).epochs
         view = self._view
         epochs = passing_over(epochs, [self._me] * (view.me >= 0 and is_shared))
-        terms = Terms(epochs, view.layout.mark, self._modes.digest)
-        choice = Choice(view, modes=self._modes.by_name)
+        terms = RoutingTerms(epochs, view.layout.mark, self._modes.digest)
+        choice = RoutingInputs(view, modes=self._modes.by_name)
         return kind(self._me, terms, choice, self._earlier, self._patience_ns, self._now_ns())
 
     def stop(self) -> None:
@@ -168,7 +168,7 @@ class Takeover:
         view, agreement, reasons = self._view, self._agreement, {}
         for node, is_up in zip(view.nodes, view.up, strict=True):
             if agreement.terms.is_passed_over(node):
-                reported = self._told if node == self._me else agreement.told.get(node)
+                reported = self._own_view if node == self._me else agreement.reported.get(node)
                 answer = reported.reason if reported is not None and node not in self._overdue else ""
                 reasons[node] = (answer or "it is not responding") if is_up else "it is down"
         return reasons
@@ -180,7 +180,7 @@ class Takeover:
 
     def hold(self, resume: Callable[[], None], deadline_ns: int, node: NodeId | None = None) -> None:
         """Call ``resume`` after a change of the routes, an answer of a silent ``node``, or the deadline."""
-        self._held.append(_Held(resume, deadline_ns, node))
+        self._held.append(_HeldCommand(resume, deadline_ns, node))
         self._poll_soon()
 
     async def next_routes(self, routes: Routes, deadline_ns: int) -> None:
@@ -194,7 +194,7 @@ class Takeover:
 
     def enable_stand_ins(self) -> None:
         self.stand_ins.is_enabled = True
-        self._batches.quorums.on_stand_in = self._on_stand_in
+        self._batches.quorums.on_failover_write = self._on_stand_in
         self._update()
 
     def _on_stand_in(self, name: bytes) -> None:
@@ -217,10 +217,10 @@ class Takeover:
         choice = self._site.agreement.choice
         if self._overdue or choice.topology.indirect or choice.missing:
             return set()
-        hinted = [view.hinted for view in self._agreement.told.values()]
+        hinted = [view.hinted for view in self._agreement.reported.values()]
         return {self._me, *self._others(are_up=True)}.difference(choice.unfit, self._hints.waiting, *hinted)
 
-    async def give_back(self, name: bytes, nodes: Collection[NodeId]) -> None:
+    async def finish_failback(self, name: bytes, nodes: Collection[NodeId]) -> None:
         """Remove this node's stale marks on nodes that have caught up, and wait until its peers know."""
         if name in self.stand_ins.marks:
             self.stand_ins.unmark(name, {*nodes}.difference(self._others(are_up=False)))
@@ -253,7 +253,7 @@ class Takeover:
 
     def before_drop(self, caches: Collection[bytes]) -> None:
         """Keep serving this site while only caches are refilled, because other sites may lack its writes."""
-        is_local = any(self._modes.by_name.get(name, Mode()).is_local for name in caches)
+        is_local = any(self._modes.by_name.get(name, RoutingMode()).is_local for name in caches)
         if self._fitness.refill is not Refill.ALL:
             self._fitness.refill = Refill.ALL if is_local else Refill.CACHES
         self._update()
@@ -265,28 +265,28 @@ class Takeover:
         is_any_demoted = any(
             scope.agreement.choice.passed_over or scope.is_passed_over for scope in self._scopes
         )
-        self._fitness.compare_speed(len(self._agreement.told))
+        self._fitness.compare_speed(len(self._agreement.reported))
         may_have_changed = (
-            self._is_stale
+            self._needs_update
             or self._fitness.is_slow
             or self._site.lags
-            or (self._told and not all(node in self._hints.waiting for node in self._told.hinted))
+            or (self._own_view and not all(node in self._hints.waiting for node in self._own_view.hinted))
             or self._batches.overload()
-            or (self._told and self._told.is_busy) != self._load.is_busy
+            or (self._own_view and self._own_view.is_busy) != self._load.is_busy
         )
         if is_any_demoted or overdue or self._overdue or not self._is_settled or may_have_changed:
             self._overdue = overdue
             self._update()
         self._links.flush_view()
         if self._overdue:
-            self._batches.quorums.unanswered.lose_needless(self._overdue, now_ns - self._timeout_ns // 5)
+            self._batches.quorums.unanswered.abandon_unneeded(self._overdue, now_ns - self._timeout_ns // 5)
 
     def _note_stall(self, now_ns: int) -> None:
         """Detect from a late tick that this process was paused, and restart its backoff."""
         if now_ns - self._ticked_ns > TICK_NS + self._patience_ns:
             self._woke_ns = now_ns
             for scope in self._scopes:
-                scope.absence.note_unwell(now_ns)
+                scope.absence.note_unhealthy(now_ns)
 
     def _poll_soon(self) -> None:
         if self._poller is None and not self._is_stopped:
@@ -308,49 +308,49 @@ class Takeover:
             self._poll_soon()
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
-        self._site.agreement.told.pop(node, None)
-        if self._agreement.told.pop(node, None) is not None:
+        self._site.agreement.reported.pop(node, None)
+        if self._agreement.reported.pop(node, None) is not None:
             self._update()
 
-    def _on_told(self, node: NodeId, payload: bytes) -> None:
+    def _on_peer_view(self, node: NodeId, payload: bytes) -> None:
         """Merge the view of another node. Raises ``ProtocolError``."""
         if node not in self._members.linked():
             return
-        view, before = decoded(payload, ToldView), self._agreement.told.get(node)
+        view, before = decoded(payload, ReportedView), self._agreement.reported.get(node)
         self._backdating.merge_fence(view.fence, view.changes)
         self._overdue = [peer for peer in self._overdue if peer != node]
         is_demoted = self._cluster.hear(node, view)
         is_demoted |= self._site.hear(node, view) and self._site in self._scopes
         if is_demoted:
             self._waking.probe()
-        has_new_metadata = before is not None and not view.terms.has_facts_of(before.terms)
-        if has_new_metadata and not view.terms.has_facts_of(self._agreement.terms):
+        has_new_metadata = before is not None and not view.terms.has_same_metadata(before.terms)
+        if has_new_metadata and not view.terms.has_same_metadata(self._agreement.terms):
             self._members.catch_up(node)
         if is_demoted or self._work <= _WINDOW_VIEWS:
             # Replies in the inbox may have arrived after a deferred view, and must not be delivered first.
-            self._update(is_told=not self._is_stale)
+            self._update(is_from_peer=not self._needs_update)
         else:
-            self._is_stale = True
+            self._needs_update = True
             self._peers.before_next_messages(self._update)
 
     # Computing the next view.
 
-    def _update(self, *, is_told: bool = False) -> None:
+    def _update(self, *, is_from_peer: bool = False) -> None:
         """Recompute the view and routes. A reentrant call only makes the running loop repeat."""
-        self._is_stale = True
+        self._needs_update = True
         if self._is_updating:
             return
         self._is_updating = True
         try:
-            while self._is_stale:
-                self._is_stale = False
+            while self._needs_update:
+                self._needs_update = False
                 self._peers.before_next_messages(None)
                 self._work += len(self._view.nodes)
-                self._step(is_told)
+                self._step(is_from_peer)
         finally:
             self._is_updating = False
 
-    def _step(self, is_told: bool) -> None:
+    def _step(self, is_from_peer: bool) -> None:
         self._earlier.look()
         now, routes, changes = self._situation(), self._batches.routes, []
         has_sites = len(now.view.site_names) > 1
@@ -364,7 +364,7 @@ class Takeover:
                 self._note_terms(scope, before, now)
         if has_sites:
             self.stand_ins.note_routes(self._site.agreement.choice)
-            self._batches.quorums.standing_in = self.stand_ins.unmarked
+            self._batches.quorums.failover_buckets = self.stand_ins.unmarked
         elif self.stand_ins.marks or self._site.lags:
             self._follow_marks(now)
         if any(change is not Change.NONE for change in changes):
@@ -372,22 +372,22 @@ class Takeover:
             self._earlier.look()
         for scope in self._scopes:
             scope.confirm_if_agreed(now)
-        views = self._agreement.told
+        views = self._agreement.reported
         self._load.busy_peers = [node for node, view in views.items() if view.is_busy]
         self._batches.touched.follow(
             [node for node in views if all(scope.agrees(node) for scope in self._scopes)], views
         )
-        self._tell(now)
+        self._report_view(now)
         self._publish(now)
         is_ahead = bool(self._batches.routes.disagreeing - routes.disagreeing)
         for scope, change in zip(self._scopes, changes, strict=True):
             if change is Change.DOUBT or is_ahead or scope.agreement.awaits_layout:
-                self._doubt(scope, is_told)
+                self._validate_updates(scope, is_from_peer)
         self._is_settled = self._earlier.is_empty and all(scope.is_settled for scope in self._scopes)
         if not self._earlier.is_empty:
             self._poll_soon()
 
-    def _follow_marks(self, now: Situation) -> None:
+    def _follow_marks(self, now: NodeSituation) -> None:
         """Apply the stale marks. A change of the bypassed nodes changes coordinators, like new terms."""
         site, before = self._site, self.stand_ins.bypassed
         site.lags = self.stand_ins.step(now, self._agreement.choice, is_starting=site.is_starting)
@@ -399,12 +399,12 @@ class Takeover:
         if self._me in self.stand_ins.all_marked():
             self.on_stale()
 
-    def _situation(self) -> Situation:
+    def _situation(self) -> NodeSituation:
         now_ns, up, slowest_ns = self._now_ns(), self._others(are_up=True), self._links.slowest_ns()
         linking_ns = self._timeout_ns + _LINK_ROUND_TRIPS * slowest_ns
         self._note_stall(now_ns)
-        is_hinted = any(self._me in view.hinted for view in self._agreement.told.values())
-        return Situation(
+        is_hinted = any(self._me in view.hinted for view in self._agreement.reported.values())
+        return NodeSituation(
             view=self._view,
             now_ns=now_ns,
             up=up,
@@ -417,7 +417,7 @@ class Takeover:
             linking_ns=linking_ns,
             grace_ns=self._patience_ns + 3 * slowest_ns,
             is_linking=bool(up) and now_ns - self._first_link_ns < linking_ns,
-            is_sure=now_ns - self._woke_ns > self._timeout_ns,
+            trusts_link_failures=now_ns - self._woke_ns > self._timeout_ns,
             own_reason=self._fitness.reason,
             is_behind=is_hinted or not (self.is_complete() and self.is_warm()),
             is_refilling=self._fitness.refill is Refill.ALL,
@@ -434,7 +434,7 @@ class Takeover:
             is_out[primaries[(primaries == view.me).any(axis=1)]].all(axis=1).any() for primaries in tables
         )
 
-    def _note_terms(self, scope: Scope, before: Terms, now: Situation) -> None:
+    def _note_terms(self, scope: Scope, before: RoutingTerms, now: NodeSituation) -> None:
         terms, is_site = scope.agreement.terms, scope is self._site
         # Both scopes have the same layout and buckets.
         if not is_site or terms.epochs != before.epochs:
@@ -443,7 +443,7 @@ class Takeover:
             return
         # The failure is safe to ignore, because a node whose disk accepts no writes acknowledges no update.
         with suppress(InvalidRequest, StorageError):
-            self._store(SITE_EPOCHS if is_site else EPOCHS, encode(Terms(terms.epochs, 0, 0)))
+            self._store(SITE_EPOCHS if is_site else EPOCHS, encode(RoutingTerms(terms.epochs, 0, 0)))
         where = " in its site" * is_site
         for node in terms.epochs:
             if terms.is_passed_over(node) != before.is_passed_over(node):
@@ -453,12 +453,12 @@ class Takeover:
             self._load.demotions.value += not is_site
             scope.absence.begin(now.own_reason or SUSPECTED, now.now_ns)
 
-    def _doubt(self, scope: Scope, is_told: bool) -> None:
+    def _validate_updates(self, scope: Scope, is_from_peer: bool) -> None:
         """Hold back and validate the updates that another coordinator may have missed (rule 3).
 
         If a peer's view caused this step, the replies that arrived before that view still count.
         """
-        if is_told:
+        if is_from_peer:
             self._peers.deliver()
             self._earlier.look()
         epoch, present = scope.agreement.terms.epochs.get(self._me, 0), self._batches.routes
@@ -482,7 +482,7 @@ class Takeover:
 
     def _degraded(self) -> frozenset[NodeId]:
         """Return the linked nodes, and this one, that accept no writes or are stopping."""
-        others = [node for node, view in self._agreement.told.items() if view.is_degraded]
+        others = [node for node, view in self._agreement.reported.items() if view.is_degraded]
         return frozenset(others + [self._me] * self._is_degraded)
 
     @property
@@ -492,12 +492,17 @@ class Takeover:
 
     # Reporting the view and publishing the routes.
 
-    def _tell(self, now: Situation) -> None:
-        cluster, site, views = self._cluster, self._site, self._agreement.told
+    def _report_view(self, now: NodeSituation) -> None:
+        cluster, site, views = self._cluster, self._site, self._agreement.reported
         reason = (now.own_reason or cluster.absence.reason) if cluster.is_passed_over else ""
-        if self._told is not None and self._told.reason and now.own_reason and self._told.is_degraded:
+        if (
+            self._own_view is not None
+            and self._own_view.reason
+            and now.own_reason
+            and self._own_view.is_degraded
+        ):
             # Keep the text, because a number in it may change at each check and cause needless views.
-            reason = self._told.reason
+            reason = self._own_view.reason
         terms = [scope.agreement.terms for scope in self._scopes]
         marked = self.stand_ins.all_marked() if site in self._scopes else set()
         hinted = [
@@ -505,7 +510,7 @@ class Takeover:
             for node in self._hints.waiting
             if node in marked or any(scope_terms.is_passed_over(node) for scope_terms in terms)
         ]
-        view = ToldView(
+        view = ReportedView(
             terms[0],
             self._earlier.is_empty,
             tuple(now.reached),
@@ -526,11 +531,11 @@ class Takeover:
             yielded=tuple(name for name, nodes in self.stand_ins.bypassed.items() if self._me in nodes),
             refills_caches=self._fitness.refill is Refill.CACHES,
         )
-        if view != self._told:
-            self._told = view
+        if view != self._own_view:
+            self._own_view = view
             self._links.tell_view(encode(view), is_lazy=self._work > _WINDOW_VIEWS)
 
-    def _publish(self, now: Situation) -> None:
+    def _publish(self, now: NodeSituation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""
         health, passed_over, degraded = self._health, self._agreement.choice.passed_over, self._degraded()
         site = self._routes_of(self._site, now, degraded, None) if self._site in self._scopes else None
@@ -546,9 +551,9 @@ class Takeover:
         self._report_health()
 
     def _routes_of(
-        self, scope: Scope, now: Situation, degraded: frozenset[NodeId], site: Routes | None
+        self, scope: Scope, now: NodeSituation, degraded: frozenset[NodeId], site: Routes | None
     ) -> Routes:
-        agreement, views = scope.agreement, self._agreement.told
+        agreement, views = scope.agreement, self._agreement.reported
         refilling = [node for node in now.reached if node in views and views[node].lacks_data]
         refilling += [self._me] * (self._fitness.refill is not Refill.NONE)
         unreached = {*now.view.nodes} - {*now.reached, self._me} if refilling else ()
@@ -582,7 +587,7 @@ class Takeover:
     def _report_health(self) -> None:
         agreement = self._agreement
         demoted = trusted = agreement.choice.passed_over
-        for node, view in agreement.told.items():
+        for node, view in agreement.reported.items():
             if trusted and node not in self._overdue:
                 trusted = trusted.intersection((node, *view.reached))
         suspected = demoted - trusted.difference(self._overdue)

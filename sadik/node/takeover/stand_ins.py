@@ -26,16 +26,16 @@ from sadik.errors import InvalidRequest, StorageError
 from sadik.ids import NodeId
 from sadik.members.persistence import reading
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.routing import Choice, Lag
-from sadik.node.takeover.messages import Marks, ToldView
-from sadik.node.takeover.scopes import Situation
+from sadik.node.coordinator.routing import Lag, RoutingInputs
+from sadik.node.takeover.messages import Marks, ReportedView
+from sadik.node.takeover.scopes import NodeSituation
 
 
 class _StoredMarks(Packed, frozen=True):
     marks: Marks
 
 
-class StandIns:
+class SiteFailover:
     """Holds this node's stale marks, and derives from them and the peers' marks which nodes to bypass.
 
     Args:
@@ -55,7 +55,7 @@ class StandIns:
         self,
         me: NodeId,
         buckets: BucketRegistry,
-        peer_views: Mapping[NodeId, ToldView],
+        peer_views: Mapping[NodeId, ReportedView],
         stored: bytes | None,
         store: Callable[[bytes], None],
     ) -> None:
@@ -64,8 +64,8 @@ class StandIns:
         self.is_enabled = False
         self.unmarked: dict[bytes, frozenset[NodeId]] = {}
         self.bypassed: dict[bytes, frozenset[NodeId]] = {}
-        self._me, self._buckets, self._told, self._store = me, buckets, peer_views, store
-        self._routed_by: tuple[Choice, Marks, bool] | None = None
+        self._me, self._buckets, self._peer_views, self._store = me, buckets, peer_views, store
+        self._routed_by: tuple[RoutingInputs, Marks, bool] | None = None
         self._availability: object = None
         self.has_run_anti_entropy = False
         self.on_change: Listeners[[]] = Listeners()
@@ -73,12 +73,15 @@ class StandIns:
     @property
     def _has_old_peer(self) -> bool:
         """Whether a peer ignores marks (before 0.6.0). Commands would be forwarded in circles then."""
-        return any(view.marks is None for view in self._told.values())
+        return any(view.marks is None for view in self._peer_views.values())
 
     def by_bucket(self) -> dict[bytes, dict[NodeId, tuple[NodeId, ...]]]:
         """Return the marks of this node and its peers, by bucket and by the node that holds them."""
         by_bucket: dict[bytes, dict[NodeId, tuple[NodeId, ...]]] = {}
-        for node, marks in (self._me, self.marks), *((node, view.marks) for node, view in self._told.items()):
+        for node, marks in (
+            (self._me, self.marks),
+            *((node, view.marks) for node, view in self._peer_views.items()),
+        ):
             for name, stale in (marks or {}).items():
                 by_bucket.setdefault(name, {})[node] = stale
         return by_bucket
@@ -100,7 +103,7 @@ class StandIns:
             with suppress(InvalidRequest, StorageError):
                 self._store(encode(_StoredMarks(marks)))
 
-    def note_routes(self, choice: Choice) -> None:
+    def note_routes(self, choice: RoutingInputs) -> None:
         """Compute ``unmarked``: the primaries that the site's current routes skip, and that have no mark."""
         view, unlinked = choice.view, choice.missing | choice.topology.indirect
         availability = view.layout.mark, view.up, unlinked, choice.unfit, choice.modes
@@ -119,7 +122,7 @@ class StandIns:
             if nodes := skipped[rule].difference(self.marks.get(name, ())):
                 self.unmarked[name] = nodes
 
-    def step(self, now: Situation, cluster: Choice, *, is_starting: bool) -> dict[bytes, Lag]:
+    def step(self, now: NodeSituation, cluster: RoutingInputs, *, is_starting: bool) -> dict[bytes, Lag]:
         """Update ``bypassed``, and return a ``Lag`` for each bucket whose stale replicas may be running.
 
         Args:
@@ -127,7 +130,7 @@ class StandIns:
         """
         before, self.bypassed, lags = self.bypassed, {}, {}
         # A peer's view may arrive before the peer counts as up, and the topology then omits its side.
-        is_meshed = not cluster.topology.broken and self._told.keys().isdisjoint(now.down)
+        is_meshed = not cluster.topology.broken and self._peer_views.keys().isdisjoint(now.down)
         running = {self._me, *now.up, *cluster.topology.indirect}
         for name, holders in self.by_bucket().items():
             mode = now.modes.get(name)
@@ -140,21 +143,25 @@ class StandIns:
             self.mark(name, stale.intersection(self.unmarked.get(name, ())))
             # The stale side may have served clients too. It yields once the fallback site can read those
             # writes, that is, once all running nodes are linked.
-            if is_starting or not now.is_sure or (mode.home and is_meshed):
+            if is_starting or not now.trusts_link_failures or (mode.home and is_meshed):
                 bypassed = stale
             else:
                 kept = {*before.get(name, ()), *self.marks.get(name, ())}
                 bypassed = stale & (kept if mode.home else kept | (stale - {self._me}))
             self.bypassed[name] = bypassed
             if is_starting or now.is_linking or not running.isdisjoint(stale):
-                rivals = [self._told[node] for node in now.reached if node in bypassed and node in self._told]
+                rivals = [
+                    self._peer_views[node]
+                    for node in now.reached
+                    if node in bypassed and node in self._peer_views
+                ]
                 have_yielded = all(name in view.yielded and view.is_drained for view in rivals)
                 voters = frozenset([self._me, *now.reached]) - now.degraded
                 lags[name] = Lag(stale, bypassed, voters, bool(mode.home) and is_meshed and not have_yielded)
         return lags
 
     def _stale(
-        self, now: Situation, holders: Mapping[NodeId, Collection[NodeId]], *, has_home: bool
+        self, now: NodeSituation, holders: Mapping[NodeId, Collection[NodeId]], *, has_home: bool
     ) -> frozenset[NodeId]:
         """Return the marked nodes of a bucket that affect this node's routes.
 

@@ -6,7 +6,7 @@ from sadik.sim.checkers.oracle import Oracle, Violation, missed, name, names
 from sadik.sim.history import Operation, Phase, StoredSet
 
 
-def replicas_become_equal(oracle: Oracle) -> list[Violation]:
+def replicas_converge(oracle: Oracle) -> list[Violation]:
     """C1: all live primaries of a key are equal within ``converge_within_ms`` after the last fault.
 
     They have the same dots, values, tombstones, expiries and Merkle roots. Obsolete clock entries and expired
@@ -53,7 +53,7 @@ def _describe_content(content: tuple[object, ...]) -> str:
     return "unreadable" if not content[0] else f"{len(content) - 1} values"
 
 
-def the_core_works(oracle: Oracle) -> list[Violation]:
+def surviving_nodes_serve(oracle: Oracle) -> list[Violation]:
     """C2: the surviving nodes serve reads and writes within ``answer_within_ms``.
 
     In the ``core`` phase of a run only some nodes are up, called the *core*. They are healthy, and include a
@@ -113,7 +113,7 @@ def _check_core_read(oracle: Oracle, phase: Phase, read: Operation) -> list[Viol
     return [Violation("C2", f"{name(read)} of the core does not show {names(lost)}", numbers, read.key)]
 
 
-def trees_are_those_of_the_data(oracle: Oracle) -> list[Violation]:
+def merkle_trees_match_the_data(oracle: Oracle) -> list[Violation]:
     """C3: each incrementally updated Merkle root equals the root that is rebuilt from the data.
 
     Otherwise anti-entropy would miss differences, or find the same ones forever.

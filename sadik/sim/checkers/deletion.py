@@ -10,7 +10,7 @@ from sadik.sim.checkers.quorum import is_strict
 from sadik.sim.history import Flush, Operation
 
 
-def nothing_rises_again(oracle: Oracle) -> list[Violation]:
+def deleted_values_stay_deleted(oracle: Oracle) -> list[Violation]:
     """T1: after convergence, no read and no replica shows a value that an acknowledged delete covered.
 
     Reads before convergence may return it (Q2). Like a write in D2, a delete is exempt if faults may have
@@ -62,7 +62,7 @@ def _final_views(
             yield f"{node} at the end", key_history.mask_of(stored), ()
 
 
-def what_is_flushed_stays_hidden(oracle: Oracle) -> list[Violation]:
+def flushed_writes_stay_hidden(oracle: Oracle) -> list[Violation]:
     """T5: a write that ended before an acknowledged FLUSHDB began stays hidden.
 
     This holds after convergence, and immediately if there has been no fault. A flush is exempt if the node
@@ -109,7 +109,7 @@ def _report_flushed(key_history: KeyHistory, shown: int, flush: Flush, where: st
         yield Violation("T5", text, (write.number,), key_history.key)
 
 
-def expiry_keeps_its_time(oracle: Oracle) -> list[Violation]:
+def values_expire_on_time(oracle: Oracle) -> list[Violation]:
     """T4: a value keeps the expiry that its client asked for, and no read shows it afterwards.
 
     Both hold within the clock skew. The stored values at the end are checked too, unless the key had an
@@ -159,7 +159,7 @@ def expiry_keeps_its_time(oracle: Oracle) -> list[Violation]:
     return violations
 
 
-def nothing_hidden_comes_into_sight(oracle: Oracle) -> list[Violation]:
+def hidden_siblings_stay_hidden(oracle: Oracle) -> list[Violation]:
     """T6: a version set with live values also holds the value or tombstone of its newest dot.
 
     A tombstone or an expired value hides older siblings from GET, so it must stay as long as they do.

@@ -16,7 +16,7 @@ DISK_FULL_ERRORS: Final = ("OOM", "StorageFull")
 """The words in a reply that mean a full disk: the error code, and the name of the exception."""
 
 
-def rot_is_not_served(oracle: Oracle) -> list[Violation]:
+def corrupt_data_is_not_served(oracle: Oracle) -> list[Violation]:
     """S4: no reply and no version set has a damaged value, and at the end every record is readable.
 
     The engine's tests check that every flipped bit is noticed, and that later records survive. D2 checks for
@@ -62,7 +62,7 @@ def errors_are_not_absence(oracle: Oracle) -> list[Violation]:
         few = len(nodes) <= oracle.n - (stale.write.w or min(oracle.setup.w, oracle.n))
         if nodes and few and is_strict(oracle, stale.write, stale.read, despite=READ_FAULTS):
             since_ms = min(fault.start_ms for fault in faults)
-            if _was_asked_before(oracle, stale.write, stale.read, since_ms) or _was_mended(
+            if _had_other_request(oracle, stale.write, stale.read, since_ms) or _was_repaired(
                 oracle, stale, nodes
             ):
                 continue
@@ -73,7 +73,7 @@ def errors_are_not_absence(oracle: Oracle) -> list[Violation]:
     return violations
 
 
-def _was_asked_before(oracle: Oracle, write: Operation, read: Operation, since_ms: float) -> bool:
+def _had_other_request(oracle: Oracle, write: Operation, read: Operation, since_ms: float) -> bool:
     """Whether another request for the key may have reached nodes from ``since_ms`` to the read's end."""
     return any(
         operation.key == read.key
@@ -84,7 +84,7 @@ def _was_asked_before(oracle: Oracle, write: Operation, read: Operation, since_m
     )
 
 
-def _was_mended(oracle: Oracle, stale: StaleRead, nodes: Sequence[str]) -> bool:
+def _was_repaired(oracle: Oracle, stale: StaleRead, nodes: Sequence[str]) -> bool:
     """Whether one of ``nodes`` is known to have replaced its record between the write and the read."""
     return any(
         mended.key == stale.read.key

@@ -64,10 +64,10 @@ class KeyHistory:
         writes: All writes, sorted by start. Refused ones take no part in the order.
         bit: The position in ``writes`` for each operation number.
         reads: The successful reads, sorted by start.
-        below, maybe_below: For each write, the mask of the writes that it certainly, or perhaps, replaces.
+        below, maybe_replaces: For each write, the mask of the writes that it certainly, or perhaps, replaces.
         done, refused, deletes: Masks of writes. ``deletes`` leaves out refused deletes.
         rewritten: Whether an EXPIRE may have stored a value again under a new dot.
-        looks: The successful updates with a known base, which count as reads too.
+        update_reads: The successful updates with a known base, which count as reads too.
         shown: By operation number, the mask of the writes that a read returned, or that an update read.
         dots: The dots of each write; empty if unknown.
 
@@ -117,21 +117,21 @@ class KeyHistory:
                 self._expire_writes.append(index)
             elif write.kind == "update":
                 self._updates.append(index)
-        self.looks = [
+        self.update_reads = [
             write
             for write in self.writes
             if write.builds and write.outcome == "done" and write.base is not None
         ]
         self.shown = {read.number: self.mask(read.values) for read in self.reads}
-        self.shown |= {update.number: self._base_bit(update) for update in self.looks}
+        self.shown |= {update.number: self._base_bit(update) for update in self.update_reads}
         self.dots = [self._dots(write) for write in self.writes]
         certain, perhaps = self._edges(operations)
         self.below = _transitive_closure(certain)
         for index in (*self._updates, *self._expire_writes):
             perhaps[index] = self._possible_siblings(index)
-        self.maybe_below = self.below
+        self.maybe_replaces = self.below
         if any(perhaps):
-            self.maybe_below = _transitive_closure(
+            self.maybe_replaces = _transitive_closure(
                 [sure | possible for sure, possible in zip(certain, perhaps, strict=True)]
             )
 
@@ -174,7 +174,7 @@ class KeyHistory:
             accounted |= self._rewriting_expires(shown, at_ms)
         mask = accounted
         for index in bits(accounted):
-            mask |= self.maybe_below[index]
+            mask |= self.maybe_replaces[index]
         return mask
 
     def gone(self, at_ms: float) -> int:

@@ -45,7 +45,7 @@ def nothing_is_lost(oracle: Oracle) -> list[Violation]:
     ]
 
 
-def no_tombstone_outlives_its_turn(oracle: Oracle) -> list[Violation]:
+def old_deletes_spare_later_writes(oracle: Oracle) -> list[Violation]:
     """T2: an older delete does not erase a later write.
 
     This reports those losses of D2 that a delete may have caused.
@@ -62,7 +62,7 @@ def no_tombstone_outlives_its_turn(oracle: Oracle) -> list[Violation]:
     return violations
 
 
-def verdicts_are_true(oracle: Oracle) -> list[Violation]:
+def refused_writes_are_invisible(oracle: Oracle) -> list[Violation]:
     """D3: no read and no stored version set shows a refused write.
 
     D2 checks acknowledged writes. A write with an unknown outcome may be present or absent.

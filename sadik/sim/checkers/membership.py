@@ -47,7 +47,7 @@ def the_layout_is_agreed(oracle: Oracle) -> list[Violation]:
     return [Violation("M1", text) for text in errors]
 
 
-def failures_are_told_from_health(oracle: Oracle) -> list[Violation]:
+def failure_detector_is_accurate(oracle: Oracle) -> list[Violation]:
     """M2: the failure detector suspects dead nodes, and spares healthy ones.
 
     All healthy nodes suspect a node that is down for longer than ``detect_within_ms``. Nodes without a fault
@@ -172,7 +172,7 @@ def _is_healthy(oracle: Oracle, node: str, start_ms: float, end_ms: float) -> bo
     return covered and not _has_fault(oracle, {node}, start_ms, end_ms)
 
 
-def nobody_comes_back_older(oracle: Oracle) -> list[Violation]:
+def membership_never_regresses(oracle: Oracle) -> list[Violation]:
     """M3: a removed node never becomes a member again, and no known incarnation decreases.
 
     A decrease is allowed if the disk of either node was replaced, or the observer's disk lost data. Nodes do
@@ -213,7 +213,7 @@ def _hits_between(fault: Fault, node: str, start_ms: float, end_ms: float) -> bo
     return node in fault.nodes and fault.start_ms <= end_ms and fault.until_ms >= start_ms
 
 
-def names_are_unique(oracle: Oracle) -> list[Violation]:
+def actors_and_members_are_unique(oracle: Oracle) -> list[Violation]:
     """M4: no two runs (process lifetimes) share an actor, and no node is a member twice at once."""
     violations: list[Violation] = []
     actors: dict[int, Run] = {}
@@ -233,7 +233,7 @@ def names_are_unique(oracle: Oracle) -> list[Violation]:
     return violations
 
 
-def layouts_come_to_rest(oracle: Oracle) -> list[Violation]:
+def layout_changes_complete(oracle: Oracle) -> list[Violation]:
     """M5: at the end each node has one settled layout, at least as new as every acknowledged commit."""
     end = oracle.history.end
     violations: list[Violation] = []
@@ -249,7 +249,7 @@ def layouts_come_to_rest(oracle: Oracle) -> list[Violation]:
     return violations
 
 
-def nodes_hold_their_own(oracle: Oracle) -> list[Violation]:
+def nodes_hold_only_assigned_keys(oracle: Oracle) -> list[Violation]:
     """M6: at the end a node holds only the keys of which it is a primary."""
     return [
         Violation("M6", f"{node} holds {key!r}, of which it is no primary", (), key)

@@ -142,12 +142,12 @@ class Oracle:
             return []
         return [
             owners[key]
-            for since_ms, until_ms, owners in self._placements
+            for since_ms, until_ms, owners in self._layout_periods
             if since_ms <= end_ms and (until_ms < 0 or until_ms >= start_ms) and key in owners
         ] or [self.owners[key]]
 
     @cached_property
-    def _placements(self) -> list[tuple[float, float, dict[bytes, tuple[str, ...]]]]:
+    def _layout_periods(self) -> list[tuple[float, float, dict[bytes, tuple[str, ...]]]]:
         end = self.history.end
         placements = [] if end is None else end.placements
         return [(placement.start_ms, placement.end_ms, dict(placement.owners)) for placement in placements]
@@ -155,7 +155,7 @@ class Oracle:
     @property
     def moves(self) -> bool:
         """Whether rebalancing may have happened: the run had more than one layout."""
-        return len(self._placements) > 1
+        return len(self._layout_periods) > 1
 
     @cached_property
     def held(self) -> dict[str, dict[bytes, StoredSet]]:
@@ -208,7 +208,7 @@ class Oracle:
                 if write.outcome == "done" and write.kind != "expire" and not write.deletes
             )
             before, upto = 0, 0
-            for read in sorted([*key_history.reads, *key_history.looks], key=start_order):
+            for read in sorted([*key_history.reads, *key_history.update_reads], key=start_order):
                 while upto < len(acked) and acked[upto][0] < read.start_ms:
                     before |= acked[upto][1]
                     upto += 1

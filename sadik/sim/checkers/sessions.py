@@ -51,7 +51,7 @@ def sessions_keep_their_promises(oracle: Oracle) -> list[Violation]:
         key_history = oracle.stories[request.key]
         state = states.setdefault((request.session, request.key), _SessionState())
         if state.after_ms <= request.start_ms:
-            judge = _judge_write if request.writes else _judge_read
+            judge = _check_write if request.writes else _check_read
             violations += [
                 Violation(invariant, text, tuple(numbers), request.key)
                 for invariant, text, *numbers in judge(key_history, state, request, single_node)
@@ -75,7 +75,7 @@ def _advance(key_history: KeyHistory, state: _SessionState, operation: Operation
         state.write = operation
 
 
-def _judge_read(
+def _check_read(
     key_history: KeyHistory, state: _SessionState, read: Operation, single_node: bool
 ) -> Iterator[tuple[str, str, int, int]]:
     if read.outcome != "done" or read.newest_only:
@@ -111,13 +111,13 @@ def _covered_by_context(key_history: KeyHistory, mask: int, write: Operation) ->
     return covered
 
 
-def _judge_write(
+def _check_write(
     key_history: KeyHistory, state: _SessionState, write: Operation, single_node: bool
 ) -> Iterator[tuple[str, str, int, int]]:
     # The session guarantees nothing for a context that the caller chose.
     if write.context_of >= 0 or write.blind or write.outcome == "refused":
         return
-    below = key_history.maybe_below[key_history.bit[write.number]] | _covered_by_context(
+    below = key_history.maybe_replaces[key_history.bit[write.number]] | _covered_by_context(
         key_history, state.written | state.seen, write
     )
     below |= key_history.flushed(write.start_ms) | state.excused

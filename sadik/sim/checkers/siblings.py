@@ -5,7 +5,7 @@ from __future__ import annotations
 from sadik.sim.checkers.oracle import Oracle, Violation, name, names, why_not_written
 
 
-def siblings_are_exact(oracle: Oracle) -> list[Violation]:
+def siblings_are_concurrent(oracle: Oracle) -> list[Violation]:
     """D4: no read and no stored set shows a value twice, or beside a write that replaced it.
 
     Retried writes and keys with an EXPIRE are skipped, because a value may have several dots there. D2 checks
@@ -57,7 +57,7 @@ def _duplicate_values(oracle: Oracle, key: bytes, values: list[bytes], where: st
     return violations
 
 
-def nothing_is_made_up(oracle: Oracle) -> list[Violation]:
+def values_come_from_clients(oracle: Oracle) -> list[Violation]:
     """D5: every value that a read returns or a node holds is intact, and was written to that key."""
     violations: list[Violation] = []
     for key_history in oracle.stories.values():

@@ -52,7 +52,7 @@ class _ElementHistory:
                 cancelling.append(remove)
         return any(map(oracle.must_survive, cancelling))
 
-    def is_there(self, add: TypedRequest) -> bool:
+    def must_be_visible(self, add: TypedRequest) -> bool:
         """Whether an add surely counts."""
         oracle = self._oracle
         return (
@@ -79,7 +79,7 @@ def counters_add_up(oracle: Oracle) -> list[Violation]:
         sure: list[TypedRequest] = []
         if oracle.is_final(read):
             adds = [add for add in adds if not element.is_gone(add)]
-            sure = [add for add in adds if element.is_there(add)]
+            sure = [add for add in adds if element.must_be_visible(add)]
         least = sum(int(add.value) for add in sure)
         sums = {0}
         for add in adds:
@@ -92,7 +92,7 @@ def counters_add_up(oracle: Oracle) -> list[Violation]:
     return violations
 
 
-def removes_end_what_they_saw(oracle: Oracle) -> list[Violation]:
+def removes_cancel_observed_adds(oracle: Oracle) -> list[Violation]:
     """E2: a remove takes away exactly the adds that it has seen.
 
     At the end an element exists, with its newest value, if no remove saw one of its acknowledged adds.
@@ -102,7 +102,7 @@ def removes_end_what_they_saw(oracle: Oracle) -> list[Violation]:
         if element.adds_up or not oracle.is_final(read):
             continue
         shown = dict(read.shown).get(name)
-        visible = [add for add in element.adds if element.is_there(add)]
+        visible = [add for add in element.adds if element.must_be_visible(add)]
         wrong = ""
         if shown is None:
             if visible:
@@ -151,7 +151,7 @@ def refused_adds_are_not_shown(oracle: Oracle) -> list[Violation]:
     return violations
 
 
-def answers_tell_adds_apart(oracle: Oracle) -> list[Violation]:
+def add_replies_are_serializable(oracle: Oracle) -> list[Violation]:
     """E5: without faults, the replies to the adds of one element fit a serial order.
 
     Each sum is the previous sum plus one amount, and only one client is told that an element is new.

@@ -158,7 +158,7 @@ class SimClient:
                 await self._set(step, keys)
             case "del":
                 operation = self._begin_operation(keys[0], "blind_delete", step.node)
-                self._finish_if_there(operation, await self._send(step.node, [b"DEL", keys[0]]))
+                self._finish_if_key_existed(operation, await self._send(step.node, [b"DEL", keys[0]]))
             case "expire":
                 await self._expire(step, keys[0])
             case "extend" | "getset" | "setnx":
@@ -238,7 +238,7 @@ class SimClient:
         operation = self._begin_operation(key, "expire", step.node)
         operation.ttl_ms = step.ttl_ms
         reply = await self._send(step.node, [b"PEXPIRE", key, b"%d" % step.ttl_ms])
-        self._finish_if_there(operation, reply)
+        self._finish_if_key_existed(operation, reply)
 
     async def _update(self, step: Step, key: bytes) -> None:
         """Send an update: GETSET, SETNX, SETRANGE or APPEND.
@@ -357,7 +357,7 @@ class SimClient:
             self._last_with_context[operation.key] = operation
         self._journal.close(operation)
 
-    def _finish_if_there(self, operation: Operation, reply: object) -> None:
+    def _finish_if_key_existed(self, operation: Operation, reply: object) -> None:
         """Finish a DEL or PEXPIRE. The reply 0 means no such key, so it is recorded as an empty read."""
         if reply != 0:
             self._finish(operation, reply)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from sadik.client.answers import MAYBE_APPLIED, Sibling
-from sadik.client.connection import Connection, Greeting, Lost, NotReached
+from sadik.client.connection import Connection, Handshake, Lost, NotReached
 from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply
 from sadik.errors import InvalidRequest
@@ -23,7 +23,7 @@ class Connections(dict[Address, Connection]):
 
     def __init__(self, bucket: bytes) -> None:
         super().__init__()
-        self._greeting = Greeting(bucket, None)
+        self._greeting = Handshake(bucket, None)
 
     def is_open(self, address: Address) -> bool:
         return address in self and not self[address].closed

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sadik.client.cluster import Cluster, Operation
-from sadik.client.connection import Greeting, Lost
+from sadik.client.connection import Handshake, Lost
 from sadik.client.limits import Limits
 from sadik.client.pool import Pool
 from sadik.client.replies import encode
@@ -17,7 +17,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.settings import Address
 from sadik.sim.policy import Policy, overrides
 
-_FAR_S: Final = 0.01
+_REMOTE_RTT_S: Final = 0.01
 """Above this RTT, opening connections on demand would distort the latencies of a short run."""
 
 
@@ -47,7 +47,7 @@ class RoutedClient(Cluster):
         nodes: Mapping[str, str],
         policy: Policy | None,
     ) -> None:
-        super().__init__(seeds, Greeting(bucket, None), Limits(), entropy)
+        super().__init__(seeds, Handshake(bucket, None), Limits(), entropy)
         self._nodes, self._policy = nodes, policy or Policy()
         self._connecting: asyncio.Future[Lost | None] | None = None
 
@@ -68,7 +68,7 @@ class RoutedClient(Cluster):
     async def _warm_up(self, pool: Pool) -> None:
         """Give a pool the latency estimate and the connections that it has in a long-running client."""
         await pool.exchange([encode([b"PING"])], until=self.deadline(None), writes=False)
-        if pool.latency_s > _FAR_S:
+        if pool.latency_s > _REMOTE_RTT_S:
             missing = range(self.limits.connections_max - pool.connections)
             await asyncio.gather(*(pool._open(pool.connections + 1) for _ in missing), return_exceptions=True)
 

@@ -112,7 +112,7 @@ class ExactBucketChecks:
             await self._cluster.wait_for([work := self._spawn(client, read())], "keys are read", 60)
             work.result()
 
-    async def until_at_rest(self) -> None:
+    async def wait_until_converged(self) -> None:
         """Wait until all replicas follow their leaders, and have the same records."""
         loop = self._cluster.loop
         until_s = loop.now_s + SETTLE_WITHIN_S

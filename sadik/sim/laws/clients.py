@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from sadik.client.connection import Connection, Greeting, Lost, NotReached
+from sadik.client.connection import Connection, Handshake, Lost, NotReached
 from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, encode
 from sadik.errors import InvalidRequest
@@ -80,7 +80,7 @@ class Client:
     ) -> None:
         self._trial, self._rng, self._on_push, self._on_closed = trial, rng, on_push, on_closed
         user, secret = (login[0].encode(), login[1].encode()) if login else (b"default", trial.secret)
-        self._greeting = Greeting(bucket.encode(), secret, user=user)
+        self._greeting = Handshake(bucket.encode(), secret, user=user)
         self._limits = Limits(connect_timeout_ms=round(500 * trial.plan.beat_s))
         self.preferred_node = ""
         self.timeout_s = 0.0

@@ -42,7 +42,7 @@ _LAST_ACT_SHARE: Final = 0.1
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _COLD_READS_MS: Final = (0, 0, 0, 0, 0, 0, 1, 10)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
-_FORGETTING_S: Final = 200.0
+_TOMBSTONE_PURGE_S: Final = 200.0
 """Nodes with the default intervals purge a tombstone within this time."""
 _PROTOCOLS: Final = {
     "takeover": 3,
@@ -99,7 +99,7 @@ def draw_trial(seed: int) -> TrialPlan:
         link_ms=rng.choice(_LINKS_MS),
         skew_ms=rng.choice(_SKEWS_MS),
         pages=rng.getrandbits(30) if rng.random() < 0.6 else 0,
-        aftermath_s=_FORGETTING_S if waits_long else 2.0,
+        aftermath_s=_TOMBSTONE_PURGE_S if waits_long else 2.0,
         cold_read_ms=random.Random(f"page cache {seed}").choice(_COLD_READS_MS),
         has_backpressure=random.Random(f"backpressure {seed}").random() < _BACKPRESSURE_SHARE,
     )

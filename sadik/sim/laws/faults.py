@@ -44,13 +44,13 @@ class Faults:
         self.operator = Operator(trial)
         self._trial, self._machines = trial, machines
         self._outages = Outages(trial)
-        self._outages.judge_sites()
+        self._outages.check_local_quorums()
         self._busy: set[str] = set()
-        self._hurt: set[str] = set()
+        self._damaged_disks: set[str] = set()
         """The nodes that had a disk fault, and so have a legitimate reason to exit."""
-        self._loser = ""
+        self._node_with_loss = ""
         """The node that may have lost data since the last repair."""
-        self._harms: list[str] = []
+        self._disruptive_acts: list[str] = []
         """The acts since the last recovery that may make a replica unavailable."""
         self._size = trial.plan.nodes
         """The layout has at least this many nodes, or ``REPLICAS`` if that is less."""
@@ -66,10 +66,10 @@ class Faults:
                 failure = self._machines.failure(name)
                 self._trial.note(f"{name} has ended by itself: {failure}")
                 # Corruption from an earlier episode may show only at the next start.
-                is_corrupt = name in self._hurt and failure.startswith(CorruptRecord.__name__)
-                if name == self._loser or (is_corrupt and self._may_lose(name)):
+                is_corrupt = name in self._damaged_disks and failure.startswith(CorruptRecord.__name__)
+                if name == self._node_with_loss or (is_corrupt and self._may_lose(name)):
                     self._wipe(name)
-                elif name not in self._hurt:
+                elif name not in self._damaged_disks:
                     self._trial.report(Law.NO_BUG, f"{name} has ended by itself: {failure}")
                 self._machines.start(name)
 
@@ -79,11 +79,11 @@ class Faults:
         return [name for name in self._trial.ports if name not in self._busy]
 
     @asynccontextmanager
-    async def _holding(self, *names: str, option: str = "") -> AsyncIterator[None]:
+    async def _reserving(self, *names: str, option: str = "") -> AsyncIterator[None]:
         """Reserve some nodes, so that no other act touches them. Afterwards start those that are down."""
         self._busy.update(names)
         self._trial.note(f"strikes {', '.join(names)}")
-        with self._outages.during([path for name in names for path in self._around(name)]):
+        with self._outages.during([path for name in names for path in self._paths_of(name)]):
             yield
         for name in names:
             if name in self._trial.ports and not self._machines.is_running(name):
@@ -100,13 +100,13 @@ class Faults:
 
     def _may_lose(self, name: str) -> bool:
         """Whether a node may lose data now. If so, no other may until the cluster is repaired."""
-        if not name or self._loser not in ("", name) or self._size < REPLICAS:
+        if not name or self._node_with_loss not in ("", name) or self._size < REPLICAS:
             return False
         if has_lone_copies(self._trial):
             return False
-        self._loser = name
+        self._node_with_loss = name
         # If a wipe is the only fault, reads ask an additional replica, and so miss no write.
-        if self._outages.has_fallbacks or self._harms not in (["wipe"], ["wipe_founder"]):
+        if self._outages.has_fallbacks or self._disruptive_acts not in (["wipe"], ["wipe_founder"]):
             self._outages.note_loss()
         return True
 
@@ -115,14 +115,14 @@ class Faults:
         if self._snapshot is not None and self._snapshot[0] == name:
             self._snapshot = None
 
-    async def _a_while(self, rng: random.Random) -> None:
+    async def _wait_a_while(self, rng: random.Random) -> None:
         """Wait for a random time, either shorter or much longer than failure detection takes."""
         await self._trial.wait(rng.choice((0.3, 1.5, 4)) * rng.uniform(0.1, 1))
 
-    async def _past_timeouts(self, rng: random.Random) -> None:
+    async def _wait_past_timeouts(self, rng: random.Random) -> None:
         """Wait until links and clients time out, and keep the clients busy meanwhile."""
         for _ in range(rng.randint(1, 3)):
-            self._trial.stir()
+            self._trial.wake_clients()
             await self._trial.wait(rng.uniform(0.8, 1.6))
 
     async def _terminate(self, name: str) -> None:
@@ -155,7 +155,7 @@ class Faults:
         for path in paths:
             self._machines.delay(*path, self._trial.plan.delay_ms(*path))
 
-    def _around(self, name: str) -> list[Path]:
+    def _paths_of(self, name: str) -> list[Path]:
         return [path for path in permutations(self._machines.names, 2) if name in path]
 
     # Faults of machines.
@@ -163,9 +163,9 @@ class Faults:
     async def kill(self, rng: random.Random, target: str = "") -> bool:
         """Kill a node."""
         if name := target or self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 self._machines.kill(name)
-                await self._a_while(rng)
+                await self._wait_a_while(rng)
         return bool(name)
 
     async def kill_all(self, rng: random.Random) -> None:
@@ -175,10 +175,10 @@ class Faults:
     async def pause(self, rng: random.Random, target: str = "") -> bool:
         """Freeze a node."""
         if name := target or self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 self._machines.pause(name, True)
                 self._trial.paused[name].open(self._trial.now_ms())
-                await (self._a_while if rng.random() < 0.3 else self._past_timeouts)(rng)
+                await (self._wait_a_while if rng.random() < 0.3 else self._wait_past_timeouts)(rng)
                 self._trial.paused[name].close(self._trial.now_ms())
                 self._machines.pause(name, False)
         return bool(name)
@@ -186,7 +186,7 @@ class Faults:
     async def cpu_quota(self, rng: random.Random) -> bool:
         """Let a node run for 20 ms of every 100, like a container at its CPU quota."""
         if name := self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 await self._starve(name, rng.randint(15, 35))
         return bool(name)
 
@@ -196,13 +196,13 @@ class Faults:
         Simulated work takes no time, so pauses and delayed messages model the CPU load.
         """
         if name := self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 # A node that is not busy yet would mistake the delay for network latency, and admit more
                 # requests.
                 await self._starve(name, 5)
-                with self._delayed(self._around(name), rng.randint(250, 500)):
+                with self._delayed(self._paths_of(name), rng.randint(250, 500)):
                     self._trial.overloaded = name
-                    self._trial.stir()
+                    self._trial.wake_clients()
                     await self._starve(name, rng.randint(40, 60))
                     self._trial.overloaded = ""
         return bool(name)
@@ -219,9 +219,9 @@ class Faults:
         name = target or self._victim(rng)
         if not (name and (self._trial.plan.syncs_always or self._may_lose(name))):
             return False
-        async with self._holding(name):
+        async with self._reserving(name):
             self._machines.cut_power(name, rng)
-            await self._a_while(rng)
+            await self._wait_a_while(rng)
         return True
 
     async def disk_fault(self, rng: random.Random, target: str = "") -> bool:
@@ -229,8 +229,8 @@ class Faults:
         name, kind = target or self._victim(rng), rng.choice(sorted(self._machines.disk_faults))
         if not name or (kind in _LOSING_FAULTS and not self._may_lose(name)):
             return False
-        self._hurt.add(name)
-        async with self._holding(name):
+        self._damaged_disks.add(name)
+        async with self._reserving(name):
             self._trial.note(f"the disk's fault is {kind}")
             await self._machines.strike(
                 kind, name, rng.uniform(0.2, 3) * self._trial.plan.beat_s, rng.getrandbits(30)
@@ -241,10 +241,10 @@ class Faults:
         """Start a node on an empty disk."""
         if not self._may_lose(name := self._victim(rng)):
             return False
-        async with self._holding(name):
+        async with self._reserving(name):
             self._machines.kill(name)
             self._wipe(name)
-            await self._a_while(rng)
+            await self._wait_a_while(rng)
         return True
 
     async def wipe_founder(self, rng: random.Random) -> bool:
@@ -252,10 +252,10 @@ class Faults:
         self._size = len(await self.operator.layout_nodes() or ())
         if not self._may_lose(name := next(iter(self._trial.ports))):
             return False
-        async with self._holding(name):
+        async with self._reserving(name):
             self._machines.kill(name)
             self._wipe(name)
-            await self._a_while(rng)
+            await self._wait_a_while(rng)
             self._machines.start(name, has_seeds=False)
         return True
 
@@ -268,11 +268,11 @@ class Faults:
             return False
         # With ``accept_old_copy`` the operator accepts that deleted keys of eventually consistent buckets
         # reappear.
-        option = "accept_loss" if self._trial.ever_plain else "accept_old_copy"
-        async with self._holding(name, option=option):
+        option = "accept_loss" if self._trial.ever_eventual else "accept_old_copy"
+        async with self._reserving(name, option=option):
             self._machines.kill(name)
             self._machines.use_disk(name, snapshot)
-            await self._a_while(rng)
+            await self._wait_a_while(rng)
         return True
 
     async def split(self, rng: random.Random) -> bool:
@@ -283,7 +283,7 @@ class Faults:
         ways = [paths, [(receiver, sender) for sender, receiver in paths]]
         paths = rng.choice(ways) if rng.random() < 0.25 else ways[0] + ways[1]
         with self._outages.during(paths), self._cut(paths):
-            await self._a_while(rng)
+            await self._wait_a_while(rng)
         return bool(paths)
 
     async def isolate(self, rng: random.Random, target: str = "") -> bool:
@@ -294,7 +294,7 @@ class Faults:
             side = names[names.index(side[0]) % sites :: sites]
         paths = [path for path in permutations(names, 2) if (path[0] in side) != (path[1] in side)]
         with self._outages.during(paths), self._cut(paths):
-            await (self._trial.wait(0.4) if rng.random() < 0.25 else self._past_timeouts(rng))
+            await (self._trial.wait(0.4) if rng.random() < 0.25 else self._wait_past_timeouts(rng))
         return len(self._trial.ports) > 1
 
     def _between_sites(self, rng: random.Random) -> list[Path]:
@@ -309,7 +309,7 @@ class Faults:
         """Cut the links between sites for long enough that other faults strike meanwhile."""
         with self._outages.during(paths := self._between_sites(rng)), self._cut(paths):
             await self._trial.wait(rng.choice((0, 2, 4)))
-            await self._past_timeouts(rng)
+            await self._wait_past_timeouts(rng)
         return bool(paths)
 
     async def lose_home(self, rng: random.Random) -> bool:
@@ -330,13 +330,13 @@ class Faults:
         partial = [path for path in around if lagging in map(sites.get, path)]
         with self._outages.during(partial), self._cut(partial):
             await trial.wait(2)
-            await self._past_timeouts(rng)
+            await self._wait_past_timeouts(rng)
             trial.holds_tickets = True
             await trial.wait(1)
             with self._outages.during(around), self._cut(around):
                 trial.holds_tickets = False
                 await trial.wait(rng.choice((1, 4)))
-                await self._past_timeouts(rng)
+                await self._wait_past_timeouts(rng)
         return True
 
     async def thin_link(self, rng: random.Random) -> bool:
@@ -345,7 +345,7 @@ class Faults:
             bytes_per_s = rng.choice(_THIN_BYTES_PER_S)
             for path in paths:
                 self._machines.narrow(*path, bytes_per_s)
-            await self._past_timeouts(rng)
+            await self._wait_past_timeouts(rng)
             for path in paths:
                 self._machines.narrow(*path, 0)
         return bool(paths)
@@ -368,7 +368,7 @@ class Faults:
         ]
         with self._outages.during(paths), self._cut(paths):
             await self._trial.wait(rng.choice((2, 3, 4)))
-            await self._past_timeouts(rng)
+            await self._wait_past_timeouts(rng)
         return True
 
     async def slow_link(self, rng: random.Random) -> bool:
@@ -376,7 +376,7 @@ class Faults:
         if len(self._trial.ports) < 2:
             return False
         names = rng.sample(list(self._trial.ports), 2)
-        paths = [*zip(names, names[::-1], strict=True)] if rng.random() < 0.6 else self._around(names[0])
+        paths = [*zip(names, names[::-1], strict=True)] if rng.random() < 0.6 else self._paths_of(names[0])
         round_trip_ms = rng.choice(_ROUND_TRIPS_MS)
         outage = self._outages.during(paths) if round_trip_ms >= _BREAKING_MS else nullcontext()
         with outage, self._delayed(paths, round_trip_ms):
@@ -395,17 +395,17 @@ class Faults:
         self._outages.note_refusals(names)
         for name in names:
             self._machines.fill_memory(name, rng.choice((1.05, 1.2)))
-        await self._a_while(rng)
+        await self._wait_a_while(rng)
         for name in names:
             self._machines.fill_memory(name, 0)
 
     async def lonely_start(self, rng: random.Random) -> bool:
         """Restart a node in isolation, so that it serves clients before it has heard from its peers."""
         if name := self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 self._machines.kill(name)
-                await self._a_while(rng)
-                with self._cut(self._around(name)):
+                await self._wait_a_while(rng)
+                with self._cut(self._paths_of(name)):
                     self._machines.start(name)
                     await self._trial.wait(rng.uniform(0.5, 3))
         return bool(name)
@@ -413,7 +413,7 @@ class Faults:
     async def night(self, rng: random.Random) -> bool:
         """Let hours pass while a node is down, so that its hints expire."""
         if name := self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 await self._terminate(name)
                 await self._trial.wait(2)
                 for _ in range(rng.choice((6, 24))):

@@ -52,7 +52,7 @@ class Ledger:
         self._reads: list[tuple[Call, frozenset[str]]] = []
 
     @property
-    def is_blurred(self) -> bool:
+    def has_unresolved_delete(self) -> bool:
         """Whether a delete with an unknown outcome may still remove any value. A new key then tests more."""
         return any(call.may_run_late for call in (*self._deletes, *self._overwrites))
 
@@ -200,11 +200,11 @@ class Ledger:
             later = [
                 other for other in self._renewals[number + 1 :] if other.done and other.end_ms < deadline_ms
             ]
-            if not is_too_early and (not later or self._may_begin_anew(later, deadline_ms)):
+            if not is_too_early and (not later or self._may_be_recreated(later, deadline_ms)):
                 earliest_ms = min(earliest_ms, deadline_ms)
         return earliest_ms
 
-    def _may_begin_anew(self, renewals: Iterable[Call], deadline_ms: float) -> bool:
+    def _may_be_recreated(self, renewals: Iterable[Call], deadline_ms: float) -> bool:
         """Whether one side of a network partition may have missed the renewals, and recreated the key."""
         is_split = partial(self._trial.is_split, self._bucket)
         return all(is_split(renewal.start_ms, renewal.end_ms) for renewal in renewals) and any(

@@ -66,7 +66,7 @@ Acts with the weight 0 are added only by special rules of ``drawing.py`` and ``s
 AIMED: Final = {"isolate": 4, "pause": 3, "kill": 2, "break_links": 1, "power_cut": 1, "disk_fault": 1}
 """The weights of the faults that can be aimed at a protocol step. Their methods also take the target."""
 
-_MUTING: Final = frozenset(
+_EVENT_LOSING_ACTS: Final = frozenset(
     [
         "kill_all",
         "power_cut",
@@ -81,12 +81,13 @@ _MUTING: Final = frozenset(
         "restore",
     ]
 )
-"""The acts that open ``Trial.muted``. A network partition and two simultaneous faults do so too."""
+"""The acts that open ``Trial.events_unreliable``. A network partition and two simultaneous faults do so too.
+"""
 _HARMLESS: Final = frozenset(
     ["repair", "convert", "back_up", "restore", "clock", "throttle", "checkpoint", "remove_bucket"]
 )
 """The acts that leave all replicas available, so a concurrent wipe still counts as the only fault."""
-_ALONE: Final = frozenset(["copy_back", "wipe_founder", "lose_newcomer"])
+_EXCLUSIVE_ACTS: Final = frozenset(["copy_back", "wipe_founder", "lose_newcomer"])
 """The acts that are safe only without other faults, so the cluster recovers first."""
 _PURGE_S: Final = 5.0
 """A single node purges deleted and expired keys within this time."""
@@ -150,14 +151,14 @@ class Nemesis(Faults):
         names = rng.sample(list(trial.ports), min(trial.plan.absent, len(trial.ports) - 1))
         await trial.wait(rng.uniform(0.5, 2))
         trial.troubled.open(trial.now_ms())
-        self._harms.append("absence")
-        paths = [path for name in names for path in self._around(name) if not {*path} <= {*names}]
-        async with self._holding(*names):
+        self._disruptive_acts.append("absence")
+        paths = [path for name in names for path in self._paths_of(name) if not {*path} <= {*names}]
+        async with self._reserving(*names):
             with self._cut(paths if is_cut else ()):
                 for name in () if is_cut else names:
                     self._machines.kill(name)
                 await self._wait_for_proofs(1, rng)
-                trial.stir()
+                trial.wake_clients()
                 yield
                 await self._wait_for_proofs(rng.choice((0, 0, 0, 3)), rng)
                 if is_cut and len(names) == 1 and names[0] in trial.ports.keys() - self._leaving:
@@ -182,13 +183,13 @@ class Nemesis(Faults):
     async def recover(self, *, repairs: bool = False) -> bool:
         """Wait until the cluster has recovered, and repair it if data may be lost. False if it is stuck."""
         trial = self._trial
-        obstacle = await self._retire() or await self.operator.wait_recovered()
-        sloppy = trial.sloppy, *trial.strayed.values()
-        repairs = repairs or bool(self._loser) or any(periods.is_open for periods in sloppy)
-        trial.severed.close(trial.now_ms())
-        if trial.strayed and not (obstacle or self._loser):
+        obstacle = await self._remove_departed_nodes() or await self.operator.wait_recovered()
+        sloppy = trial.sloppy, *trial.sloppy_local.values()
+        repairs = repairs or bool(self._node_with_loss) or any(periods.is_open for periods in sloppy)
+        trial.site_cut_only.close(trial.now_ms())
+        if trial.sloppy_local and not (obstacle or self._node_with_loss):
             # A site must catch up without an operator's repair.
-            self._end_strays()
+            self._close_local_sloppy_periods()
         if not obstacle and repairs:
             obstacle = await self.operator.repair()
         if obstacle:
@@ -197,26 +198,32 @@ class Nemesis(Faults):
         trial.note("the cluster has recovered")
         if self._has_late_write and (await self.operator.ask("GET", "/v1/kv/late/key")).status == 404:
             trial.report(Law.KEPT, "a conversion has lost the write that only the absent node had")
-        self._loser, self._harms = "", []
+        self._node_with_loss, self._disruptive_acts = "", []
         for bucket in self._removed_buckets:
             if (await self.operator.ask("GET", f"/v1/kv/{bucket}/key")).ok:
                 trial.report(Law.GONE, f"the removed bucket {bucket} still has its key")
-        for periods in (trial.troubled, trial.sloppy, trial.split, trial.muted, *trial.cut_off.values()):
+        for periods in (
+            trial.troubled,
+            trial.sloppy,
+            trial.split,
+            trial.events_unreliable,
+            *trial.cut_off.values(),
+        ):
             periods.close(trial.now_ms())
-        if trial.strayed:
-            self._end_strays()
+        if trial.sloppy_local:
+            self._close_local_sloppy_periods()
         return True
 
-    def _end_strays(self) -> None:
-        for periods in self._trial.strayed.values():
+    def _close_local_sloppy_periods(self) -> None:
+        for periods in self._trial.sloppy_local.values():
             periods.close(self._trial.now_ms())
         self._outages.note_relinked()
-        self._outages.judge_sites()
+        self._outages.check_local_quorums()
 
     async def _prepare(self, episode: Episode, rng: random.Random) -> None:
         """Make the backups and snapshots that the episode restores, so clients can change keys meanwhile."""
         kinds = {act.kind for act in episode.acts}
-        if kinds & _ALONE and self._trial.troubled.is_open:
+        if kinds & _EXCLUSIVE_ACTS and self._trial.troubled.is_open:
             await self.recover()
         if kinds & {"back_up", "restore"} and self._backup is None:
             made_ms = self._trial.now_ms()
@@ -231,20 +238,20 @@ class Nemesis(Faults):
     async def _perform(self, act: Act) -> None:
         trial, rng = self._trial, random.Random(act.seed)
         await trial.wait(act.after_s)
-        trial.stir()
+        trial.wake_clients()
         target = act.at and await self._machines.wait_step(act.at, rng, _STEP_BEATS * trial.plan.beat_s)
         targets = [target] if target in self._running() else []
         if act.kind not in _HARMLESS:
-            self._harms.append(act.kind)
-            if self._loser:
+            self._disruptive_acts.append(act.kind)
+            if self._node_with_loss:
                 self._outages.note_loss()
-        trial.severed.close(trial.now_ms())
+        trial.site_cut_only.close(trial.now_ms())
         if act.kind in ("cut_site", "lose_home") and not trial.troubled.is_open:
-            trial.severed.open(trial.now_ms())
+            trial.site_cut_only.open(trial.now_ms())
         trial.troubled.open(trial.now_ms())
-        if act.kind in _MUTING:
-            trial.muted.open(trial.now_ms())
-        trial.stir()
+        if act.kind in _EVENT_LOSING_ACTS:
+            trial.events_unreliable.open(trial.now_ms())
+        trial.wake_clients()
         trial.note(f"begin: {act if targets else act.kind}")
         if await getattr(self, act.kind)(rng, *targets) is not False:
             trial.verdict.counts[f"acts {act.kind}"] += 1
@@ -257,9 +264,9 @@ class Nemesis(Faults):
     async def stop(self, rng: random.Random) -> bool:
         """Stop a node with SIGTERM, without checking ``can-stop``."""
         if name := self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 await self._terminate(name)
-                await self._a_while(rng)
+                await self._wait_a_while(rng)
         return bool(name)
 
     async def rolling_restart(self, rng: random.Random) -> bool:
@@ -270,7 +277,7 @@ class Nemesis(Faults):
             if not await self.operator.wait_can_stop(name):
                 break
             if name in self._idle() and self._machines.is_running(name):
-                async with self._holding(name):
+                async with self._reserving(name):
                     await self._terminate(name)
                     await asyncio.sleep(down_s)
                 await self.operator.wait_ready(name)
@@ -283,7 +290,7 @@ class Nemesis(Faults):
         """Start a new machine, which clients use at once. Returns its name."""
         name = self._spares.pop(0)
         self._trial.ports[name] = self._machines.ports(name)
-        async with self._holding(name):
+        async with self._reserving(name):
             pass
         await self.operator.wait_ready(name)
         return name
@@ -315,7 +322,7 @@ class Nemesis(Faults):
         name = await self._start_spare()
         is_committed = await self.operator.change_layout({"action": "join", "node": name})
         await self._trial.wait(rng.choice((0, 0, 0.5)) * rng.random())
-        async with self._holding(name):
+        async with self._reserving(name):
             self._machines.kill(name)
             await self._trial.wait(1.5)
 
@@ -345,7 +352,7 @@ class Nemesis(Faults):
             return False
         self._note_leaving(name)
         is_dead = rng.random() < 0.5 and self._may_lose(name)
-        async with self._holding(*[name] * is_dead):
+        async with self._reserving(*[name] * is_dead):
             if is_dead:
                 self._machines.kill(name)
             change = {"action": "replace", "node": name, "with": await self._start_spare()}
@@ -357,9 +364,9 @@ class Nemesis(Faults):
     def _note_leaving(self, name: str) -> None:
         self._leaving.add(name)
         self._trial.leavers.add(name)
-        self._outages.judge_sites()
+        self._outages.check_local_quorums()
 
-    async def _retire(self) -> str:
+    async def _remove_departed_nodes(self) -> str:
         """Stop and remove the nodes that have left the layout. Returns the obstacle that remains."""
         if not self._leaving:
             return ""
@@ -367,7 +374,7 @@ class Nemesis(Faults):
             return await self.operator.wait_recovered()
         for name in sorted(self._leaving.difference(staying)):
             if name in self._trial.ports:
-                async with self._holding(name):
+                async with self._reserving(name):
                     await self.operator.ask("POST", "/v1/hints/wait", {"timeout_ms": 1000}, name)
                     await self.operator.ask("POST", "/v1/leave", {}, name, beats=20)
                     await self._terminate(name)
@@ -405,7 +412,7 @@ class Nemesis(Faults):
         order = {"of": rng.choice(("log", "hints")), "process": name}
         asked = names[names.index(name) - (order["of"] == "hints")]
         if (created := await self.operator.ask("POST", "/v1/checkpoints", order, asked)).ok:
-            await self._a_while(rng)
+            await self._wait_a_while(rng)
             path = f"/v1/checkpoints?checkpoint={created.document['checkpoint']}"
             await self.operator.ask("DELETE", path, node=name)
         return created.ok
@@ -424,7 +431,7 @@ class Nemesis(Faults):
     async def copy_back(self, rng: random.Random) -> None:
         """Start all nodes on their directories from a backup. No other act may overlap with this one."""
         names = rng.sample(self._idle(), len(self._idle()))
-        async with self._holding(*names):
+        async with self._reserving(*names):
             await self._trial.wait(rng.uniform(0, 0.3))
             await self._machines.copy_back(names, rng.choice((0.01, 0.3, 1)) * self._trial.plan.beat_s)
 
@@ -435,7 +442,7 @@ class Nemesis(Faults):
         # A bucket with any other property has a workload that needs eventual consistency.
         if rng.random() < 0.4 and bucket.properties.keys() <= {"consistent"}:
             properties["consistent"] = not bucket.properties
-            self._trial.ever_plain.add(bucket.name)
+            self._trial.ever_eventual.add(bucket.name)
         work = [self.operator.set_properties(bucket.name, properties)]
         if rng.random() < 0.15:
             work.append(self._call_off(bucket.name, rng))
@@ -452,7 +459,7 @@ class Nemesis(Faults):
         if plan.sites and rng.random() < 0.6:
             properties = {"n": {f"z{site}": 2 for site in range(plan.sites)}}
         # The checks of a bucket with ``local`` quorums depend on its replicas.
-        return bucket.name not in self._trial.strayed and await self.operator.set_properties(
+        return bucket.name not in self._trial.sloppy_local and await self.operator.set_properties(
             bucket.name, properties
         )
 
@@ -464,7 +471,7 @@ class Nemesis(Faults):
 
     async def back_up(self, rng: random.Random) -> bool:
         """Let clients change the keys of the backup made before this episode. A later episode restores it."""
-        await self._past_timeouts(rng)
+        await self._wait_past_timeouts(rng)
         await asyncio.sleep(_PURGE_S)
         return self._backup is not None
 

@@ -58,7 +58,7 @@ class Outages:
         self._outages = [outage for outage in self._outages if outage.until_ms > now_ms]
         hubs = [name for name in trial.ports if all(name in path for path in paths)]
         if self._outages or not hubs:
-            trial.muted.open(now_ms)
+            trial.events_unreliable.open(now_ms)
         for name in hubs:
             trial.cut_off[name].open(now_ms)
         self._outages.append(outage := _Outage(paths))
@@ -70,7 +70,7 @@ class Outages:
         # With several sites, no fallback counts while most primaries are connected.
         if is_split or len({trial.sites.get(name) for name in trial.staying}) < 2:
             self._note_fallbacks()
-        self.judge_sites()
+        self.check_local_quorums()
         yield
         outage.until_ms = trial.now_ms() + 1000 * _RELINK_BEATS * trial.plan.beat_s
 
@@ -78,24 +78,24 @@ class Outages:
         """Forget the outages that have ended, because their links are known to be up."""
         self._outages = [outage for outage in self._outages if outage.until_ms == math.inf]
 
-    def judge_sites(self, refusing: Collection[str] = ()) -> None:
+    def check_local_quorums(self, refusing: Collection[str] = ()) -> None:
         """Open the periods of the buckets whose ``local`` quorums may not intersect now."""
         trial, now_ms = self._trial, self._trial.now_ms()
         broken = {path for outage in self._outages if outage.until_ms > now_ms for path in outage.paths}
         broken |= {path for path in permutations(trial.ports, 2) if not {*path}.isdisjoint(refusing)}
         apart = cut_off(trial.ports, broken)
         for bucket in trial.plan.buckets:
-            if bucket.name not in trial.strayed:
+            if bucket.name not in trial.sloppy_local:
                 continue
             if (bucket.is_shared and not trial.is_over) or not quorums_intersect(
                 trial, bucket, apart, broken
             ):
-                trial.strayed[bucket.name].open(now_ms)
+                trial.sloppy_local[bucket.name].open(now_ms)
 
     def note_refusals(self, names: Collection[str]) -> None:
         """Record that some primaries may refuse writes, so fallbacks may acknowledge them instead."""
         self._note_fallbacks()
-        self.judge_sites(names)
+        self.check_local_quorums(names)
 
     def _note_fallbacks(self) -> None:
         if self.has_fallbacks:
@@ -103,5 +103,5 @@ class Outages:
 
     def note_loss(self) -> None:
         """Record that a quorum may now include a replica that has lost data."""
-        for periods in (self._trial.split, self._trial.sloppy, *self._trial.strayed.values()):
+        for periods in (self._trial.split, self._trial.sloppy, *self._trial.sloppy_local.values()):
             periods.open(self._trial.now_ms())

@@ -52,7 +52,7 @@ _PURGING_EXCHANGE_MS: Final = 1200
 _MEMORY_BYTES: Final = 1 << 30
 _LEAST_LATENCY_S: Final = 0.0002
 _REJOIN_WAIT_MS: Final = NodeConfig().rejoin_wait_ms
-_DEAF_S: Final = (0, *[0.1] * 3, 0.3)
+_STARTUP_SILENCE_S: Final = (0, *[0.1] * 3, 0.3)
 _CHEAP_SCRYPT: Final = 2
 """The cost of a password's hash. The shipped cost would take longer than the rest of a trial."""
 
@@ -155,7 +155,7 @@ class SimulatedMachines:
             node.accepts = option or node.accepts
             # A simulated start takes no time, but a real node begins its own work before it hears from its
             # peers. So delay their messages.
-            deaf_s = network.rng.choice(_DEAF_S) if node.runs else 0
+            deaf_s = network.rng.choice(_STARTUP_SILENCE_S) if node.runs else 0
             for other in others:
                 network.path(other.host, node.host).clogged_until_s = self._cluster.loop.now_s + deaf_s
             node.start()
@@ -265,7 +265,7 @@ class SimulatedMachines:
 
 
 @contextmanager
-def _without_figures_of_the_machine() -> Iterator[None]:
+def _without_host_statistics() -> Iterator[None]:
     """Stub out the host's resource statistics, which nodes exchange, to keep runs deterministic."""
     with (
         changed(os, "times", lambda: os.times_result([0.0] * 5)),
@@ -343,7 +343,7 @@ def simulate(
         without_gc(),
         drawn_page_sizes(plan.pages),
         changed(logins, "_COST", _CHEAP_SCRYPT),
-        _without_figures_of_the_machine(),
+        _without_host_statistics(),
     ):
         try:
             run(story(), lambda: loop)

@@ -32,7 +32,7 @@ def across_sites(rng: random.Random, plan: TrialPlan) -> TrialPlan:
         for episode in plan.episodes
     ]
     sites = [f"z{number}" for number in range(plan.sites)]
-    buckets = [_place(rng, bucket, sites) for bucket in plan.buckets]
+    buckets = [_with_site_properties(rng, bucket, sites) for bucket in plan.buckets]
     if rng.random() < _FAILBACK_SHARE and not plan.absent:
         properties: dict[str, Any] = {"n": dict.fromkeys(sites, 2), "home": rng.choice(sites)}
         properties |= _LOCAL if rng.random() < 0.9 else {"consistent": True}
@@ -43,7 +43,7 @@ def across_sites(rng: random.Random, plan: TrialPlan) -> TrialPlan:
     return replace(plan, buckets=tuple(buckets), episodes=tuple(episodes))
 
 
-def _place(rng: random.Random, bucket: BucketPlan, sites: list[str]) -> BucketPlan:
+def _with_site_properties(rng: random.Random, bucket: BucketPlan, sites: list[str]) -> BucketPlan:
     """Give a bucket random replica counts per site, site-aware quorums, or a home site."""
     (kind,), site = rng.choices(list(_KINDS), list(_KINDS.values())), rng.choice(sites)
     properties: dict[str, Any] = dict(bucket.properties)

@@ -19,7 +19,7 @@ from sadik.features.conversions.messages import Action, ConvertRequest, Order, S
 from sadik.ids import NodeId, node_of
 from sadik.node.barrier import Probe
 from sadik.node.purging.messages import ProofRequest, ProofStep
-from sadik.node.takeover.messages import ToldView
+from sadik.node.takeover.messages import ReportedView
 from sadik.sim.nodes.node import SimNode
 from sadik.sim.records.trace import EventLog
 from sadik.sim.records.words import FrameReader
@@ -65,7 +65,7 @@ def step_of(sender: str, kind: int, payload: bytes) -> str:
     """The step that a message belongs to, or an empty string."""
     match kind:
         case Kind.PING if payload:
-            terms = decoded(payload, ToldView).terms
+            terms = decoded(payload, ReportedView).terms
             if terms.is_passed_over(NodeId(sender)):
                 return "takeover demoted"
             return "takeover demote" if any(map(terms.is_passed_over, terms.epochs)) else "takeover return"

@@ -52,7 +52,7 @@ class Periods:
         """Return True if one period contains the given one."""
         return any(first <= start_ms and end_ms <= last for first, last in self.spans)
 
-    def meets(self, start_ms: float, end_ms: float) -> bool:
+    def overlaps(self, start_ms: float, end_ms: float) -> bool:
         """Whether any period overlaps with the given one."""
         return any(first <= end_ms and start_ms <= last for first, last in self.spans)
 
@@ -75,23 +75,23 @@ class Trial:
             a fallback may answer, or a replica has lost its data.
         split: The periods in which even an update may miss another one, because fallbacks may answer for a
             majority of a key's primaries, or a replica has lost its data.
-        strayed: By bucket with ``local`` quorums, the periods in which those may not intersect.
-        severed: The periods in which a cut between sites, or its end, is the only fault. Each site that takes
-            over can reach the writes of the period, so a client that stays with its node reads all its own
-            writes.
+        sloppy_local: By bucket with ``local`` quorums, the periods in which those may not intersect.
+        site_cut_only: The periods in which a cut between sites, or its end, is the only fault. Each site that
+            takes over can reach the writes of the period, so a client that stays with its node reads all its
+            own writes.
         holds_tickets: Whether the clients of ``tickets`` pause, so that their writes reach the connected
             sites.
         sites: The site of each machine; empty without sites.
         leavers: The nodes that have been asked to leave the layout at any time.
-        muted: The periods in which any subscriber may miss a keyspace event, or get it twice. No replica that
-            knows of the event may be left, or a bucket is being copied.
+        events_unreliable: The periods in which any subscriber may miss a keyspace event, or get it twice. No
+            replica that knows of the event may be left, or a bucket is being copied.
         cut_off: By node, the periods in which it may lack a link, so that its subscribers miss messages.
         paused: By node, the periods in which it is frozen and reads no input.
         flushes: By bucket, the FLUSHDB commands that were not refused.
         overloaded: The node that crowds of clients should use now, or an empty name.
-        stirs: The number of calls of ``stir``.
+        wakeups: The number of calls of ``wake_clients``.
         episodes_ended: The number of episodes that are over.
-        ever_plain: The buckets that have been eventually consistent at any time.
+        ever_eventual: The buckets that have been eventually consistent at any time.
         slowest_ms: The longest round trip that any link has had.
     """
 
@@ -106,8 +106,8 @@ class Trial:
         self.is_over = self.holds_tickets = False
         self.slowest_ms = plan.link_ms
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
-        self.muted, self.severed = Periods(), Periods()
-        self.strayed = {
+        self.events_unreliable, self.site_cut_only = Periods(), Periods()
+        self.sloppy_local = {
             bucket.name: Periods() for bucket in plan.buckets if bucket.properties.get("r") == "local"
         }
         self.sites: dict[str, str] = {}
@@ -117,9 +117,11 @@ class Trial:
         self.paused: defaultdict[str, Periods] = defaultdict(Periods)
         self.flushes: defaultdict[str, list[Call]] = defaultdict(list)
         self.overloaded = ""
-        self.stirs = self.episodes_ended = 0
+        self.wakeups = self.episodes_ended = 0
         self._stirred = asyncio.Event()
-        self.ever_plain = {bucket.name for bucket in plan.buckets if not bucket.properties.get("consistent")}
+        self.ever_eventual = {
+            bucket.name for bucket in plan.buckets if not bucket.properties.get("consistent")
+        }
         self._anywhere = {
             bucket.name for bucket in plan.buckets if bucket.properties.get("updates") == "anywhere"
         }
@@ -134,14 +136,14 @@ class Trial:
         await asyncio.sleep(beats * self.plan.beat_s)
 
     async def idle(self, beats: float) -> None:
-        """Like ``wait``, but ``stir`` ends it early."""
+        """Like ``wait``, but ``wake_clients`` ends it early."""
         with suppress(TimeoutError):
             async with asyncio.timeout(beats * self.plan.beat_s):
                 await self._stirred.wait()
 
-    def stir(self) -> None:
+    def wake_clients(self) -> None:
         """Wake the applications, so that a fault meets requests in flight."""
-        self.stirs += 1
+        self.wakeups += 1
         self._stirred.set()
         self._stirred.clear()
 
@@ -162,22 +164,22 @@ class Trial:
             site = f"z{self.plan.seed % max(self.plan.sites, 1)}"
         return [name for name in self.ports if self.sites.get(name) == site] or list(self.ports)
 
-    def _meets(self, periods: Periods, bucket: str, start_ms: float, end_ms: float) -> bool:
+    def _overlaps(self, periods: Periods, bucket: str, start_ms: float, end_ms: float) -> bool:
         """Whether an interval overlaps the cluster's ``periods``, or those that replace them for a bucket."""
-        if bucket in self.strayed:
-            if self.strayed[bucket].meets(start_ms, end_ms):
+        if bucket in self.sloppy_local:
+            if self.sloppy_local[bucket].overlaps(start_ms, end_ms):
                 return True
             if self._buckets[bucket].properties["w"] == "local":
                 return False
-        return bucket in self.ever_plain and periods.meets(start_ms, end_ms)
+        return bucket in self.ever_eventual and periods.overlaps(start_ms, end_ms)
 
     def is_sloppy(self, bucket: str, start_ms: float, end_ms: float) -> bool:
         """Whether a request to a bucket may have missed an acknowledged write."""
-        return self._meets(self.sloppy, bucket, start_ms, end_ms)
+        return self._overlaps(self.sloppy, bucket, start_ms, end_ms)
 
     def is_split(self, bucket: str, start_ms: float, end_ms: float) -> bool:
         """Whether a request to a bucket may have been served without a majority of its key's primaries."""
-        return self._meets(self.split, bucket, start_ms, end_ms)
+        return self._overlaps(self.split, bucket, start_ms, end_ms)
 
     def must_order(self, bucket: str, start_ms: float, end_ms: float) -> bool:
         """Whether the acknowledged updates within an interval must be totally ordered."""
@@ -191,7 +193,7 @@ class Trial:
                 always strongly consistent. Elsewhere it may follow from a network partition, a sloppy read or
                 an unknown outcome.
         """
-        must_hold = bucket not in self.ever_plain if must_hold is None else must_hold
+        must_hold = bucket not in self.ever_eventual if must_hold is None else must_hold
         is_counted = law is Law.ORDER and not must_hold
         findings = self.verdict.counted if is_counted else self.verdict.violations
         if sum(finding.law is law for finding in findings) < _FINDINGS_MAX:

@@ -119,7 +119,7 @@ class Witness:
         if not mints:
             return
         self._newest_stamps[actor, key] = max(value.stamp for value in mints)
-        known = self._covered_versions(entries, mints, held, asked)
+        known = self._replaced_versions(entries, mints, held, asked)
         for value in mints:
             minted = MintedDot(
                 self._now_ms(),
@@ -184,7 +184,7 @@ class Witness:
         """Record that a node has replaced an unreadable record."""
         self.mended.append(Mended(node, address_of(name)[1], self._now_ms()))
 
-    def _covered_versions(
+    def _replaced_versions(
         self,
         entries: versions.Entries,
         mints: Sequence[versions.Value],

@@ -34,7 +34,7 @@ _NODES_FOR_LOSSES: Final = 3
 _GC_INTERVALS: Final = (1, 3, 10)
 """The possible intervals of garbage collection, in steps of a night (``Plan.night_s``)."""
 
-_OWNER_CHANGING_FAULTS: Final[tuple[FaultKind, ...]] = ("split", "split", "crash", "pause")
+_LEADER_CHANGING_FAULTS: Final[tuple[FaultKind, ...]] = ("split", "split", "crash", "pause")
 _UNREACHED_BY_DEFAULT: Final = ("delete forgotten", "order undecided", *EXACT_RARE_STATES)
 """Rare states that the default profile does not reach."""
 
@@ -468,7 +468,7 @@ def draw_plan(
         # Leaders change only if nodes or links fail, so most runs have such faults besides the others.
         kinds = [
             *_draw_fault_kinds(rng, chosen.faults),
-            *rng.sample(_OWNER_CHANGING_FAULTS, rng.randrange(3)),
+            *rng.sample(_LEADER_CHANGING_FAULTS, rng.randrange(3)),
         ]
         return with_exact(plan, rng, () if is_fault_free else kinds, 2 * operations)
     if not chosen.rearrangements:

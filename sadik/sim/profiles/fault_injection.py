@@ -29,7 +29,7 @@ from sadik.storage.installed import HINTS
 DOWN: tuple[FaultKind, ...] = ("crash", "power_cut", "derived", "wiped", "restored", "copied")
 """The faults that end a node's process, and restart it afterwards."""
 NOT_YET = float("inf")
-_ROOM_BYTES = 4096
+_FREE_BYTES_MAX = 4096
 _NEWEST_BYTES = (2048, 512)
 _SLOW_PATH_FACTOR = 30
 _NIGHT_S = 48
@@ -274,7 +274,7 @@ class Nemesis:
             disk.capacity_bytes = 0
             return "0"
         disk.capacity_bytes = (
-            sum(len(disk.content(path)) for path in disk.paths()) + planned.amount % _ROOM_BYTES
+            sum(len(disk.content(path)) for path in disk.paths()) + planned.amount % _FREE_BYTES_MAX
         )
         return ""
 

@@ -63,7 +63,7 @@ class FinalRequests:
         await self._run_client(1, "the core is used", use)
         phase.end_ms = true_ms(self._cluster.loop)
 
-    async def use_everybody(self) -> None:
+    async def use_every_node(self) -> None:
         """Read and write one key through each serving node."""
         if not self._history.operations:
             return

@@ -127,7 +127,7 @@ class World:
         self._nemesis = Nemesis(self.cluster, self.history, self.sometimes, self.now_ms)
         self._placements = LayoutTracker(self.cluster, self.now_ms)
         self._operators = Operators(self.cluster, self.history, self.sometimes, self.now_ms)
-        self._journal = OperationJournal(self.history, trace, self.now_ms, self._told_ms)
+        self._journal = OperationJournal(self.history, trace, self.now_ms, self._reply_sent_ms)
         self._exact = ExactBucketChecks(plan, self.cluster, self._journal, self.findings, self.sometimes)
         self._nemesis.may_lose = self._exact.may_lose
         loop.set_exception_handler(self._on_exception)
@@ -140,8 +140,8 @@ class World:
         """The Unix time in milliseconds, without clock skew."""
         return true_ms(self.loop)
 
-    def _told_ms(self, host: str) -> float:
-        sent_s = self.cluster.network.told_s.get(host)
+    def _reply_sent_ms(self, host: str) -> float:
+        sent_s = self.cluster.network.last_reply_s.get(host)
         return -1 if sent_s is None else true_ms(self.loop, sent_s)
 
     # The phases of a run.
@@ -155,7 +155,7 @@ class World:
         else:
             await cluster.form()
         await cluster.wait_until(cluster.is_ready, "all nodes serve", READY_S)
-        await self._exact.until_at_rest()
+        await self._exact.wait_until_converged()
         await self._run_clients_and_faults()
         healed_ms, agreed_ms = await self._heal()
         final = FinalRequests(self.plan, cluster, self.history, self.findings, self.client)
@@ -164,8 +164,8 @@ class World:
             if self.plan.rearrangements:
                 await self._operators.give_up(self.cluster.lost[0])
         await self._exact.read_everything()
-        await final.use_everybody()
-        equal_ms = await self._until_equal()
+        await final.use_every_node()
+        equal_ms = await self._wait_until_converged()
         for node in 2 * cluster.up():
             # Garbage collection must not change the final reads. It runs twice, as one step may only end a
             # round.
@@ -184,7 +184,7 @@ class World:
             left = f"{cluster.hints()} hints, {cluster.under_way()} requests, {cluster.differences(rot=True)}"
             self.findings.add("C1", f"{error}: {left}")
         await final.list_everything()
-        await self._exact.until_at_rest()
+        await self._exact.wait_until_converged()
         self._exact.look()
         self._record_final_state(End(healed_ms, equal_ms, healed_ms, agreed_ms))
 
@@ -328,7 +328,7 @@ class World:
         self.history.add(Fault("power_cut", self.now_ms(), nodes=(node.name,)))
         self.sometimes.see("node lost for good")
 
-    async def _until_equal(self) -> float:
+    async def _wait_until_converged(self) -> float:
         """Wait until rebalancing is done and replicas are equal. Returns that time, or -1 on timeout."""
         cluster = self.cluster
         until_s = self.loop.now_s + self._converge_within_s

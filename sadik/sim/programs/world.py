@@ -315,10 +315,10 @@ class World:
             )
         if (machine := self._machines[name]).alive:
             raise InvalidRequest(f"{name} is running already; stop or crash it first")
-        self._place(machine, site)
+        self._assign_site(machine, site)
         return machine
 
-    def _place(self, machine: ProgramMachine, site: str) -> None:
+    def _assign_site(self, machine: ProgramMachine, site: str) -> None:
         machine.site = self._sites[machine.host] = site
         setup = self.history.setup
         setup.nodes, sites = tuple(self._machines), tuple(self._sites.values())
@@ -335,7 +335,7 @@ class World:
         config = replace(config, limits=replace(config.limits, memory_max=0))
         host = PROCESS.get(self._loop.harness).host
         if (machine := self._machines.get(self._network.names.get(host, ""))) is not None:
-            self._place(machine, machine.site or config.zone)
+            self._assign_site(machine, machine.site or config.zone)
             async with self._open(machine, config, registry, policies, join_timeout_ms) as node:
                 yield SimulatedNode(machine, self._journal).attach(node)
             return

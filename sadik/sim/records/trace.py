@@ -86,7 +86,7 @@ class EventLog:
         if self._sink is not None:
             self._write_line(
                 kind,
-                _format_operation(*details) if kind == "client" else " ".join(map(_format_fact, details)),
+                _format_operation(*details) if kind == "client" else " ".join(map(_format_detail, details)),
             )
 
     def tell(self, kind: str, text: str) -> None:
@@ -177,9 +177,9 @@ def _format_operation(
     number: object, client: object, kind: object, key: object, node: object, *rest: object
 ) -> str:
     """Format a client's operation and its reply."""
-    outcome, reason, *values = map(_format_fact, rest)
+    outcome, reason, *values = map(_format_detail, rest)
     answer = f": {reason}" if reason else "".join(f" | {value}" for value in values)
-    return f"c{client} #{number} {kind} {_format_fact(key)} at {node}: {outcome}{answer}"
+    return f"c{client} #{number} {kind} {_format_detail(key)} at {node}: {outcome}{answer}"
 
 
 def _format_bytes(data: bytes) -> str:
@@ -187,5 +187,5 @@ def _format_bytes(data: bytes) -> str:
     return shown + ("..." if len(data) > _SHOWN_BYTES else "")
 
 
-def _format_fact(detail: object) -> str:
+def _format_detail(detail: object) -> str:
     return _format_bytes(detail) if isinstance(detail, bytes) else str(detail)

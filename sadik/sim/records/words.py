@@ -38,7 +38,7 @@ from sadik.kernels import contexts, digest, frames, packets, versions
 from sadik.kernels.buffers import Buffer, Hasher
 from sadik.node.coordinator.relays import Passed, RelayRequest
 from sadik.node.rebalancing.copy_messages import decode_page, decode_request
-from sadik.node.repair.exchange_messages import decode_question, unpack
+from sadik.node.repair.exchange_messages import decode_exchange_request, unpack
 from sadik.sim.history import FaultKind
 from sadik.sim.nodes.witness import BUCKET, address_of
 
@@ -215,7 +215,7 @@ class Captions:
                 packet = decode_page(payload, b"").packet
                 return f"COPY reply: {', '.join(self._decode_sets(packet)[1]) if packet else 'nothing'}", []
             case Kind.EXCHANGE:
-                return f"EXCHANGE {type(decode_question(payload)).__name__}", []
+                return f"EXCHANGE {type(decode_exchange_request(payload)).__name__}", []
             case Kind.EXACT:
                 return f"EXACT {_describe_exact(DECODER.decode(payload))}", []
             case Kind.ERROR:

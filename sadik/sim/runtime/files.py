@@ -66,7 +66,7 @@ class SimFile:
         taken = min(len(raw), max(0, files.file_bytes_max - offset))
         if raw and not taken:
             raise _error(errno.EFBIG, self.path)
-        available = files.room_bytes() - max(0, offset - len(self._inode.content))
+        available = files.unused_bytes() - max(0, offset - len(self._inode.content))
         taken = min(taken, max(0, len(self._inode.content) - offset) + max(0, available))
         if raw and not taken:
             raise _error(errno.ENOSPC, self.path)
@@ -276,7 +276,7 @@ class SimFiles:
         path = _absolute(directory)
         _raise_fault(self.script.begin("free_bytes", path), path)
         self._directory(path)
-        return max(0, self.room_bytes())
+        return max(0, self.unused_bytes())
 
     def disk_bytes(self, directory: str) -> int:
         self._directory(_absolute(directory))
@@ -368,7 +368,7 @@ class SimFiles:
         """Make ``read_at`` of anything in ``start`` to ``stop`` fail with EIO, for ever."""
         self._file(_absolute(path)).spoiled.append((start, stop))
 
-    def room_bytes(self) -> int:
+    def unused_bytes(self) -> int:
         """The free bytes of the disk. A removed file takes space until its last handle is closed."""
         if self.capacity_bytes >= UNLIMITED:
             return UNLIMITED

@@ -63,7 +63,7 @@ class Network:
     Attributes:
         unplugged: Hosts without power. They send nothing, not even a reset.
         names: The names of the nodes, by host.
-        told_s: The time of the last write to each client's host.
+        last_reply_s: The time of the last write to each client's host.
         draws_of: Called with the hosts of a new path, and returns its ``NetworkPath.draw_s``.
         recorded: Makes both ends of new connections, if their messages are recorded.
         on_end: Gets each end of a new connection, before the end is used.
@@ -78,7 +78,7 @@ class Network:
         self.weather = weather or Weather()
         self.unplugged: set[str] = set()
         self.names: dict[str, str] = {}
-        self.told_s: dict[str, float] = {}
+        self.last_reply_s: dict[str, float] = {}
         self.draws_of: Callable[[str, str], Callable[[], float] | None] = lambda sender, receiver: None
         self.recorded: Callable[..., SimulatedStream] | None = None
         self.on_end: Callable[[SimulatedStream], None] | None = None

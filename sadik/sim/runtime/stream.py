@@ -34,7 +34,7 @@ class StreamNetwork(Protocol):
     rng: random.Random
     names: dict[str, str]
     unplugged: set[str]
-    told_s: dict[str, float]
+    last_reply_s: dict[str, float]
 
     def path(self, sender: str, receiver: str) -> NetworkPath: ...
 
@@ -302,5 +302,5 @@ class ServedStream(SimulatedStream):
     """A node's end of a client's connection, which records the time of each reply."""
 
     def write(self, data: Any) -> None:
-        self._network.told_s[self.remote[0]] = self._loop.now_s
+        self._network.last_reply_s[self.remote[0]] = self._loop.now_s
         super().write(data)

@@ -166,7 +166,7 @@ def _pair_events(events: list[Event]) -> Accesses:
                 _Invocation(began, start, asked, *((at, event) if outcome == ":ok" else (inf, None)))
             )
     calls += [_Invocation(line, start, asked, inf, None) for line, start, asked in waiting.values()]
-    counting = [call for call in calls if call.kind != "read" or call.told is not None]
+    counting = [call for call in calls if call.kind != "read" or call.completion is not None]
     accesses = [_access(call) for call in counting]
     _check_consistent_forms(counting, accesses)
     notes = without_effect(sum(event[":type"] == ":invoke" for _, event in clients) - len(counting))
@@ -198,7 +198,7 @@ class _Invocation(NamedTuple):
     start: float
     asked: dict[str, Any]
     end: float
-    told: dict[str, Any] | None
+    completion: dict[str, Any] | None
 
     @property
     def kind(self) -> Kind:
@@ -218,19 +218,19 @@ class _Invocation(NamedTuple):
     @property
     def values(self) -> Sequence[Any]:
         """The value that the operation found, and the value that it wrote."""
-        value: Any = (self.told or {} if self.kind == "read" else self.asked).get(":value")
+        value: Any = (self.completion or {} if self.kind == "read" else self.asked).get(":value")
         if self.has_pair:
             value = value[1]
         return value if self.kind == "cas" else (value, None) if self.kind == "read" else (None, value)
 
 
 def _access(call: _Invocation) -> Access:
-    line, asked, told, kind = call.line, call.asked, call.told or {}, call.kind
-    if ":value" not in (told if kind == "read" else asked):
+    line, asked, completion, kind = call.line, call.asked, call.completion or {}, call.kind
+    if ":value" not in (completion if kind == "read" else asked):
         raise InvalidRequest(
             f"line {line} has a {asked[':f']} {'whose answer has' if kind == 'read' else 'with'} no :value"
         )
-    key, given, answer = asked.get(":key", "register"), asked.get(":value"), told.get(":value")
+    key, given, answer = asked.get(":key", "register"), asked.get(":value"), completion.get(":value")
     value: Any = answer if kind == "read" else given
     if kind != "read" and answer not in (None, given) and (kind == "cas" or given is None):
         raise InvalidRequest(f"line {line} has a {asked[':f']} whose answer has another :value")

@@ -42,7 +42,7 @@ class _ScenarioStep(NamedTuple):
         return " ".join([*words, (self.access.value or b"").decode()]).strip()
 
 
-class _SplitPlan(NamedTuple):
+class _FaultPlan(NamedTuple):
     """A candidate fault for the scenario: a network partition during some steps, or a power cut.
 
     Attributes:
@@ -137,18 +137,18 @@ def _steps(run: History, example: Sequence[Access]) -> list[_ScenarioStep]:
     return steps
 
 
-def _plans(count: int, *, may_lose: bool) -> Iterator[_SplitPlan]:
+def _plans(count: int, *, may_lose: bool) -> Iterator[_FaultPlan]:
     """Yield the plans, simplest first: no fault, network partitions by length, then power cuts."""
-    yield _SplitPlan()
+    yield _FaultPlan()
     spans = combinations_with_replacement(range(count + 1), 2)
     for first, stop in sorted(spans, key=lambda span: (span[1] - span[0], -span[1])):
         for sides in product((0, 1), repeat=max(0, stop - first - 1)):
             if 1 in sides:
-                yield _SplitPlan(first, (0, *sides))
-    yield from (_SplitPlan(lost=index) for index in range(1, count) if may_lose)
+                yield _FaultPlan(first, (0, *sides))
+    yield from (_FaultPlan(lost=index) for index in range(1, count) if may_lose)
 
 
-def _explains_reads(steps: Sequence[_ScenarioStep], plan: _SplitPlan) -> bool:
+def _explains_reads(steps: Sequence[_ScenarioStep], plan: _FaultPlan) -> bool:
     """Whether a plan explains the reads, in a model where each side knows only its own writes."""
     # For each side, the step numbers of the writes that it knows, and of those that are replaced.
     known: list[set[int]] = [set(), set()]
@@ -208,7 +208,7 @@ def _split_nodes(nodes: str, needs: Sequence[int]) -> tuple[str, str]:
 
 
 def _scenario_lines(
-    steps: Sequence[_ScenarioStep], plan: _SplitPlan, sides: tuple[str, str], wait_ms: int = 0
+    steps: Sequence[_ScenarioStep], plan: _FaultPlan, sides: tuple[str, str], wait_ms: int = 0
 ) -> list[_Line]:
     lines: list[_Line] = []
     all_nodes = " ".join(sorted({*sides[0], *sides[1]}))

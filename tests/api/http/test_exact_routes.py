@@ -139,7 +139,7 @@ def test_pages_have_each_key_once_even_if_a_follower_is_asked():
             foreign = [number for number, wanted in enumerate(bucket.wanted) if "n1" not in wanted]
             assert foreign
             for partition in foreign:
-                bucket.pass_by(partition, bucket.wanted[partition][-1])
+                bucket.route_via(partition, bucket.wanted[partition][-1])
             assert await listed(one, "n1") == keys
 
     run(story())

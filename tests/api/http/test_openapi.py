@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from sadik.api.http import HttpLimits, openapi
-from sadik.api.http.paths import OF_DATA, Route
+from sadik.api.http.paths import DATA_ROUTES, Route
 from sadik.api.traces import Tracer
 from sadik.env.clock import SystemClock
 from sadik.errors import (
@@ -189,7 +189,7 @@ def limited() -> list[Case]:
     lines = Case(Route.LINES, "GET", 429, fault=fault)
     posted = replace(lines, method="POST", headers={"Content-Type": "application/x-ndjson"}, body=b"{}")
     found = [lines, replace(lines, method="HEAD"), replace(lines, method="DELETE", query="upload=u"), posted]
-    for route in set(OF_DATA) - {Route.LINES}:
+    for route in set(DATA_ROUTES) - {Route.LINES}:
         for method in route.methods:
             headers, body = (JSON, TYPED.get(route)) if method == "POST" else ({}, None)
             body = b"v" if method == "PUT" else body

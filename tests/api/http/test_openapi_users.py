@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.api.http import openapi_users
-from sadik.api.http.paths import OF_DATA, Route
+from sadik.api.http.paths import DATA_ROUTES, Route
 from sadik.features.access.rights import Level
 
 
@@ -17,4 +17,4 @@ def test_refusals_are_those_of_rights_and_limits() -> None:
         for method, right in route.methods.items():
             found = paths[route.template][method.lower()]["responses"]
             assert ("403" in found) is (right.level > Level.NONE), (route, method)
-            assert ("429" in found) is (route in OF_DATA), (route, method)
+            assert ("429" in found) is (route in DATA_ROUTES), (route, method)

@@ -78,14 +78,18 @@ def test_a_plan_is_whole_whichever_processes_are_asked() -> None:
             for name in ("n1~2", "n1~3"):
                 one.node(name).members.state.merge = lambda data: False
             for administration, node in zip(asked, ("n2", "n3"), strict=True):
-                await whole_node.steer(administration, "stage", {"action": "join", "node": node})
+                await whole_node.run_at_first_process(
+                    administration, "stage", {"action": "join", "node": node}
+                )
             with pytest.raises(InvalidRequest, match="version 9 was planned"):
-                await whole_node.steer(asked[0], "commit", 9, False, "")
-            layout = await whole_node.steer(asked[0], "commit", 3, False, "")
+                await whole_node.run_at_first_process(asked[0], "commit", 9, False, "")
+            layout = await whole_node.run_at_first_process(asked[0], "commit", 3, False, "")
             assert [node["node"] for node in layout["nodes"]] == ["n1", "n2", "n3"]
             one.crash("n1")
             await one.wait_until(lambda: not one.sees("n1~2", "n1"))
-            assert (await whole_node.steer(asked[0], "members"))["members"][0]["state"] == "suspect"
+            assert (await whole_node.run_at_first_process(asked[0], "members"))["members"][0][
+                "state"
+            ] == "suspect"
 
     run(story())
 

@@ -81,7 +81,7 @@ _LEFT_OUT = {
 def _rows() -> Iterator[Command]:
     for one in COMMANDS.values():
         for row in (one, *one.subcommands):
-            if row.name not in _LEFT_OUT and not row.confirms and not row.subcommands:
+            if row.name not in _LEFT_OUT and not row.changes_subscriptions and not row.subcommands:
                 yield row
 
 

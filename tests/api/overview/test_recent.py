@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sadik.api.overview.recent import LOOKS_MAX, CounterSampler
+from sadik.api.overview.recent import SAMPLES_MAX, CounterSampler
 from sadik.metrics.instruments import SECONDS, HistogramChild
 from tests.node.cluster import cluster, run
 
@@ -20,9 +20,9 @@ def test_recorder_forgets_after_a_minute() -> None:
             node.instruments.refused.value += 2
             await nodes.pass_s(5)
             assert (recorder.recent().missed, recorder.recent().refused) == (3, 2)
-            await nodes.pass_s(2 * LOOKS_MAX)
+            await nodes.pass_s(2 * SAMPLES_MAX)
             assert (recorder.recent().missed, recorder.recent().refused) == (0, 0)
-            assert len(recorder.recent().history) == LOOKS_MAX
+            assert len(recorder.recent().history) == SAMPLES_MAX
             recorder.stop()
 
     run(story())

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from sadik.api.overview.summary import errors_of
-from sadik.api.overview.troubles import TroubleLimits, troubles
+from sadik.api.overview.troubles import HealthLimits, troubles
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
-LIMITS = TroubleLimits(clock_offset_max_ms=500, hint_age_ms=3 * HOUR_MS, horizon_ms=240 * HOUR_MS)
+LIMITS = HealthLimits(clock_offset_max_ms=500, hint_age_ms=3 * HOUR_MS, horizon_ms=240 * HOUR_MS)
 NOW_MS = 1_700_000_000_000
 REFUSED = "Above 500 ms, nodes reject each other's writes"
 Nodes = dict[str, dict[str, Any]]

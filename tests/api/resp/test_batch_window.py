@@ -96,7 +96,7 @@ def test_a_turn_does_not_wait_for_a_batch_that_is_answered() -> None:
         async with running_held() as world:
             gathering = world.server.batcher.window
             world.node.batches.has_others = world.holds = True
-            gathering._usual_s = 0.01
+            gathering._average_latency_s = 0.01
             first, second = world.connect(), world.connect()
             first.send(command(b"GET", b"a"))
             await turns(10)

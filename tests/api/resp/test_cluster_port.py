@@ -64,7 +64,7 @@ def test_map_is_made_once_for_each_change() -> None:
             assert server.cluster.map_of(b"1", "127.0.0.1") is first
             await one.isolate("n3")
             assert server.cluster.map_of(b"0", "127.0.0.1") is not first
-            assert not server.cluster.is_calm()
+            assert not server.cluster.is_map_settled()
 
     run(story())
 

@@ -185,7 +185,7 @@ def test_limits_of_a_user_follow_the_user_to_each_bucket_and_end_when_they_are_t
             first = one.connect("n1")
             server = one.lives["n1"].server
             assert server is not None
-            password = await server.logins.keep_password(b"long enough")
+            password = await server.logins.hash_password(b"long enough")
             users.put(Account("ann", 1, password, write=(b"*",), requests_per_second=5))
             assert await first.call(b"AUTH", b"ann", b"long enough") == OK
             await one.pass_s(1.1)

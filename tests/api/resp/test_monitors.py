@@ -97,7 +97,7 @@ def test_a_tenant_sees_only_its_own_bucket() -> None:
     async def story() -> None:
         secret = b"the secret of the nodes"
         async with running(configuration(secret=secret)) as world:
-            password = await world.server.logins.keep_password(b"a good password")
+            password = await world.server.logins.hash_password(b"a good password")
             world.node.users.put(Account("ann", 0, password=password, admin=(b"0",)))
             world.node.users.put(Account("bob", 0, password=password, write=(b"carts",)))
             ann, bob, operator, client = (world.connect() for _ in range(4))

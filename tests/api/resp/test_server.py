@@ -595,7 +595,7 @@ def test_full_disk_refuses_writes_one_by_one_and_reads_go_on() -> None:
             client = world.connect()
             await client.call(b"SET", b"k", b"old")
             room = files.capacity_bytes
-            files.capacity_bytes = room - files.room_bytes()
+            files.capacity_bytes = room - files.unused_bytes()
             client.send(
                 command(b"GET", b"k")
                 + command(b"SET", b"k", bytes(MIB))
@@ -671,7 +671,7 @@ def test_commands_of_one_turn_do_not_see_what_was_refused() -> None:
             await clients[0].call(b"SET", b"k", b"old")
             clients[3].send(command(b"CLIENT", b"REPLY", b"OFF"))
             await world.settle()
-            files.capacity_bytes -= files.room_bytes()
+            files.capacity_bytes -= files.unused_bytes()
             clients[0].send(command(b"SETRANGE", b"k", b"0", bytes(MIB)))
             clients[1].send(command(b"GETRANGE", b"k", b"0", b"-1"))
             clients[2].send(command(b"SET", b"k", b"x", b"NX"))

@@ -15,7 +15,7 @@ from sadik.api.resp.slot_map import Master, SlotMap, id_of
 from sadik.ids import NodeId
 from sadik.members.layout import Layout
 from sadik.members.view import View
-from sadik.node.coordinator.routing import Choice, Rule
+from sadik.node.coordinator.routing import RoutingInputs, RoutingRule
 from sadik.settings import Address
 from tests.api.resp_harness import decode
 from tests.members.layouts import layout_of, nodes_of
@@ -58,7 +58,8 @@ def test_master_is_the_node_that_coordinates_updates(down: set[NodeId], degraded
     view = View(1, layout(5), NAMES[0], set(NAMES) - down)
     found = map_of(view, NAMES[0], degraded=degraded)
     expected = [
-        view.nodes[number] for number in Choice(view, frozenset(degraded)).coordinators(Rule(view.targets(3)))
+        view.nodes[number]
+        for number in RoutingInputs(view, frozenset(degraded)).coordinators(RoutingRule(view.targets(3)))
     ]
     assert [found.master_of(256 * partition + 255).node for partition in range(64)] == expected
 

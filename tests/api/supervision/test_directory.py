@@ -48,7 +48,7 @@ def make(root: Path, count: int) -> None:
             place = directory_of(str(root), number)
             FILES.make_directory(place)
             identity.write(FILES, place, msgspec.structs.replace(first, node_id=process_name("n1", number)))
-            directory.note_born(number)
+            directory.note_opened(number)
 
 
 def test_one_process_needs_no_supervisor(tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ def test_the_directory_remembers_the_number(tmp_path: Path) -> None:
     assert needs_supervisor(config_of(tmp_path, processes=1), FILES)
     directory = opened(tmp_path)
     assert (directory.node, directory.wanted, directory.found) == ("n1", 3, [2, 3])
-    opened(tmp_path, processes=2).note_born(1)
+    opened(tmp_path, processes=2).note_opened(1)
     assert opened(tmp_path).wanted == 2
     (tmp_path / "PROCESSES").unlink()
     assert (needs_supervisor(config_of(tmp_path), FILES), opened(tmp_path).wanted) == (True, 3)

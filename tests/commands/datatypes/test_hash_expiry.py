@@ -226,7 +226,7 @@ def test_clocks_that_are_apart_cost_no_comparison_by_parts() -> None:
             await call.pipeline([["HSET", "h", "a", 1, "b", 1], ["HPEXPIRE", "h", 300, "FIELDS", 1, "a"]])
             assert [await ahead("HLEN", "h"), await call("HLEN", "h")] == [2, 2]
             nodes.lives["n1"].clock.offset_ms += 400
-            with patch.object(CollectionReader, "_agreed", side_effect=AssertionError):
+            with patch.object(CollectionReader, "_quorum_read", side_effect=AssertionError):
                 for _ in range(4):
                     assert [await ahead("HLEN", "h"), await call("HLEN", "h")] == [1, 2]
             nodes.lives["n1"].clock.offset_ms -= 400

@@ -81,7 +81,7 @@ def test_a_move_that_fails_keeps_the_key(bucket, step, monkeypatch):
 def test_the_user_needs_the_right_to_write_the_other_database():
     async def story():
         async with running(configuration(secret=b"the secret of the nodes")) as world:
-            password = await world.server.logins.keep_password(b"a good password")
+            password = await world.server.logins.hash_password(b"a good password")
             world.node.users.put(Account("ann", 0, password=password, write=(b"0", b"2"), read=(b"1",)))
             client = world.connect()
             await client.call(b"AUTH", b"ann", b"a good password")

@@ -91,7 +91,7 @@ def test_only_allkeys_takes_elements_without_a_live_key(policy, has_tombstone):
 
 @pytest.mark.parametrize(("fields", "keys"), [(7, 2), (8, 1)])
 def test_a_collection_that_is_too_large_to_weigh_ends_the_choice(monkeypatch, fields, keys):
-    monkeypatch.setattr("sadik.features.caches.clock_hand._WEIGHED_MAX", 8)
+    monkeypatch.setattr("sadik.features.caches.clock_hand._MEASURED_ELEMENTS_MAX", 8)
     cache = LocalCache()
     cache.hset("h", range(fields))
     cache.put(*range(7))
@@ -104,9 +104,9 @@ def test_a_collection_that_is_too_large_to_weigh_ends_the_choice(monkeypatch, fi
 def test_the_hand_jumps_only_if_another_has_taken_a_key_of_its_page(together):
     hand = LocalCache(together=together).hand
     hand._before, hand._after = first, last = b"a" * 16, b"aa" + b"b" * 14
-    hand.give_way([first, b"c" * 16])
+    hand.jump_if_overlapping([first, b"c" * 16])
     assert hand._after == last
-    hand.give_way([last])
+    hand.jump_if_overlapping([last])
     assert hand._after != last
     assert hand._after.startswith(b"aa") == together
 

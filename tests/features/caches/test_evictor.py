@@ -74,7 +74,7 @@ def test_the_shares_of_all_nodes_add_up_to_the_limit_of_each_replica(together):
             await cache.one.pass_s(0.01)
             states = [life.node.evictor._caches[BUCKET] for life in cache.one.lives.values()]
             assert sum(state.share for state in states) == 3 * LIMIT
-            assert sorted(state.helpers for state in states) == [0 if together else 3, 3, 3, 3]
+            assert sorted(state.evicting_replicas for state in states) == [0 if together else 3, 3, 3, 3]
 
     run(story())
 
@@ -137,22 +137,22 @@ def test_writes_wait_above_the_ceiling_but_not_forever(end):
         async with cache_on(1) as cache:
             evictor, state = await stopped(cache)
             await cache.one.pass_s(3)
-            for stored, is_braked in ((state.ceiling, False), (state.ceiling + 1, True)):
+            for stored, is_write_throttled in ((state.ceiling, False), (state.ceiling + 1, True)):
                 evictor._replicas.bytes_of = lambda bucket, stored=stored: stored
                 evictor._on_use(state.bucket, bytes(16), True, True)
-                assert state.bucket.is_braked == is_braked
+                assert state.bucket.is_write_throttled == is_write_throttled
             await cache.one.pass_s(1.9)
-            evictor._brake(state)
-            assert (state.bucket.is_braked, state.written) == (True, 2)
+            evictor._apply_backpressure(state)
+            assert (state.bucket.is_write_throttled, state.written) == (True, 2)
             if end == "timeout":
                 await cache.one.pass_s(0.2)
-                evictor._brake(state)
+                evictor._apply_backpressure(state)
             elif end == "error":
                 evictor._on_error(Unavailable("a test"))
             else:
                 cache.one.node("n1").buckets.set_properties(BUCKET, BucketProperties())
                 await evictor._step()
-            assert not state.bucket.is_braked
+            assert not state.bucket.is_write_throttled
 
     run(story())
 
@@ -184,7 +184,7 @@ def test_eviction_waits_at_its_limits_of_pending_work(monkeypatch):
         async with cache_on(1) as cache:
             evictor, state = await stopped(cache)
             await load(cache, 105)
-            for limit in ("evictor._TASKS_MAX", "replicas._LEAVING_MAX"):
+            for limit in ("evictor._TASKS_MAX", "replicas._AWAITING_PURGE_MAX"):
                 with monkeypatch.context() as patch:
                     patch.setattr(f"sadik.features.caches.{limit}", 0)
                     await evictor._step()
@@ -207,7 +207,7 @@ def test_headroom_is_kept_only_before_its_deadline():
             await load(cache, 97)
             evictor._clock = SimpleNamespace(monotonic_ns=lambda: 5, wall_ms=evictor._clock.wall_ms)
             for deadline_ns, evicts in ((4, False), (5, False), (6, True)):
-                state.pressed_until_ns = deadline_ns
+                state.headroom_until_ns = deadline_ns
                 await evictor._evict(state)
                 assert bool(evictor.evicted.total()) == evicts
 

@@ -95,9 +95,12 @@ def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_settlement
             exclusions.end(9)
             assert exclusions.latest == Exclusion("", 6, ())
             own, exclusions.drop_copies = Exclusion("n1", 7, (b"a",)), dropped.extend
-            assert (exclusions.is_news(own), exclusions.is_news(Exclusion("n2", 7, ()))) == (True, False)
+            assert (
+                exclusions.applies_to_this_node(own),
+                exclusions.applies_to_this_node(Exclusion("n2", 7, ())),
+            ) == (True, False)
             exclusions.take(own)
-            assert (exclusions.is_news(own), dropped) == (False, [b"a"])
+            assert (exclusions.applies_to_this_node(own), dropped) == (False, [b"a"])
 
     run(story())
 

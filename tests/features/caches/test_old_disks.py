@@ -133,11 +133,11 @@ def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
             await one.restart("n4")
             replicas = one.node("n1").evictor._replicas
             replicas.tell = lambda node, past: told.append(sorted(past.complete))
-            replicas._tell_past(["n4"])
+            replicas._send_past(["n4"])
             for name in ("n2", "n1"):
                 one.node(name).exchange.is_empty = True
                 await one.pass_s(0.15)
-                replicas._tell_past(["n4"])
+                replicas._send_past(["n4"])
             assert told == [["n1", "n2", "n3"], ["n1"], []]
 
     run(story())

@@ -38,7 +38,7 @@ async def bury(cache, *, forgets=True):
 
 
 def pending(cache):
-    return sum(len(life.node.evictor._tombstones.leaving) for life in cache.one.lives.values())
+    return sum(len(life.node.evictor._tombstones.awaiting_purge) for life in cache.one.lives.values())
 
 
 @pytest.mark.parametrize("forgets", [True, False])
@@ -52,7 +52,7 @@ def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypa
             await replicas.settle()
             assert (replicas.has_buried, replicas.is_busy, replicas.sweeping) == (forgets, False, [])
             assert (cache.tombstones(), pending(cache)) == (3, 3 * forgets)
-            monkeypatch.setattr("sadik.features.caches.replicas._LEAVING_MAX", 1)
+            monkeypatch.setattr("sadik.features.caches.replicas._AWAITING_PURGE_MAX", 1)
             assert replicas.is_busy == forgets
             await replicas.settle()
             await cache.one.pass_s(0.01)

@@ -60,7 +60,7 @@ def test_a_purge_removes_only_a_key_with_nothing_but_its_tombstone(meanwhile):
     cache.bucket.is_exact = meanwhile == "conversion"
     cache.tombstones.forget("n1", 1)
     assert (not cache.store.engine.get(digest)) == (meanwhile in ("", "older delete"))
-    assert (cache.tombstones.leaving, cache.tombstones.leaving_bytes.total()) == (set(), 0)
+    assert (cache.tombstones.awaiting_purge, cache.tombstones.awaiting_purge_bytes.total()) == (set(), 0)
     if not meanwhile:
         restarted = EvictionTombstones(cache.store, CounterChild())
         assert restarted.forgotten[cache.bucket.name] > versions.stamp_max(dead)
@@ -86,13 +86,13 @@ def test_pending_tombstones_count_once_until_they_are_overdue(seconds, all_of_th
     cache.put("k")
     cache.clock.monotonic_ns = lambda: 0
     items, tombstones = bury(cache), cache.tombstones
-    size = tombstones.leaving_bytes.total()
+    size = tombstones.awaiting_purge_bytes.total()
     for node in ("n1", "n2"):
         tombstones.add_lot(node, 1, cache.bucket, items)
-    assert tombstones.leaving_bytes.total() == size > 0
+    assert tombstones.awaiting_purge_bytes.total() == size > 0
     cache.clock.monotonic_ns = lambda: seconds * 10**9
     tombstones.give_up_overdue(all_of_them=all_of_them)
-    assert (len(tombstones.leaving), tombstones.leaving_bytes.total()) == (stays, size * stays)
+    assert (len(tombstones.awaiting_purge), tombstones.awaiting_purge_bytes.total()) == (stays, size * stays)
 
 
 @pytest.mark.parametrize("is_hash", [True, False])

@@ -200,7 +200,7 @@ def test_a_replica_with_an_outdated_expiry_hands_over_its_elements() -> None:
             await nodes.pass_s(6)
             space = node.buckets.get(BUCKET).space | ELEMENTS
             (field,) = node.engine.scan(b"", b"\xff" * 16, 9, 1 << 20, space)
-            assert node.collector.without_forgotten(field.name, field.value) == field.value
+            assert node.collector.without_purgeable(field.name, field.value) == field.value
 
     run(story())
 

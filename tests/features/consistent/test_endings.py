@@ -49,8 +49,8 @@ async def the_followers_promise_a_higher_ballot(one, owner, second):
 async def another_replica_takes_a_ballot(one, owner, second):
     bucket, partition = bucket_at(one, second), partition_of(one, b"k")
     election = Election(bucket, [partition])
-    election._may_own = lambda partition, copies: True
-    election._is_known = lambda answers: False
+    election._may_lead = lambda partition, copies: True
+    election._has_enough_replies = lambda answers: False
     bucket._release([partition], "a test")
     bucket._set_role([partition], election)
     await election.run()
@@ -61,7 +61,7 @@ async def the_layout_changes(one, owner, second):
 
 
 async def a_record_cannot_be_read(one, owner, second):
-    bucket_at(one, owner).doubt(partition_of(one, b"k"))
+    bucket_at(one, owner).mark_unverified(partition_of(one, b"k"))
 
 
 async def the_disk_loses_data(one, owner, second):

@@ -80,7 +80,7 @@ def test_an_acknowledged_flush_deletes_no_later_write():
         async with exact_cluster(3, limits={"request_timeout_ms": 5000}) as one:
             owner, second, _ = replicas_of(one, b"k")
             records, awake = one.node(owner).exact_records, asyncio.Event()
-            pass_on = records._pass_on
+            pass_on = records._run_or_forward
 
             async def late(request, *arguments, **named):
                 if isinstance(request, Clear):
@@ -88,7 +88,7 @@ def test_an_acknowledged_flush_deletes_no_later_write():
                     await awake.wait()
                 return await pass_on(request, *arguments, **named)
 
-            records._pass_on = late
+            records._run_or_forward = late
             flushed = await call(one, second, "FLUSHDB")
             assert await until_served(one, second, "SET", "k", "later") == OK
             await one.heal()

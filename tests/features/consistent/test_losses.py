@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from sadik.features.consistent.hard_state import LOSS_SHOWN_MS
+from sadik.features.consistent.hard_state import LOSS_REPORTED_MS
 from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.runtime.files import SimFiles
 from tests.api.node_reports import overview_of
@@ -59,7 +59,7 @@ def test_the_loss_of_all_copies_is_counted_and_remembered_for_a_day(nodes, n, ca
                 await one.restart(name)
             await at_rest(one)
             assert emptied(one) == lost
-            one.set_clocks(LOSS_SHOWN_MS / 3_600_000)
+            one.set_clocks(LOSS_REPORTED_MS / 3_600_000)
             assert emptied(one) == []
 
     with caplog.at_level(logging.WARNING, "sadik.exact"):

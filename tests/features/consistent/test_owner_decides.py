@@ -51,7 +51,7 @@ def test_a_connection_that_watches_keys_reads_no_old_copy(read, asked, monkeypat
             await write(one, owner, "new")
             if asked == "no replica":
                 # Its requests now go by way of the replica that is behind.
-                bucket_at(one, stranger).pass_by(partition_of(one, b"k"), behind)
+                bucket_at(one, stranger).route_via(partition_of(one, b"k"), behind)
             client = await fast_client(one, stranger if asked == "no replica" else behind)
             assert bulk(b"old") in await client.call(*words)
             assert await client.call(b"WATCH", b"k", b"{k}h") == OK

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from sadik.features.consistent.owners import with_common_owners
+from sadik.features.consistent.owners import with_common_leaders
 from tests.commands.nodes import done, serving
 from tests.features.consistent.stories import bucket_at
 from tests.node.cluster import run
@@ -26,14 +26,14 @@ def owners(one):
 def test_each_replica_set_has_one_order_and_the_nodes_share_the_load(count):
     rows, nodes = layout_of(count)
     for bucket in range(16):
-        ordered = with_common_owners(rows, nodes, b"%d" % bucket)
+        ordered = with_common_leaders(rows, nodes, b"%d" % bucket)
         assert list(map(sorted, ordered)) == list(map(sorted, rows))
         assert len(set(ordered)) == len(set(map(frozenset, rows)))
         assert max(Counter(row[0] for row in ordered).values()) < 1.5 * len(rows) / count
 
 
 def test_the_buckets_of_three_nodes_have_different_owners():
-    assert {with_common_owners(*layout_of(3), b"%d" % bucket)[0][0] for bucket in range(16)} == {0, 1, 2}
+    assert {with_common_leaders(*layout_of(3), b"%d" % bucket)[0][0] for bucket in range(16)} == {0, 1, 2}
 
 
 @pytest.mark.parametrize("width", [1, 50])

@@ -8,14 +8,14 @@ from copy import deepcopy
 import pytest
 
 from sadik.features.consistent.hard_state import stored_states
-from sadik.features.consistent.places import Places
+from sadik.features.consistent.places import PartitionRoutes
 from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
 from tests.node.cluster import run
 
 
 def check_against_a_new_computation(one, name):
     bucket = bucket_at(one, name)
-    kept, new = bucket._places, Places(bucket)
+    kept, new = bucket._routes, PartitionRoutes(bucket)
     new.down, new._via, new._avoided = kept.down, dict(kept._via), deepcopy(kept._avoided)
     new.on_layout()
     for is_passed in (False, True):
@@ -59,7 +59,7 @@ def test_routes_stay_the_same_object_while_no_place_changes():
         async with exact_cluster(4) as one:
             bucket = bucket_at(one, "n1")
             before = bucket.places()
-            bucket.on_news()
+            bucket.on_cluster_change()
             assert bucket.places() is before
 
     run(story())

@@ -145,7 +145,7 @@ async def test_a_copy_needs_a_settled_layout():
     with pytest.raises(InvalidRequest, match="still moving"):
         await members.convert()
     asyncio.get_running_loop().call_later(0.1, setattr, members.view.layout, "is_settled", True)
-    await members.driver.wait_for_move()
+    await members.driver.wait_for_rebalancing()
     assert members.view.layout.is_settled
 
 

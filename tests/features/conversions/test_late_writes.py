@@ -76,7 +76,7 @@ def test_many_late_writes_survive_full_hints_and_a_power_cut_after_the_switch():
             await write_alone(one, [b"MSET" + b"".join(b" %d late" % number for number in range(600))])
             await convert(one, together=True)
             node = one.node("n1")
-            node.hints._bytes_max = node.hints._room = 0
+            node.hints._bytes_max = node.hints._free_bytes = 0
             node.buckets.merge(one.node("n2").buckets.export())
             node.sync.sync_now()
             one.crash("n1").power_cut(random.Random(0), "none")

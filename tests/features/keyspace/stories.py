@@ -92,10 +92,10 @@ async def begin_slowly(nodes, driver="n1", bytes_per_second=20_000, **properties
 def before_order(nodes, name, action):
     """Run an action when a node has chosen the timestamp of a flush, and has not sent it yet."""
     flusher = nodes.node(name).bucket_changes._flusher
-    order_flush = flusher._order_flush
+    order_flush = flusher._send_flush_timestamp
 
     async def order(*arguments):
         action()
         await order_flush(*arguments)
 
-    flusher._order_flush = order
+    flusher._send_flush_timestamp = order

@@ -111,7 +111,7 @@ def test_a_conversion_keeps_a_change_that_reaches_its_driver_late(has_keys):
             if has_keys:
                 await one.set("n1", b"k", b"v")
             converting = asyncio.ensure_future(change(one, "n1", tags=True, r=1))
-            while not one.node("n1").buckets.get(BUCKET).is_converted:
+            while not one.node("n1").buckets.get(BUCKET).is_converting:
                 await one.turns(1)
             buckets = one.node("n2").buckets
             buckets.set_properties(BUCKET, replace(buckets.properties(BUCKET), ttl_ms=60_000), 5, ["ttl_ms"])
@@ -200,11 +200,11 @@ def test_a_removal_during_the_hashing_of_a_password_refuses_the_change():
             await user(one, "n1", "add", read=["pay"])
             slow = logins(b"secret", node=one.node("n1"))
 
-            async def keep_password(password):
+            async def hash_password(password):
                 await user(one, "n1", "remove")
                 return b"hash"
 
-            slow.keep_password = keep_password
+            slow.hash_password = hash_password
             with pytest.raises(ProblemError, match="no user"):
                 await user_routes.answer(slow, b'{"action": "set", "name": "ann", "new_password": true}')
             assert account(one) is None

@@ -92,7 +92,7 @@ def test_each_change_of_consistency_begins_without_records(engine, buckets):
     [
         ("caches", BucketProperties(evict=True, eviction="volatile-lru")),
         ("together", BucketProperties(together=True, partition=0)),
-        ("with_one", BucketProperties(updates="one")),
+        ("with_one_coordinator", BucketProperties(updates="one")),
         ("unbatched", BucketProperties(resolver="union")),
     ],
 )

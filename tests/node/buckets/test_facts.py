@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from sadik.errors import InvalidRequest
-from sadik.node.buckets.facts import Bucket, Conversion, GossipedBucket, check_shared, compared_facts
+from sadik.node.buckets.facts import Bucket, Conversion, GossipedBucket, check_shared, compared_metadata
 from sadik.node.buckets.facts import ConversionPhase as Phase
 from sadik.node.buckets.properties import LIMIT_MAX, BucketProperties, has_several_coordinators
 
@@ -47,8 +47,8 @@ def test_the_driver_and_switched_nodes_may_be_ahead():
 
 
 def test_only_a_finished_conversion_leaves_no_trace_in_the_summary():
-    untouched = compared_facts(bucket_in(None))
-    assert phases(COPY, lambda step: compared_facts(bucket_in(step)) == untouched) == "OVER"
+    untouched = compared_metadata(bucket_in(None))
+    assert phases(COPY, lambda step: compared_metadata(bucket_in(step)) == untouched) == "OVER"
 
 
 @pytest.mark.parametrize(

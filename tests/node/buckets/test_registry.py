@@ -19,7 +19,7 @@ from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageFul
 from sadik.features.operations.bucket_summaries import count_like, sample_buckets
 from sadik.kernels import digest, versions
 from sadik.node.buckets import registry as buckets
-from sadik.node.buckets.facts import Bucket, stored_facts
+from sadik.node.buckets.facts import Bucket, stored_metadata
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import Engine, Entry
@@ -61,7 +61,7 @@ def test_lost_truncation_is_done_again(open_engine: Callable[[], Engine]) -> Non
     assert again.get(b"1").floor == 0
     assert [engine.count(space) for space in (1, 2, 3, 4)] == [0, 1, 0, 2]
     # It is on record now, and numbers are not used twice.
-    assert stored_facts(BucketRegistry(engine).get(b"0")) == stored_facts(bucket)
+    assert stored_metadata(BucketRegistry(engine).get(b"0")) == stored_metadata(bucket)
     assert again.for_write(b"2").space == 5
 
 

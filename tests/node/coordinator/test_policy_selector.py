@@ -13,7 +13,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest
 from sadik.members.view import View
 from sadik.node.coordinator import policy_selector
-from sadik.node.coordinator.routing import Choice, Routes
+from sadik.node.coordinator.routing import Routes, RoutingInputs
 from sadik.node.quorums import selection
 from sadik.node.quorums.selection_policy import ReplicaSelection
 from tests.members.layouts import layout_of, nodes_of
@@ -56,7 +56,7 @@ class Rig:
     def __init__(self, policy, layout=LAYOUT, down=()):
         self.peers, self.timers, self.answered = Others(), [], []
         self.batches = coordinator(self.peers, policy)
-        self.batches.on_routes(Routes(Choice(View(2, layout, ME, {*layout.names} - {*down}))))
+        self.batches.on_routes(Routes(RoutingInputs(View(2, layout, ME, {*layout.names} - {*down}))))
 
     def call_later(self, delay_s, callback):
         timer = self.batches.now_ns() + round(delay_s * 1e9), callback

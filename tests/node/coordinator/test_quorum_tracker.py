@@ -55,13 +55,13 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
     async def story() -> None:
         async with cluster(1) as one:
             quorums, flight = one.node("n1").batches.quorums, flight_of((GET, b"a"))
-            quorums._defer_far_reads(flight, nodes, shares)
+            quorums._defer_spare_reads(flight, nodes, shares)
             assert flight.deferred == (FIRST_NS, nodes, [(quorum.READ, 2, -1, 1, INDEX)])
             for _ in range(50):
                 quorums.near_hedge.observe(nodes[0], 1000)
-            quorums._defer_far_reads(flight, nodes, shares)
+            quorums._defer_spare_reads(flight, nodes, shares)
             assert flight.deferred.due_ns == LEAST_NS
-            quorums._defer_far_reads(flight, nodes, [*shares, (quorum.READ, 1, -1, 1, b"")])
+            quorums._defer_spare_reads(flight, nodes, [*shares, (quorum.READ, 1, -1, 1, b"")])
             assert flight.deferred.due_ns == FIRST_NS
             # No read of this batch waits, so nobody is asked, now or later.
             assert not quorums.send_deferred_reads(flight)

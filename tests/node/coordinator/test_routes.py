@@ -9,7 +9,7 @@ from sadik.kernels import quorum
 from sadik.members.view import NOBODY, View
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.coordinator.routing import Choice, Lag, Routes, Routing, Topology, mode_of
+from sadik.node.coordinator.routing import Lag, Routes, Routing, RoutingInputs, Topology, mode_of
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes
 from tests.node.coordinator.scripted_peers import LAYOUT, ME, THREE_SITES, Scripted
@@ -25,7 +25,7 @@ def choice_of(bucket, layout=LAYOUT, down=(), unlinked=(), **facts):
     """``unlinked`` nodes are up, but have no link to this one."""
     view = View(1, layout, ME, {*layout.names} - {*down, *unlinked})
     modes = {bucket.name: mode} if (mode := mode_of(bucket)) else {}
-    return Choice(view, modes=modes, topology=Topology(indirect=frozenset(unlinked)), **facts)
+    return RoutingInputs(view, modes=modes, topology=Topology(indirect=frozenset(unlinked)), **facts)
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.routing import Choice, Mode
+from sadik.node.coordinator.routing import RoutingInputs, RoutingMode
 from tests.node.cluster import cluster, run
 
 
@@ -46,7 +46,9 @@ def test_the_one_coordinator_of_a_bucket_is_degraded_only_if_all_nodes_are() -> 
             view, bucket = node.batches.view, node.buckets.get(b"0")
 
             def leader(passed_over):
-                return Choice(view, frozenset(passed_over), modes={b"0": Mode("one")}).rule(bucket)[1]
+                return RoutingInputs(view, frozenset(passed_over), modes={b"0": RoutingMode("one")}).rule(
+                    bucket
+                )[1]
 
             for number, healthy in enumerate(view.nodes):
                 assert leader(set(view.nodes) - {healthy}) == number

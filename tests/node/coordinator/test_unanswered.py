@@ -53,7 +53,7 @@ def test_only_the_relay_can_report_that_it_does_not_reach_a_replica():
 def test_a_silent_replica_is_given_up_early_only_if_no_client_waits_for_it():
     node = Scripted(n=5)
     request, now_ns = node.submit([(SET, 1)], w=2), node.batches.now_ns()
-    silent, lose = node.peers.sent[-1][0], node.batches.quorums.unanswered.lose_needless
+    silent, lose = node.peers.sent[-1][0], node.batches.quorums.unanswered.abandon_unneeded
     lose([silent], now_ns + 1)
     node.peers.answer(0)
     lose([silent], now_ns)
@@ -103,7 +103,7 @@ def test_other_sites_are_read_once_the_near_replica_is_late():
     node.tick(FIRST_NS // 1_000_000 - 1)
     assert len(node.peers.sent) == 1
     node.tick(1)
-    assert (len(node.peers.sent), node.instruments.far_reads.value) == (5, 4)
+    assert (len(node.peers.sent), node.instruments.remote_reads.value) == (5, 4)
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
@@ -115,7 +115,7 @@ def test_fast_answers_shorten_the_hedge_delay(is_forwarded):
         node.answer_all()
     node.submit([(GET, key)], r=2)
     node.tick(FIRST_NS // 1_000_000 - 1)
-    assert (node.instruments.hedged if is_forwarded else node.instruments.far_reads).value
+    assert (node.instruments.hedged if is_forwarded else node.instruments.remote_reads).value
 
 
 @pytest.mark.parametrize("is_broken", [False, True])

@@ -126,7 +126,7 @@ def test_a_refused_write_is_left_to_another_replica_only_if_its_bucket_has_one()
     refusals.refuse(batch, StorageFull("no space"))
     view = node.batches.view
     (refuser,) = view.preference(view.partition_of(batch.digest(1)), 1)
-    refusals.leave_to_others(batch, [0, 1], node.batches.routes, refuser)
+    refusals.retry_elsewhere(batch, [0, 1], node.batches.routes, refuser)
     assert list(batch.status[:2]) == [columns.AGAIN, columns.FAILED]
 
 

@@ -79,7 +79,7 @@ def test_only_expiring_evicted_and_removed_records_end(store):
         put(store, key, b"1", expires_at_ms)
         put(store, key, None)
     put(store, b"kept", b"1", NOON)
-    store.changes.tell_expired(record_of(store, b"kept").digest)
+    store.changes.notify_expired(record_of(store, b"kept").digest)
     assert ended == [b"expiring", b"evicted", b"kept"]
     store.changes.listen_to_ends(None)
     assert not store.changes.has_listeners

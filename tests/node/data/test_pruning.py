@@ -29,8 +29,8 @@ def reduced(data: bytes, now_ms: int = NOW, horizon: int = 0) -> bytes:
 def shown(data: bytes, now_ms: int = NOW) -> tuple:
     """What a reader sees: of a key that is nothing, no expiry."""
     view = typed.look(data, 0, now_ms)
-    is_there = view.kind or view.value is not None or view.total is not None
-    return view.kind, view.value, view.total, view.expires_at_ms if is_there else -1
+    must_be_visible = view.kind or view.value is not None or view.total is not None
+    return view.kind, view.value, view.total, view.expires_at_ms if must_be_visible else -1
 
 
 def is_possible(data: bytes) -> bool:

@@ -129,7 +129,7 @@ def test_replicas_can_be_compared_by_age_alone():
     node = Replica(horizon_ms=100)
     key = node.plant(delete(50))
     for by_age, left in ((False, [delete(50)]), (True, [])):
-        assert values_of(node.collector.without_forgotten(key.name, key.value, by_age)) == left
+        assert values_of(node.collector.without_purgeable(key.name, key.value, by_age)) == left
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ class Node:
 
     def get(self, name):
         return SimpleNamespace(
-            properties=BucketProperties(home=HOMES[name]), is_converted=name == b"converted"
+            properties=BucketProperties(home=HOMES[name]), is_converting=name == b"converted"
         )
 
     def by_bucket(self):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.env.listeners import Listeners
-from sadik.node.keyspace.stand_in_repair import StandInRepair
+from sadik.node.keyspace.stand_in_repair import FallbackSiteRepair
 from tests.network import in_virtual_time, pass_ms
 
 
@@ -33,7 +33,7 @@ class Node:
 @in_virtual_time
 async def test_rounds_are_repeated_until_one_succeeds_without_a_change(mishaps):
     node = Node([*mishaps, "success"] * 2)
-    worker = StandInRepair(node, node)
+    worker = FallbackSiteRepair(node, node)
     worker.start()
     for left in (len(mishaps) + 1, 0):
         await pass_ms(5000)

@@ -53,7 +53,9 @@ def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
     async def rest(worked_ns):
         rests.append(worked_ns)
 
-    run(doubted_keys.end_doubt(store, member.proofs, member.participant, SimpleNamespace(rest=rest)))
+    run(
+        doubted_keys.accept_lost_regions(store, member.proofs, member.participant, SimpleNamespace(rest=rest))
+    )
     left = {versions.decode(entry.value)[1][0].payload for entry in store.engine.scan(b"", LAST_DIGEST, 9)}
     if purge == "none":
         assert (len(left), rests) == (4, [])
@@ -75,6 +77,8 @@ def test_a_single_node_keeps_its_doubted_records():
     async def rest(worked_ns):
         pass
 
-    run(doubted_keys.end_doubt(store, member.proofs, member.participant, SimpleNamespace(rest=rest)))
+    run(
+        doubted_keys.accept_lost_regions(store, member.proofs, member.participant, SimpleNamespace(rest=rest))
+    )
     (entry,) = store.engine.scan(b"", LAST_DIGEST, 9)
     assert versions.decode(entry.value)[1][0].payload == b"only copy"

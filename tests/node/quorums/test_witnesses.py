@@ -15,7 +15,7 @@ from sadik.members.layout_node import LayoutNode
 from sadik.members.view import NOBODY, View
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.coordinator.routing import Choice, Routes, mode_of
+from sadik.node.coordinator.routing import Routes, RoutingInputs, mode_of
 from sadik.node.quorums import selection
 from tests.members.layouts import layout_of
 
@@ -61,7 +61,10 @@ def test_all_nodes_of_a_site_choose_one_witness_whatever_their_own_distances(see
         modes = {bucket.name: mode for bucket in buckets if (mode := mode_of(bucket))}
         for me in (name for name in NAMES if name[0] == site):
             view = View(1, LAYOUT, me, NAMES, draw_order(rng, site))
-            routes = Routes(Choice(view, modes=modes), site=Routes(Choice(view, modes=modes, nearest=agreed)))
+            routes = Routes(
+                RoutingInputs(view, modes=modes),
+                site=Routes(RoutingInputs(view, modes=modes, nearest=agreed)),
+            )
             for bucket in buckets:
                 local = routes.local_quorums(bucket)
                 for partition, row in enumerate(view.targets(bucket.properties.n).primaries):
@@ -114,7 +117,7 @@ def test_a_site_that_serves_in_place_of_another_reads_all_sites_until_it_has_com
         up, order = {me, *rng.sample(NAMES, rng.randint(4, 10))}, draw_order(rng, me[0])
         view, modes = View(1, LAYOUT, me, up, order), {b"0": mode} if (mode := mode_of(bucket)) else {}
         responsive = frozenset({me, *rng.sample(sorted(up), len(up) - 1)})
-        choice = Choice(view, modes=modes, nearest=order)
+        choice = RoutingInputs(view, modes=modes, nearest=order)
         serving = Routes(choice, responsive=responsive, has_run_anti_entropy=has_run_anti_entropy).serving(
             bucket
         )
@@ -126,11 +129,11 @@ def test_a_site_that_serves_in_place_of_another_reads_all_sites_until_it_has_com
             )
             site = next((name[0] for name in ranked if name in up), None)
             is_own = me in primaries and site == me[0]
-            is_stand_in = w == "local" and (site != ranked[0][0] or usual.is_sloppy[partition])
-            is_stand_in &= not (is_own and has_run_anti_entropy)
-            needs_anti_entropy |= is_stand_in and is_own
+            is_fallback_quorum = w == "local" and (site != ranked[0][0] or usual.is_sloppy[partition])
+            is_fallback_quorum &= not (is_own and has_run_anti_entropy)
+            needs_anti_entropy |= is_fallback_quorum and is_own
             voters, need = responsive.intersection(primaries), usual.needs[partition]
-            is_wide = is_stand_in and len(voters) >= need
+            is_wide = is_fallback_quorum and len(voters) >= need
             expected = (voters, len(voters)) if is_wide else (names_in(row, usual.voters[partition]), need)
             assert (
                 names_in(row, serving.reads.voters[partition]),

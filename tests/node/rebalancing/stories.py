@@ -55,14 +55,18 @@ class Takers:
         found = {partition: view.preference(partition, 2) for partition in range(1 << view.partition_bits)}
         return {partition: nodes for partition, nodes in found.items() if NodeId(name) not in nodes}
 
-    async def bring(self, name: str, version: int = VERSION, sources=None) -> Mapping[int, frozenset[NodeId]]:
+    async def fetch_partitions(
+        self, name: str, version: int = VERSION, sources=None
+    ) -> Mapping[int, frozenset[NodeId]]:
         sites = dict.fromkeys(self.cluster.names, 0)
-        return await self.copies[name].bring(version, 2, sources or self.sources(name), sites, {})
+        return await self.copies[name].fetch_partitions(version, 2, sources or self.sources(name), sites, {})
 
     async def bring_all(self, name: str) -> None:
         """Until everything was compared with everybody."""
         for _ in range(20):
-            if await self.bring(name) == {p: frozenset(nodes) for p, nodes in self.sources(name).items()}:
+            if await self.fetch_partitions(name) == {
+                p: frozenset(nodes) for p, nodes in self.sources(name).items()
+            }:
                 return
             await asyncio.sleep(0.5)
         raise AssertionError(f"never whole: {self.copies[name].progress}")

@@ -37,7 +37,7 @@ class Giver:
             clock=node.clock,
             entropy=SeededEntropy(1),
             layout=lambda: self.layout or node.exchange.begin().layout,
-            before_removal=node.fallback.keep_hinted,
+            before_removal=node.fallback.copy_into_hints,
         )
         view = node.members.view
         found = {partition: view.preference(partition, 2) for partition in range(1 << view.partition_bits)}

@@ -19,7 +19,7 @@ def test_pages_join_without_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
         async with cluster(3) as made:
             await fill(made, range(200))
             takers = Takers(made)
-            await takers.bring("n3")
+            await takers.fetch_partitions("n3")
             assert not missing(made, "n3", range(200))
             assert len(takers.asked) > 7
 
@@ -69,7 +69,7 @@ def test_values_that_fill_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> None:
         async with cluster(3) as made:
             await fill(made, range(30), size=400)
             takers = Takers(made)
-            await takers.bring("n3")
+            await takers.fetch_partitions("n3")
             assert not missing(made, "n3", range(30))
 
     run(story())
@@ -82,7 +82,7 @@ def test_a_page_may_take_longer_than_a_minute_at_a_low_rate() -> None:
             takers = Takers(made)
             for name in ("n1", "n2"):
                 made.node(name).moves_pace.limit(10_000)
-            await takers.bring("n3")
+            await takers.fetch_partitions("n3")
             assert not missing(made, "n3", range(10))
             assert not takers.copies["n3"].progress.errors
 
@@ -96,7 +96,7 @@ def test_retired_lives_of_a_bucket_are_not_sent() -> None:
             for name in made.names:
                 made.node(name).buckets.truncate(TWO, (1 << 64) - 1)
             takers = Takers(made)
-            await takers.bring("n3")
+            await takers.fetch_partitions("n3")
             assert takers.asked
             assert not takers.copies["n3"].progress.keys
 

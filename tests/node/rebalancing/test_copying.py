@@ -44,7 +44,7 @@ def test_an_old_replica_that_stays_one_is_compared_only() -> None:
             view = made.node("n3").members.view
             mine = {p: view.preference(p, 2) for p in range(16) if NodeId("n3") in view.preference(p, 2)}
             await made.pass_s(3)
-            assert await takers.bring("n3", sources=mine) == {p: frozenset(mine[p]) for p in mine}
+            assert await takers.fetch_partitions("n3", sources=mine) == {p: frozenset(mine[p]) for p in mine}
             assert not takers.asked
 
     run(story())
@@ -85,11 +85,11 @@ def test_what_is_done_is_not_done_again_not_even_after_a_restart() -> None:
             made.crash("n3")
             await made.restart("n3")
             takers.equip("n3")
-            whole = await takers.bring("n3")
+            whole = await takers.fetch_partitions("n3")
             assert whole == {p: frozenset(nodes) for p, nodes in takers.sources("n3").items()}
             assert not takers.asked
             # For another layout everything counts anew.
-            await takers.bring("n3", VERSION + 1)
+            await takers.fetch_partitions("n3", VERSION + 1)
             assert takers.asked
 
     run(story())
@@ -105,7 +105,7 @@ def test_a_copy_goes_on_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
             takers = Takers(made)
             absent = missing(made, "n3")
             made.delay = lambda: 0.005
-            bringing = asyncio.ensure_future(takers.bring("n3"))
+            bringing = asyncio.ensure_future(takers.fetch_partitions("n3"))
             await made.wait_until(lambda: takers.copies["n3"].progress.keys > absent // 2)
             before = takers.copies["n3"].progress.keys
             made.crash("n3")
@@ -128,7 +128,7 @@ def test_a_copy_goes_on_with_another_holder(monkeypatch: pytest.MonkeyPatch) -> 
             await fill(made, range(KEYS))
             takers = Takers(made)
             made.delay = lambda: 0.005
-            bringing = asyncio.ensure_future(takers.bring("n3"))
+            bringing = asyncio.ensure_future(takers.fetch_partitions("n3"))
             await made.wait_until(lambda: len(takers.asked) > 8)
             await made.isolate("n2", "n3")
             found = await bringing
@@ -171,13 +171,13 @@ def test_a_replica_that_cannot_read_something_does_not_count() -> None:
         async with cluster(3) as made:
             await fill(made, range(200))
             takers = Takers(made)
-            await takers.bring("n3")
+            await takers.fetch_partitions("n3")
             await made.pass_s(3)
             view = made.node("n3").members.view
             spoilt = next(p for p in takers.sources("n3"))
             digests = [made.digest(b"%d" % key, TWO) for key in range(200)]
             made.node("n1").trees.note_unreadable(next(d for d in digests if view.partition_of(d) == spoilt))
-            found = await takers.bring("n3")
+            found = await takers.fetch_partitions("n3")
             assert found.pop(spoilt) == frozenset({NodeId("n2")})
             assert set(found.values()) == {frozenset({NodeId("n1"), NodeId("n2")})}
 
@@ -207,7 +207,7 @@ def test_a_replica_that_finds_a_record_unreadable_as_it_lists_it_does_not_count(
             )
             made.put("n2", key, b"", TWO)
             rot(made, "n1", key)
-            found = await takers.bring("n3")
+            found = await takers.fetch_partitions("n3")
             assert found[partition_of(made, key)] == frozenset({NodeId("n2")})
 
     run(story())
@@ -259,7 +259,7 @@ def test_values_that_go_to_an_old_replica_keep_to_the_rate_limit() -> None:
             await made.pass_s(3)
             made.node("n3").moves_pace.limit(50_000)
             began_s = made.loop.time()
-            await takers.bring("n3", sources={partition_of(made, key): ["n2", "n3"]})
+            await takers.fetch_partitions("n3", sources={partition_of(made, key): ["n2", "n3"]})
             assert made.holds("n2", key, TWO)
             assert made.loop.time() - began_s > 1.5
 

@@ -34,7 +34,9 @@ class Mover:
         )
         self.present, self.silent, self.stored = {*self.state.layout.names}, set(), {}
         self.members = Mock(me=ME, state=self.state, present=lambda: self.present, linked=set)
-        self.fetcher = Mock(progress=CopyProgress(), bring=AsyncMock(side_effect=self.bring))
+        self.fetcher = Mock(
+            progress=CopyProgress(), fetch_partitions=AsyncMock(side_effect=self.fetch_partitions)
+        )
         self.clean_up = AsyncMock(side_effect=lambda n, partitions, owners: partitions)
         self.buckets, self.sync_layout = BucketRegistry(MemoryEngine()), AsyncMock()
         self.oldest_view, self.blocker, self.has_late_writes = 1, "", False
@@ -67,7 +69,7 @@ class Mover:
         self.state.committed(self.state.plan())
         self.show()
 
-    async def bring(self, version, n, sources, sites, neighbours):
+    async def fetch_partitions(self, version, n, sources, sites, neighbours):
         """Copy a partition of 1,000 bytes every second."""
         for self.fetcher.progress.copied in range(1, len(sources) + 1):
             self.fetcher.progress.bytes += 1000

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from sadik.comms.messages import encode
 from sadik.errors import ProtocolError, Unavailable
 from sadik.node.repair import exchange_messages as messages
-from sadik.node.repair.exchange_messages import Keys, Nodes, Roots, Sets, decode_question
+from sadik.node.repair.exchange_messages import Keys, Nodes, Roots, Sets, decode_exchange_request
 from tests.node.exchange_sides import Side, Talk, mutations, packed_uint32, varied
 
 
@@ -36,7 +36,7 @@ def test_garbage_in_a_question_is_a_protocol_error_and_nothing_else(data: st.Dat
     left, right = varied()
     question = data.draw(st.sampled_from(talk.questions))
     with contextlib.suppress(ProtocolError):
-        right.answers.answer(decode_question(mutations(question, data)))
+        right.answers.answer(decode_exchange_request(mutations(question, data)))
     assert right.get(3) is None
 
 
@@ -63,9 +63,9 @@ def test_garbage_in_a_question_is_a_protocol_error_and_nothing_else(data: st.Dat
         Sets(bytes(15), bytes(8), bytes(8)),
     ],
 )
-def test_question_beyond_what_there_is_is_refused(question: messages.Question) -> None:
+def test_question_beyond_what_there_is_is_refused(question: messages.ExchangeRequest) -> None:
     with pytest.raises(ProtocolError):
-        Side(1).answers.answer(decode_question(encode(question)))
+        Side(1).answers.answer(decode_exchange_request(encode(question)))
 
 
 @pytest.mark.parametrize(
@@ -81,8 +81,8 @@ def test_question_beyond_what_there_is_is_refused(question: messages.Question) -
     ],
     ids=["roots", "nodes", "keys", "sets"],
 )
-def test_question_has_a_limit(question: Callable[[int], messages.Question], more: int) -> None:
+def test_question_has_a_limit(question: Callable[[int], messages.ExchangeRequest], more: int) -> None:
     side = Side(1, partition_bits=10)
-    assert side.answers.answer(decode_question(encode(question(more))))
+    assert side.answers.answer(decode_exchange_request(encode(question(more))))
     with pytest.raises(ProtocolError):
-        side.answers.answer(decode_question(encode(question(more + 1))))
+        side.answers.answer(decode_exchange_request(encode(question(more + 1))))

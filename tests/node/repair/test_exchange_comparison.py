@@ -279,7 +279,7 @@ def test_what_everybody_may_collect_is_not_brought_back() -> None:
         kept = [found for found in values if not found.flags & versions.TOMBSTONE]
         return versions.encode([entry for entry in entries if entry[0] != 1], kept) if kept else b""
 
-    left.without_forgotten = right.without_forgotten = shown
+    left.without_purgeable = right.without_purgeable = shown
     assert Talk(left, right).run().keys_repaired == 0
     assert Talk(right, left).run().keys_repaired == 0
     assert right.get(1) == b""
@@ -300,7 +300,7 @@ def test_what_everybody_may_collect_still_covers_what_somebody_has(asks: str) ->
         kept = [found for found in values if not found.flags & versions.TOMBSTONE]
         return versions.encode(entries, kept) if kept else b""
 
-    left.without_forgotten = right.without_forgotten = shown
+    left.without_purgeable = right.without_purgeable = shown
     sides = (left, right) if asks == "who has the value" else (right, left)
     assert Talk(*sides).run().keys_repaired == 1
     assert shown(b"", left.get(1)) == shown(b"", right.get(1)) == b""

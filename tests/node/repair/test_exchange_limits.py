@@ -69,7 +69,7 @@ def test_a_partition_is_covered_only_if_all_of_its_records_have_arrived(fault):
     there.fill([1])
 
     async def call(payload):
-        match question := messages.decode_question(payload), fault:
+        match question := messages.decode_exchange_request(payload), fault:
             case messages.Roots(), "rebuilt here" if roots:
                 here.trees.rebuild()
             case messages.Roots(), _:

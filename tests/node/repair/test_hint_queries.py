@@ -54,7 +54,7 @@ def test_only_hints_with_version_sets_concern_readers(store):
 def test_a_removed_record_ends_only_the_hints_that_rely_on_it(store):
     add_keys(store, B, [1, 3])
     store.add_sets(B, [item_of(2)])
-    assert store.naming(key_of(0) + key_of(1) + key_of(2)) == {B: [1]}
+    assert store.indices_of_key_hints(key_of(0) + key_of(1) + key_of(2)) == {B: [1]}
     store.discard_keys([key_of(1), key_of(2)])
     assert [hint.name for hint in store.take(B, b"", 9, 1 << 20, only_sets=True).hints] == [name_of(2)]
     assert [hint.name for hint in take_all(store, B)] == [name_of(3)]

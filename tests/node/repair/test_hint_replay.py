@@ -498,13 +498,13 @@ def test_deliveries_are_bounded():
                     owner, [(key_of(number), name_of(number), value) for number in range(700)]
                 )
             cluster.replay.on_view(sight(A, *owners))
-            most = hint_replay.OWNERS_MAX * hint_replay.PARCELS_MAX
+            most = hint_replay.OWNERS_MAX * hint_replay.PACKETS_MAX
             await until(lambda: cluster.under_way == most)
             assert len(cluster.replay.statistics().delivering) == hint_replay.OWNERS_MAX
             cluster.gate.set()
             await until(lambda: not cluster.store.owners())
             assert cluster.most == most
-            assert cluster.bytes_most <= hint_replay.PARCEL_BYTES_MAX + len(value)
+            assert cluster.bytes_most <= hint_replay.PACKET_BYTES_MAX + len(value)
             assert cluster.replay.statistics().items == 7 * 700
 
     asyncio.run(story())

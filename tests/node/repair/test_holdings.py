@@ -8,7 +8,7 @@ import msgspec
 
 from sadik.comms.messages import encode
 from sadik.node.repair import exchange_messages as messages
-from sadik.node.repair.exchange_messages import Keys, decode_question
+from sadik.node.repair.exchange_messages import Keys, decode_exchange_request
 from tests.node.exchange_sides import Side, Talk, address, packed_uint32
 
 
@@ -52,7 +52,9 @@ def test_listing_has_a_limit_and_goes_on_behind_it() -> None:
     side.fill(range(2000))
     after, seen = b"", []
     while True:
-        payload = side.answers.answer(decode_question(encode(Keys(3, packed_uint32(*range(1024)), after))))
+        payload = side.answers.answer(
+            decode_exchange_request(encode(Keys(3, packed_uint32(*range(1024)), after)))
+        )
         listing = msgspec.msgpack.decode(payload, type=messages.Listing)
         found = messages.split(listing.digests, 16)
         assert len(found) <= messages.PAGE_KEYS_MAX

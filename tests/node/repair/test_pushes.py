@@ -12,7 +12,7 @@ from sadik.comms.messages import Kind, encode
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.kernels import packets, replica
-from sadik.node.repair.exchange_messages import DIFFERENT, EQUAL, Flags, decode_question
+from sadik.node.repair.exchange_messages import DIFFERENT, EQUAL, Flags, decode_exchange_request
 from sadik.node.repair.pushes import push, push_missed
 from tests.node.exchange_sides import address, name_of, one
 
@@ -31,7 +31,7 @@ class Peer:
     async def call(self, node: NodeId, kind: Kind, payload: Any, **options: Any) -> bytes:
         assert node == NODE
         if kind == Kind.EXCHANGE:
-            assert decode_question(payload).digests == b"".join(key for key, _, _ in ITEMS)  # type: ignore
+            assert decode_exchange_request(payload).digests == b"".join(key for key, _, _ in ITEMS)  # type: ignore
             return encode(self.flags or Flags("", b""))
         batch = packets.decode_sets([payload])[0]
         self.sent += [batch.name(index) for index in range(batch.count)]

@@ -174,7 +174,7 @@ def listen(cluster: ExchangeCluster, name: NodeId, hear: Callable[[], None]) -> 
     answer = cluster.handlers[name]
 
     def asked(node: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
-        question = messages.decode_question(payload)
+        question = messages.decode_exchange_request(payload)
         if isinstance(question, messages.Sets) and question.digests == address(KEY):
             hear()
         return answer(node, payload)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from sadik.members.layout_node import LayoutNode
 from sadik.members.view import View
-from sadik.node.takeover.messages import Terms, ToldView
-from sadik.node.takeover.scopes import Situation
+from sadik.node.takeover.messages import ReportedView, RoutingTerms
+from sadik.node.takeover.scopes import NodeSituation
 from tests.members.layouts import layout_of
 
 NAMES = ("a1", "a2", "a3", "b1", "b2", "c1")
@@ -16,7 +16,7 @@ LINKING_NS = 1000
 def situation(me, down=(), overdue=(), nearest=(), layout=LAYOUT, **fields):
     """A healthy node that has run for long, except as given."""
     up = [name for name in layout.names if name not in (me, *down)]
-    return Situation(
+    return NodeSituation(
         view=View(1, layout, me, up, nearest),
         now_ns=10 * LINKING_NS,
         up=up,
@@ -29,7 +29,7 @@ def situation(me, down=(), overdue=(), nearest=(), layout=LAYOUT, **fields):
         linking_ns=LINKING_NS,
         grace_ns=0,
         is_linking=False,
-        is_sure=True,
+        trusts_link_failures=True,
         own_reason="",
         is_behind=False,
         is_refilling=False,
@@ -41,6 +41,6 @@ def view_told_by(peer, without=(), **fields):
     """The view of a healthy peer that reaches all nodes but some."""
     reached = tuple(name for name in NAMES if name not in (peer, *without))
     fields = {"is_drained": True, "site_epochs": {}, "marks": {}} | fields
-    return ToldView(
-        Terms({}, LAYOUT.mark, 0), reached=reached, hinted=(), is_degraded=False, reason="", **fields
+    return ReportedView(
+        RoutingTerms({}, LAYOUT.mark, 0), reached=reached, hinted=(), is_degraded=False, reason="", **fields
     )

@@ -1,6 +1,6 @@
 """The time for which a demoted node stays out."""
 
-from sadik.node.takeover.absence import STARTS, Absence
+from sadik.node.takeover.absence import STARTS, DemotionBackoff
 
 S = 1_000_000_000
 
@@ -10,16 +10,16 @@ def ends_at(absence, at_ns):
 
 
 def test_a_starting_node_waits_only_to_catch_up():
-    absence = Absence(S // 10, 5 * S)
+    absence = DemotionBackoff(S // 10, 5 * S)
     assert absence.reason == STARTS
     assert ends_at(absence, 5 * S)
-    absence.note_unwell(6 * S)
+    absence.note_unhealthy(6 * S)
     assert ends_at(absence, 6 * S)
     assert not absence.is_over(86_400 * S, is_behind=True)
 
 
 def test_the_wait_doubles_with_each_relapse_and_resets_after_a_healthy_period():
-    absence, now_ns = Absence(S // 10, 0), 0
+    absence, now_ns = DemotionBackoff(S // 10, 0), 0
     for healthy_s, wait_s in [(0, 1), (63, 2), (1, 4), (1, 8), (1, 16), (1, 32), (1, 64), (1, 64), (64, 1)]:
         absence.begin("slow", now_ns + healthy_s * S)
         now_ns += (healthy_s + wait_s) * S

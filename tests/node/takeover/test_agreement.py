@@ -13,9 +13,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from sadik.node.coordinator.routing import Choice
+from sadik.node.coordinator.routing import RoutingInputs
 from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
-from sadik.node.takeover.messages import Terms, ToldView
+from sadik.node.takeover.messages import ReportedView, RoutingTerms
 
 NAMES = ("a", "b", "c")
 RULES = ("wait", "drain", "doubt", "hold")
@@ -41,17 +41,19 @@ class Update:
 class Node:
     def __init__(self, name, world):
         self.name, self.world, self.known = name, world, frozenset()
-        self.agreement = Agreement(name, Terms({}, 0, 0), Choice(view_of(name, 0, world.members)))
-        self.under_way, self.earlier, self.told = set(), set(), None
+        self.agreement = Agreement(
+            name, RoutingTerms({}, 0, 0), RoutingInputs(view_of(name, 0, world.members))
+        )
+        self.under_way, self.earlier, self.reported = set(), set(), None
 
     def step(self, epochs=None, layout=None):
         agreement, before = self.agreement, self.agreement.terms
-        terms = Terms(
+        terms = RoutingTerms(
             before.epochs if epochs is None else epochs, before.layout if layout is None else layout, 0
         )
         choice = agreement.choice
         if terms != before:
-            choice = Choice(
+            choice = RoutingInputs(
                 view_of(self.name, terms.layout, self.world.members),
                 frozenset(filter(terms.is_passed_over, NAMES)),
             )
@@ -62,20 +64,20 @@ class Node:
             self.doubt()
         if not agreement.lagging(self.world.members) or "wait" not in self.world.rules:
             agreement.confirm()
-        told = ToldView(terms, not self.earlier & self.under_way, (), (), False, "")
-        if told != self.told:
-            self.told = told
-            self.world.send_all(self, Node.hear, told)
+        reported = ReportedView(terms, not self.earlier & self.under_way, (), (), False, "")
+        if reported != self.reported:
+            self.reported = reported
+            self.world.send_all(self, Node.hear, reported)
 
     def doubt(self):
         for update in self.under_way if "doubt" in self.world.rules else ():
             update.is_doubted = True
 
-    def hear(self, sender, told):
-        self.agreement.told[sender.name] = told
+    def hear(self, sender, reported):
+        self.agreement.reported[sender.name] = reported
         if self.agreement.awaits_layout and "hold" in self.world.rules:
             self.doubt()
-        self.step(merged(self.agreement.terms.epochs, told.terms.epochs))
+        self.step(merged(self.agreement.terms.epochs, reported.terms.epochs))
 
     def may_begin(self):
         agreement = self.agreement

@@ -37,7 +37,7 @@ class Coordinator:
             view=view,
             routes=SimpleNamespace(epochs={"c": epochs[1]}, indirect=indirect),
             quorums=SimpleNamespace(
-                flying=[self.flight], hand_out=lambda _, runs: self.answered.append(runs)
+                in_flight=[self.flight], deliver=lambda _, runs: self.answered.append(runs)
             ),
             touched=SimpleNamespace(among=lambda node, keys: keys[:8]),
             now_ns=lambda: 100 * MS,

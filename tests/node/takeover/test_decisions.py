@@ -15,12 +15,12 @@ from sadik.env.listeners import Listeners
 from sadik.kernels import batch as columns
 from sadik.metrics.registry import Registry
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.routing import Choice, Mode, Routes
+from sadik.node.coordinator.routing import Routes, RoutingInputs, RoutingMode
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.sizes import QuorumSizes
 from sadik.node.takeover.absence import OVERLOADED, STARTS, SUSPECTED
-from sadik.node.takeover.messages import Terms, ToldView
+from sadik.node.takeover.messages import ReportedView, RoutingTerms
 from sadik.node.takeover.service import EPOCHS, Takeover
 from tests.network import pass_ms
 from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, in_virtual_time, now_ns, view_of
@@ -36,16 +36,16 @@ class Scripted:
     def __init__(self, nodes="abc", down="", **buckets):
         self.node, self.nodes, self.down, self.now_ns = "a", nodes, set(down), now_ns
         self.view = view_of(nodes, down)
-        self.routes, self.touched, self.peers = Routes(Choice(self.view)), TouchedKeys(), FakePeers()
+        self.routes, self.touched, self.peers = Routes(RoutingInputs(self.view)), TouchedKeys(), FakePeers()
         self.health = SimpleNamespace(reason="", trouble=None, is_stopping=False, degraded=frozenset())
         self.health.on_change = Listeners()
         self.health.clocks_ms, self.fence, self.changes = list, 7, 8
         self.quorums = self.unanswered = self
-        self.flying, self.misrouted, self.waiting, self.overdue, self.silent = [], [], [], [], set()
+        self.in_flight, self.misrouted, self.waiting, self.overdue, self.silent = [], [], [], [], set()
         self.events, self.suspected, self.stored, self.is_overloaded = [], [], {}, False
         self.by_name = {name.encode(): value for name, value in buckets.items()}
         self.get = self.by_name.get
-        for name in ("probe", "catch_up", "lose_needless", "on_tick", "merge_fence", "raise_fence"):
+        for name in ("probe", "catch_up", "abandon_unneeded", "on_tick", "merge_fence", "raise_fence"):
             setattr(self, name, lambda *arguments, name=name: self.events.append((name, *arguments)))
         parts = dict.fromkeys(
             ("batches", "buckets", "hints", "members", "links", "waking", "backdating"), self
@@ -80,7 +80,7 @@ class Scripted:
         pass
 
     def tell_view(self, payload, is_lazy):
-        self.told = decoded(payload, ToldView)
+        self.told = decoded(payload, ReportedView)
 
     def on_routes(self, routes):
         self.routes = routes
@@ -98,10 +98,10 @@ class Scripted:
     def hear(self, peer, epochs=(), *, without=(), layout=None, **fields):
         """A peer tells a view that agrees with this node's, except as given."""
         own = self.told.terms
-        terms = Terms(own.epochs | dict(epochs), layout or own.layout, own.buckets)
+        terms = RoutingTerms(own.epochs | dict(epochs), layout or own.layout, own.buckets)
         reached = tuple(node for node in self.nodes if node not in (peer, *without))
         self.take_view(
-            peer, encode(msgspec.structs.replace(ToldView(terms, True, reached, (), False, ""), **fields))
+            peer, encode(msgspec.structs.replace(ReportedView(terms, True, reached, (), False, ""), **fields))
         )
 
     def agree(self):
@@ -116,8 +116,8 @@ class Scripted:
             self.peers.on_down(node, "closed")
 
     def begin_update(self):
-        self.flying.append(FakeFlight(self.routes, columns.Batch()))
-        return self.flying[-1]
+        self.in_flight.append(FakeFlight(self.routes, columns.Batch()))
+        return self.in_flight[-1]
 
     async def tick(self, milliseconds=50):
         for _ in range(milliseconds // 50):
@@ -151,7 +151,7 @@ async def test_only_a_member_with_a_majority_of_nodes_demotes_overdue_peers(
     node = await healthy(nodes)
     node.overdue, node.silent = list(overdue), set(silent)
     await node.tick()
-    assert ("lose_needless", node.overdue, now_ns() - 400 * MS) in node.events
+    assert ("abandon_unneeded", node.overdue, now_ns() - 400 * MS) in node.events
     await node.tick()
     assert node.demoted == "".join(sorted(node.suspected)) == "".join(overdue) * is_demoted
     assert node.unfit == node.routes.avoided == node.health.degraded == set(node.suspected)
@@ -183,7 +183,7 @@ async def test_a_lost_link_demotes_its_peer_at_once_unless_this_node_may_be_at_f
 async def test_a_node_that_nobody_reaches_is_demoted_at_once_and_that_is_stored(caplog):
     caplog.set_level(logging.INFO, "sadik.members")
     node = Scripted(down="b").agree()
-    assert decoded(node.stored[EPOCHS], Terms).epochs == {"a": 2, "b": 1}
+    assert decoded(node.stored[EPOCHS], RoutingTerms).epochs == {"a": 2, "b": 1}
     assert caplog.messages == ["node a coordinates its keys again", "node b is demoted"]
 
 
@@ -385,7 +385,7 @@ async def test_replies_that_precede_the_news_of_a_demotion_count():
     update = node.begin_update()
     node.peers.deliver = lambda: (setattr(update.tally, "waiting", 0), node.begin_update())
     node.hear("b", {"a": 3})
-    assert [flight.held_runs for flight in node.flying] == [None, None]
+    assert [flight.held_runs for flight in node.in_flight] == [None, None]
 
 
 @in_virtual_time
@@ -447,7 +447,7 @@ async def test_the_terms_follow_the_buckets_that_have_a_mode():
         node.takeover.on_bucket(b"0")
         digests.append(node.told.terms.buckets)
     assert [*map(digests.index, digests)] == [0, 0, 2, 2, 4, 5, 0]
-    assert node.routes.choice.modes == {b"kept": Mode("one")}
+    assert node.routes.choice.modes == {b"kept": RoutingMode("one")}
 
 
 @pytest.mark.parametrize("event", ["deadline", "answer", "routes", "overdue", "stop"])

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from sadik.node.coordinator.routing import Choice
+from sadik.node.coordinator.routing import RoutingInputs
 from sadik.node.takeover.absence import SUSPECTED
-from sadik.node.takeover.messages import Terms
+from sadik.node.takeover.messages import RoutingTerms
 from sadik.node.takeover.scopes import SiteScope
 from tests.node.takeover.situations import LAYOUT, LINKING_NS, NAMES, situation, view_told_by
 
@@ -16,8 +16,8 @@ ABC, ACB = tuple("abc"), tuple("acb")
 
 
 def scope_of(me, demoted=(), *, is_starting=False):
-    terms = Terms(dict.fromkeys(sorted(demoted), 1), LAYOUT.mark, 0)
-    scope = SiteScope(me, terms, Choice(situation(me).view), SimpleNamespace(), LINKING_NS, 0)
+    terms = RoutingTerms(dict.fromkeys(sorted(demoted), 1), LAYOUT.mark, 0)
+    scope = SiteScope(me, terms, RoutingInputs(situation(me).view), SimpleNamespace(), LINKING_NS, 0)
     if not is_starting:
         scope.absence.begin(SUSPECTED, 10 * LINKING_NS)
     return scope

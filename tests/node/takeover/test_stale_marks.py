@@ -10,8 +10,8 @@ import pytest
 from sadik.errors import StorageFull
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.coordinator.routing import Choice, Topology, mode_of
-from sadik.node.takeover.stand_ins import StandIns
+from sadik.node.coordinator.routing import RoutingInputs, Topology, mode_of
+from sadik.node.takeover.stand_ins import SiteFailover
 from tests.members.layouts import layout_of
 from tests.node.takeover.situations import LAYOUT, NAMES, situation, view_told_by
 
@@ -34,7 +34,9 @@ SITE_A = {"a1", "a2", "a3"}
 class Node:
     def __init__(self, me, stored=None):
         self.me, self.told, self.stored = me, {}, []
-        self.stand_ins = StandIns(me, SimpleNamespace(get=BUCKETS.get), self.told, stored, self.stored.append)
+        self.stand_ins = SiteFailover(
+            me, SimpleNamespace(get=BUCKETS.get), self.told, stored, self.stored.append
+        )
         self.stand_ins.is_enabled = True
 
     def hear(self, peer, marks, **fields):
@@ -42,10 +44,12 @@ class Node:
 
     def step(self, topology=Topology(), *, is_starting=False, **facts):  # noqa: B008
         now = situation(self.me, modes=MODES, **facts)
-        return self.stand_ins.step(now, Choice(now.view, topology=topology), is_starting=is_starting)
+        return self.stand_ins.step(now, RoutingInputs(now.view, topology=topology), is_starting=is_starting)
 
     def skipped(self, down=(), unfit=()):
-        self.stand_ins.note_routes(Choice(situation(self.me, down).view, modes=MODES, unfit=frozenset(unfit)))
+        self.stand_ins.note_routes(
+            RoutingInputs(situation(self.me, down).view, modes=MODES, unfit=frozenset(unfit))
+        )
         return self.stand_ins.unmarked
 
 
@@ -69,7 +73,7 @@ def test_a_full_disk_does_not_keep_a_node_from_marking():
     def refuse(value):
         raise StorageFull("the disk is full")
 
-    stand_ins = StandIns("c1", None, {}, None, refuse)
+    stand_ins = SiteFailover("c1", None, {}, None, refuse)
     stand_ins.mark(b"at a", ["a1"])
     assert stand_ins.all_marked() == {"a1"}
 
@@ -102,7 +106,7 @@ def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
     ],
 )
 def test_a_change_of_the_available_nodes_voids_a_comparison(change, is_voided):
-    stand_ins, choice, calls = Node("b1").stand_ins, Choice(situation("b1").view, modes=MODES), []
+    stand_ins, choice, calls = Node("b1").stand_ins, RoutingInputs(situation("b1").view, modes=MODES), []
     stand_ins.note_routes(choice)
     stand_ins.has_run_anti_entropy = True
     stand_ins.on_change.subscribe(lambda: calls.append(stand_ins.has_run_anti_entropy))
@@ -147,7 +151,7 @@ def test_without_a_home_a_mark_concerns_other_sites_only_if_it_is_on_a_node_of_t
         ({"topology": broken("a2", "c1")}, []),
         ({"down": ["b1"]}, []),
         ({"topology": broken("a2", "c1"), "is_starting": True}, [b"at a", b"anywhere"]),
-        ({"topology": broken("a2", "c1"), "is_sure": False}, [b"at a", b"anywhere"]),
+        ({"topology": broken("a2", "c1"), "trusts_link_failures": False}, [b"at a", b"anywhere"]),
     ],
 )
 def test_a_stale_node_that_may_have_served_clients_yields_only_to_a_home_bucket_with_all_links(facts, yields):

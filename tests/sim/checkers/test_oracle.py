@@ -61,9 +61,9 @@ def test_a_blind_write_may_be_above_a_write_of_which_it_held_one_event() -> None
     first.dots = ((first.dots[0][0] + 1, 1), *first.dots)
     story = story_of(store)
     assert below(story, blind) == []
-    assert story.maybe_below[story.bit[blind.number]] == 1 << story.bit[first.number]
+    assert story.maybe_replaces[story.bit[blind.number]] == 1 << story.bit[first.number]
     blind.covered = ()
-    assert story_of(store).maybe_below[story.bit[blind.number]] == 0
+    assert story_of(store).maybe_replaces[story.bit[blind.number]] == 0
 
 
 def test_a_blind_write_that_tells_nothing_may_be_above_all_before_its_end() -> None:
@@ -76,12 +76,12 @@ def test_a_blind_write_that_tells_nothing_may_be_above_all_before_its_end() -> N
     story = story_of(store)
     assert below(story, blind) == []
     assert (
-        story.maybe_below[story.bit[blind.number]]
+        story.maybe_replaces[story.bit[blind.number]]
         == 1 << story.bit[first.number] | 1 << story.bit[later.number]
     )
     blind.outcome = "done"
     story = story_of(store)
-    assert story.maybe_below[story.bit[blind.number]] == 1 << story.bit[first.number]
+    assert story.maybe_replaces[story.bit[blind.number]] == 1 << story.bit[first.number]
 
 
 def test_a_refused_write_is_above_nothing() -> None:

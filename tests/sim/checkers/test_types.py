@@ -8,10 +8,10 @@ import pytest
 
 from sadik.sim.checkers import Oracle
 from sadik.sim.checkers.types import (
-    answers_tell_adds_apart,
+    add_replies_are_serializable,
     counters_add_up,
     refused_adds_are_not_shown,
-    removes_end_what_they_saw,
+    removes_cancel_observed_adds,
     scores_are_in_order,
 )
 from sadik.sim.clients.changes import TypedRequest
@@ -75,7 +75,7 @@ def test_who_cannot_have_heard_of_a_delete_may_add_in_vain() -> None:
 
 def test_a_counter_with_only_refused_increments_is_zero() -> None:
     changes = RESET, change(55, "add", value=b"3", outcome="refused")
-    assert not judged(removes_end_what_they_saw, *changes, counter(b"0"))
+    assert not judged(removes_cancel_observed_adds, *changes, counter(b"0"))
     assert not judged(counters_add_up, *changes, counter(b"0"))
     assert judged(counters_add_up, *changes, counter(b"3"))
 
@@ -90,25 +90,25 @@ def test_a_remove_ends_what_it_has_seen() -> None:
     remove = change(5, "remove", b"t1", b"e1", found=1)
     there = change(FINAL_MS, "look", b"t1", shown=((b"e1", b""),))
     gone = change(FINAL_MS, "look", b"t1")
-    assert not judged(removes_end_what_they_saw, add, there)
-    assert judged(removes_end_what_they_saw, add, gone)
-    assert not judged(removes_end_what_they_saw, add, remove, gone)
-    assert judged(removes_end_what_they_saw, add, remove, there)
-    assert judged(removes_end_what_they_saw, add, remove, again, gone)
+    assert not judged(removes_cancel_observed_adds, add, there)
+    assert judged(removes_cancel_observed_adds, add, gone)
+    assert not judged(removes_cancel_observed_adds, add, remove, gone)
+    assert judged(removes_cancel_observed_adds, add, remove, there)
+    assert judged(removes_cancel_observed_adds, add, remove, again, gone)
     beside = change(0, "remove", b"t1", b"e1", found=1, end_ms=3)
-    assert not judged(removes_end_what_they_saw, add, beside, gone)
-    assert not judged(removes_end_what_they_saw, add, beside, there)
+    assert not judged(removes_cancel_observed_adds, add, beside, gone)
+    assert not judged(removes_cancel_observed_adds, add, beside, there)
     # It says that it has seen nothing.
     beside.found = 0
-    assert judged(removes_end_what_they_saw, add, beside, gone)
+    assert judged(removes_cancel_observed_adds, add, beside, gone)
 
 
 def test_the_newest_field_is_shown() -> None:
     fields = [change(at, "add", b"t2", b"e0", value=b"v%d" % at) for at in (1, 50)]
     old, new = (change(FINAL_MS, "look", b"t2", shown=((b"e0", one.value),)) for one in fields)
-    assert judged(removes_end_what_they_saw, *fields, old)
-    assert not judged(removes_end_what_they_saw, *fields, new)
-    assert not judged(removes_end_what_they_saw, *fields, old, skew_ms=30)
+    assert judged(removes_cancel_observed_adds, *fields, old)
+    assert not judged(removes_cancel_observed_adds, *fields, new)
+    assert not judged(removes_cancel_observed_adds, *fields, old, skew_ms=30)
 
 
 @pytest.mark.parametrize(
@@ -147,16 +147,17 @@ def test_an_element_that_only_a_refused_command_has_named_is_never_shown(outcome
 def test_sums_are_those_of_an_order(sums: tuple[int | None, int], right: bool) -> None:
     """5 and 20 are added."""
     adds = [change(1, "add", value=b"5", told=sums[0]), change(1, "add", value=b"20", told=sums[1])]
-    assert (not judged(answers_tell_adds_apart, *adds)) is right
-    assert not judged(answers_tell_adds_apart, *adds, RESET)
-    assert not judged(answers_tell_adds_apart, *adds, faults=(Fault("split", 0, 60, ("n1",), ("n2",)),))
+    assert (not judged(add_replies_are_serializable, *adds)) is right
+    assert not judged(add_replies_are_serializable, *adds, RESET)
+    assert not judged(add_replies_are_serializable, *adds, faults=(Fault("split", 0, 60, ("n1",), ("n2",)),))
 
 
 @pytest.mark.parametrize("key", [b"t1", b"t3"])
 def test_a_member_is_new_once(key: bytes) -> None:
     def told(*answers: int) -> list[str]:
         return judged(
-            answers_tell_adds_apart, *(change(1, "add", key, b"e0", value=b"1", told=one) for one in answers)
+            add_replies_are_serializable,
+            *(change(1, "add", key, b"e0", value=b"1", told=one) for one in answers),
         )
 
     assert [bool(told(*answers)) for answers in ((1,), (0, 1, 0))] == [False, False]

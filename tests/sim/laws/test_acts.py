@@ -65,7 +65,7 @@ async def test_the_founder_returns_empty_and_without_seeds(nodes, layout):
 @in_virtual_time
 async def test_the_founder_keeps_its_disk_unless_two_other_replicas_are_whole(layout, loser):
     stage = Stage(layout=layout)
-    stage.nemesis._loser = loser
+    stage.nemesis._node_with_loss = loser
     assert (await stage.perform("wipe_founder"), stage.events) == (False, [])
 
 
@@ -109,7 +109,7 @@ async def test_a_site_lags_before_the_home_is_cut_off_and_tickets_wait_between(h
         assert [*phases] == [(2, False), (2, True), (4, False)]
         assert phases[2, False] > 2.5, "the lagging site's links time out"
         assert phases[4, False] > 1.5, "the home counts as down"
-        assert (stage.cuts, trial.severed.is_open) == (set(), True)
+        assert (stage.cuts, trial.site_cut_only.is_open) == (set(), True)
 
 
 @pytest.mark.parametrize(("workload", "sites"), [("tickets", 2), ("counters", 3)])
@@ -126,7 +126,7 @@ async def test_only_a_cut_without_another_fault_severs_sites(kinds, is_severed):
     stage = Stage("tickets", sites=3, properties={"home": "z0"})
     for kind in kinds:
         await stage.perform(kind)
-    assert stage.trial.severed.is_open == is_severed
+    assert stage.trial.site_cut_only.is_open == is_severed
 
 
 @pytest.mark.parametrize("kind", ["wipe_founder", "lose_newcomer", "kill"])
@@ -146,9 +146,9 @@ async def test_a_restore_uses_the_backup_of_an_earlier_episode():
     stage, rng = Stage(), random.Random(1)
     assert not await stage.perform("back_up")
     await stage.nemesis._prepare(Episode((Act("back_up"),)), rng)
-    made_ms, stirs = stage.trial.now_ms(), stage.trial.stirs
+    made_ms, wakeups = stage.trial.now_ms(), stage.trial.wakeups
     assert await stage.nemesis.back_up(rng)
-    assert (stage.trial.stirs > stirs, stage.trial.now_ms() > made_ms + 5000) == (True, True)
+    assert (stage.trial.wakeups > wakeups, stage.trial.now_ms() > made_ms + 5000) == (True, True)
     await stage.nemesis._prepare(Episode((Act("restore"),)), rng)
     await stage.perform("restore")
     stage.operator.restore.assert_awaited_once_with(stage.machines.back_up.return_value, made_ms)

@@ -8,7 +8,7 @@ from typing import get_args
 import pytest
 
 from sadik.api.http.application import Application
-from sadik.api.http.paths import OF_DATA, Route
+from sadik.api.http.paths import DATA_ROUTES, Route
 from sadik.members.layout_change import Action
 from sadik.sim.laws.nemesis import ACTS
 from sadik.sim.laws.plan import Act, BucketPlan, Episode, TrialPlan
@@ -59,7 +59,7 @@ def test_each_report_is_read_by_a_trial_or_has_a_reason(monkeypatch):
     monkeypatch.setattr(Application, "_answer", observe)
     bucket, episode = BucketPlan("app", ("administration",)), Episode((Act("rolling_restart"),))
     assert simulate(TrialPlan(1, 3, (bucket,), (episode,), False)).violations == []
-    reports = [route.template for route in Route if route not in OF_DATA and "GET" in route.methods]
+    reports = [route.template for route in Route if route not in DATA_ROUTES and "GET" in route.methods]
     assert sorted([*answered, *NOT_READ]) == sorted(reports)
 
 
@@ -68,7 +68,7 @@ def test_each_operator_action_is_drawn_or_has_a_reason():
         f"{method} {route.template}"
         for route in Route
         for method in route.methods
-        if route not in OF_DATA and method not in ("GET", "HEAD")
+        if route not in DATA_ROUTES and method not in ("GET", "HEAD")
     ]
     drawn = [action for act, actions in DRAWN.items() if ACTS[act.kind] for action in actions]
     assert sorted([*drawn, *NO_ACT]) == sorted([*routes, *get_args(Action)])

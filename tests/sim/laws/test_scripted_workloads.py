@@ -53,7 +53,7 @@ async def test_the_archive_is_cleaned_up_after_the_first_act_and_stays_so(monkey
     prepared = len(sent)
     await workload._clean_up(workload.auditor)
     assert len(sent) == prepared
-    workload.trial.stir()
+    workload.trial.wake_clients()
     for _ in range(6 if ignored == "SADD" else 13):
         await workload._clean_up(workload.auditor)
     await workload.finish()

@@ -54,7 +54,7 @@ class DenseNemesis(Nemesis):
     async def crash_loop(self, rng: random.Random) -> bool:
         """Kill a node, and kill it again during its recovery or just after it."""
         if name := self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 self._machines.kill(name)
                 for _ in range(rng.choice((1, 1, 1, 2, 3))):
                     self._machines.start(name)
@@ -65,9 +65,9 @@ class DenseNemesis(Nemesis):
     async def kill_paused(self, rng: random.Random) -> bool:
         """Kill a node that has unread input."""
         if name := self._victim(rng):
-            async with self._holding(name):
+            async with self._reserving(name):
                 self._machines.pause(name, True)
-                await self._a_while(rng)
+                await self._wait_a_while(rng)
                 self._machines.kill(name)
         return bool(name)
 

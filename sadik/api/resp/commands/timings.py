@@ -11,7 +11,7 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
-from sadik.commands.statistics import CommandFigures
+from sadik.commands.statistics import CommandStatistics
 from sadik.commands.values import OK, Reply, size_of
 
 _ENTRIES_DEFAULT: Final = 10
@@ -63,13 +63,13 @@ def latency_histogram(call: Call) -> Reply:
     names = [argument.decode("latin-1").lower() for argument in call.arguments[2:]]
     selected = {
         name: statistics
-        for name, statistics in call.server.instruments.figures.items()
+        for name, statistics in call.server.instruments.command_stats.items()
         if statistics.calls and (not names or name in names or name.partition("|")[0] in names)
     }
     return {name: _histogram(statistics) for name, statistics in selected.items()}
 
 
-def _histogram(statistics: CommandFigures) -> Reply:
+def _histogram(statistics: CommandStatistics) -> Reply:
     return {"calls": statistics.calls, "histogram_usec": dict(statistics.histogram())}
 
 

@@ -40,7 +40,7 @@ class Archive(Workload):
         return [self.repeat(self._clean_up, 0.5, self.client())]
 
     async def _clean_up(self, client: Client) -> None:
-        if not (self._waiting and self.trial.stirs):
+        if not (self._waiting and self.trial.wakeups):
             return
         ledger, kind, value = self._waiting.pop()
         if kind.remove is not None and self.rng.random() < 0.5:

@@ -53,7 +53,7 @@ class Carts(Workload):
                     items.append(await self._add(phone, *cart))
                 if draw < 0.4 or rng.random() < 0.5:
                     await self.read_ledger(phone, *cart)
-                if self.trial.is_over or cart[0].is_blurred:
+                if self.trial.is_over or cart[0].has_unresolved_delete:
                     break
 
     async def _add(self, client: Client, ledger: Ledger, kind: Kind) -> str:

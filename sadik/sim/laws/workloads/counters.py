@@ -98,7 +98,7 @@ class Counters(Workload):
         return (
             all(call.done for call in (write, update, read))
             and update.end_ms - times[0] < stamp_ms(SERIES_REACH)
-            and not (trial.troubled.meets(*times) or trial.is_sloppy(self.bucket, *times))
+            and not (trial.troubled.overlaps(*times) or trial.is_sloppy(self.bucket, *times))
         )
 
     async def _count_everywhere(self, client: Client) -> None:

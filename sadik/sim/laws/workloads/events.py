@@ -85,6 +85,6 @@ class Events(Workload):
                 self._report_event(f"the expiry of {write} is never announced", write)
 
     def _report_event(self, text: str, write: Call) -> None:
-        excuses = self.trial.muted, self.trial.cut_off[self._subscribed_at]
-        must_hold = not any(periods.meets(write.start_ms, self.trial.now_ms()) for periods in excuses)
+        excuses = self.trial.events_unreliable, self.trial.cut_off[self._subscribed_at]
+        must_hold = not any(periods.overlaps(write.start_ms, self.trial.now_ms()) for periods in excuses)
         self.report(Law.ORDER, text, must_hold=must_hold)

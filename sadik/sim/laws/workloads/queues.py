@@ -64,16 +64,16 @@ class Queue(Workload):
                 self.report(Law.HONEST, f"{first} delivers the job of {self.pushes[job]}")
             for again in others:
                 text = f"{job} is delivered by {first}, and again by {again}"
-                if self.may_have_twins(job):
+                if self.may_be_duplicated(job):
                     self.report(Law.ORDER, text)
-                elif first.end_ms < again.start_ms and not self.trial.troubled.meets(
+                elif first.end_ms < again.start_ms and not self.trial.troubled.overlaps(
                     again.start_ms, again.end_ms
                 ):
                     self.report(Law.GONE, text)
                 else:
                     self.report_disorder(f"{job} is delivered twice", first, again)
 
-    def may_have_twins(self, job: str) -> bool:
+    def may_be_duplicated(self, job: str) -> bool:
         """Whether two updates that have missed each other may have left a second copy of a job."""
         return False
 
@@ -151,7 +151,7 @@ class NumberedQueue(Queue):
         self.took(take, take.reply[1] if take.done and len(take.reply) > 1 else None)
         self._completions.append(take)
 
-    def may_have_twins(self, job: str) -> bool:
+    def may_be_duplicated(self, job: str) -> bool:
         return job in self._shared
 
     async def finish(self) -> None:
@@ -249,7 +249,7 @@ class ConsumerGroup(Queue):
                 if (call := await client("XACK", "stream", "workers", entry)).done and call.reply:
                     self._acknowledged.setdefault(job, call)
 
-    def may_have_twins(self, job: str) -> bool:
+    def may_be_duplicated(self, job: str) -> bool:
         """An entry is delivered again if its pending-entry record has arrived without it."""
         return bool(self.lost_takes) or self.pushes[job].unknown
 
@@ -271,7 +271,7 @@ class ConsumerGroup(Queue):
             if push.done and job not in pending and job not in self._seen:
                 self.report(Law.KEPT, f"the group never gets the entry of {push}")
             elif job in pending and job in self._acknowledged:
-                is_unordered = self.trial.troubled.meets(push.start_ms, self._acknowledged[job].end_ms)
+                is_unordered = self.trial.troubled.overlaps(push.start_ms, self._acknowledged[job].end_ms)
                 # A second delivery that has missed the XACK makes the entry pending for its own consumer.
                 law = Law.ORDER if is_unordered else self.unless_sloppy(Law.GONE, *self.takes[job][1:])
                 self.report(law, f"{job} is pending again after {self._acknowledged[job]}")

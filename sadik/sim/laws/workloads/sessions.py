@@ -75,7 +75,7 @@ class Sessions(Workload):
         client, rng = self.any_client(), self.rng
         while not self.trial.is_over:
             ledger, kind, values = await self._log_in(client)
-            while not (self.trial.is_over or ledger.is_blurred) and ledger.count < VALUES_MAX - 1:
+            while not (self.trial.is_over or ledger.has_unresolved_delete) and ledger.count < VALUES_MAX - 1:
                 await self._pause()
                 if rng.random() >= leave_chance:
                     await self._request(client, ledger, kind, values)

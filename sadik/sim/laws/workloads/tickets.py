@@ -33,7 +33,9 @@ class Tickets(Workload):
                 command = self.rng.choice(("INCR", "INCR", "GET"))
                 calls.append(await client(command, f"ticket:{node}", node=node))
             # A site is stale for only a few round trips after its links return.
-            await trial.idle(self.rng.uniform(0, 0.1 if trial.severed.is_open else 1 + len(calls) / 100))
+            await trial.idle(
+                self.rng.uniform(0, 0.1 if trial.site_cut_only.is_open else 1 + len(calls) / 100)
+            )
 
     async def finish(self) -> None:
         for node, calls in self._calls.items():
@@ -48,7 +50,7 @@ class Tickets(Workload):
                     later.words[0] == "INCR"
                 ):
                     continue
-                if self.trial.severed.covers(draw.start_ms, later.end_ms):
+                if self.trial.site_cut_only.covers(draw.start_ms, later.end_ms):
                     self.report(Law.KEPT, f"{later} misses its own client's {draw}")
                 else:
                     self.report_disorder("a counter goes back", draw, later)

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.buckets.property_documents import decode_properties
 from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.clients import Client
@@ -108,7 +108,7 @@ class Workload(ABC):
     def may_evict(self, *, has_ttl: bool) -> bool:
         """Whether the bucket may evict a key."""
         has_ttl |= self.properties.ttl_ms is not None
-        return bool(self.properties.evict) and (has_ttl or not keeps_some_keys(self.properties))
+        return bool(self.properties.evict) and (has_ttl or not evicts_only_volatile(self.properties))
 
     @property
     def may_lose_keys(self) -> bool:
@@ -148,7 +148,7 @@ class Workload(ABC):
         an unknown outcome. The caller must then check that it was not lost.
         """
         done = [call for call in calls if call.done]
-        must_hold = self.bucket not in self.trial.ever_plain or (len(done) > 1 and self._must_order(done))
+        must_hold = self.bucket not in self.trial.ever_eventual or (len(done) > 1 and self._must_order(done))
         self.report(Law.ORDER, f"{text}: {', and '.join(map(str, calls))}", must_hold=must_hold)
 
     def _must_order(self, calls: Sequence[Call]) -> bool:
@@ -169,12 +169,12 @@ class Workload(ABC):
     ) -> None:
         """Repeat a step until the trial is over. The pauses average ``beats`` at first, and then grow."""
         trial, client = self.trial, client or self.any_client()
-        steps = stirs = fast_until = 0
+        steps = wakeups = fast_until = 0
         while not trial.is_over:
             await step(client)
             steps += 1
-            if stirs != trial.stirs:
-                stirs, fast_until = trial.stirs, steps + _STIRRED_STEPS
+            if wakeups != trial.wakeups:
+                wakeups, fast_until = trial.wakeups, steps + _STIRRED_STEPS
             slowdown = 1 if steps < fast_until else 1 + steps / trial.plan.stamina
             await trial.idle(self.rng.uniform(0, 2 * beats * slowdown))
 
