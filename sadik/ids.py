@@ -53,9 +53,9 @@ def process_number(member: str) -> int:
     return int(member.partition("~")[2] or 1)
 
 
-def stamp_ms(stamp: int) -> int:
+def stamp_ms(timestamp: int) -> int:
     """The Unix milliseconds of a hybrid logical timestamp."""
-    return stamp >> STAMP_LOGIC_BITS
+    return timestamp >> STAMP_LOGIC_BITS
 
 
 def stamp_at(wall_ms: int) -> Stamp:

@@ -48,9 +48,9 @@ cpdef bytes encode(entries, bytes digest, bytes key, hint, uint64_t floor):
     if floor:
         store64(raw + end, floor)
         end += 8
-    for actor, stamp in pairs:
+    for actor, timestamp in pairs:
         store64(raw + end, actor)
-        store64(raw + end + 8, stamp)
+        store64(raw + end + 8, timestamp)
         end += 16
     b3_keyed(key, raw, end, mac)
     memcpy(raw + end, mac, MAC_BYTES)
@@ -117,9 +117,9 @@ cpdef bytes encode_siblings(list siblings, bytes context, uint8_t kind):
     cdef list parts = [fields[:4], context]
     for value in siblings:
         sibling = value[:]
-        actor, stamp, _, _, expires_at_ms, metadata, payload = sibling
+        actor, timestamp, _, _, expires_at_ms, metadata, payload = sibling
         store64(fields, actor)
-        store64(fields + 8, stamp)
+        store64(fields + 8, timestamp)
         store64(fields + 16, <uint64_t><int64_t>expires_at_ms)
         store64(fields + 24, kind | len(metadata) << 8 | len(payload) << 24)
         parts += (fields[:SIBLING_BYTES], metadata, payload)

@@ -92,7 +92,7 @@ cdef inline uint64_t ephemeral_of(uint64_t actor) noexcept nogil:
     return EPHEMERAL_MARK << EPHEMERAL_SHIFT | (actor & ((<uint64_t>1 << EPHEMERAL_SHIFT) - 1))
 
 
-cdef inline uint64_t stamp_of(const uint8_t* at) noexcept nogil:
+cdef inline uint64_t timestamp_of(const uint8_t* at) noexcept nogil:
     return load64(at + 8)
 
 
@@ -133,11 +133,11 @@ cdef inline void write_header(uint8_t* out, Py_ssize_t entry_count, Py_ssize_t v
 
 
 cdef inline void write_head(
-    uint8_t* out, uint64_t actor, uint64_t stamp, int64_t expires_at_ms,
+    uint8_t* out, uint64_t actor, uint64_t timestamp, int64_t expires_at_ms,
     Py_ssize_t payload_length, Py_ssize_t metadata_length, int flags, int kind
 ) noexcept nogil:
     store64(out, actor)
-    store64(out + 8, stamp)
+    store64(out + 8, timestamp)
     store64(out + 16, <uint64_t>expires_at_ms)
     store32(out + 24, <uint32_t>payload_length)
     store16(out + 28, <uint16_t>metadata_length)
@@ -162,7 +162,7 @@ cdef inline void open_trusted(const uint8_t* data, Py_ssize_t length, Set* out) 
 cdef inline int open_checked(const uint8_t* data, Py_ssize_t length, Set* out) noexcept nogil:
     """Validate untrusted bytes in one pass, and point a `Set` at them. Returns FAULT_NONE or the fault."""
     cdef Py_ssize_t i, total, cursor = 0
-    cdef uint64_t actor, stamp, last_actor = 0, last_stamp = 0
+    cdef uint64_t actor, timestamp, last_actor = 0, last_timestamp = 0
     cdef const uint8_t* at
     if length == 0:
         open_trusted(data, 0, out)
@@ -177,23 +177,23 @@ cdef inline int open_checked(const uint8_t* data, Py_ssize_t length, Set* out) n
     at = out.entries
     for i in range(out.entry_count):
         actor = actor_of(at)
-        if (i and actor <= last_actor) or stamp_of(at) == 0:
+        if (i and actor <= last_actor) or timestamp_of(at) == 0:
             return FAULT_ENTRY
         last_actor = actor
         at += ENTRY_BYTES
     at = out.heads
     for i in range(out.value_count):
         actor = actor_of(at)
-        stamp = stamp_of(at)
-        if i and (actor < last_actor or (actor == last_actor and stamp <= last_stamp)):
+        timestamp = timestamp_of(at)
+        if i and (actor < last_actor or (actor == last_actor and timestamp <= last_timestamp)):
             return FAULT_VALUE_ORDER
         while cursor < out.entry_count and actor_of(out.entries + cursor * ENTRY_BYTES) < actor:
             cursor += 1
         if (
             cursor == out.entry_count
             or actor_of(out.entries + cursor * ENTRY_BYTES) != actor
-            or stamp_of(out.entries + cursor * ENTRY_BYTES) < stamp
-            or stamp == 0
+            or timestamp_of(out.entries + cursor * ENTRY_BYTES) < timestamp
+            or timestamp == 0
         ):
             return FAULT_VALUE_UNSEEN
         if flags_of(at) > FLAG_TOMBSTONE or expires_of(at) < -1:
@@ -202,6 +202,6 @@ cdef inline int open_checked(const uint8_t* data, Py_ssize_t length, Set* out) n
             return FAULT_VALUE_FIELD
         total += body_bytes(at)
         last_actor = actor
-        last_stamp = stamp
+        last_timestamp = timestamp
         at += HEAD_BYTES
     return FAULT_NONE if total == length else FAULT_LENGTH

@@ -6,7 +6,7 @@ from cpython.tuple cimport PyTuple_SET_ITEM
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from type_view cimport int128
-from version_set cimport actor_of, expires_of, flags_of, kind_of, metadata_bytes, payload_bytes, stamp_of
+from version_set cimport actor_of, expires_of, flags_of, kind_of, metadata_bytes, payload_bytes, timestamp_of
 
 
 cdef extern from *:
@@ -28,7 +28,7 @@ cdef inline object make_value(object kind, const uint8_t* head, const uint8_t* b
     cdef Py_ssize_t metadata = metadata_bytes(head)
     cdef object value = new_named(kind, 7)
     put_field(value, 0, actor_of(head))
-    put_field(value, 1, stamp_of(head))
+    put_field(value, 1, timestamp_of(head))
     put_field(value, 2, flags_of(head))
     put_field(value, 3, kind_of(head))
     put_field(value, 4, expires_of(head))

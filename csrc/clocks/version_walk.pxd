@@ -20,7 +20,7 @@ from version_set cimport (
     is_ephemeral,
     is_typed,
     load64,
-    stamp_of,
+    timestamp_of,
     store64,
 )
 
@@ -51,8 +51,8 @@ cdef inline const uint8_t* newest_head(
     cdef const uint8_t* winner = NULL
     for i in range(source.value_count):
         # Values are sorted by actor, so of equal timestamps the later value wins.
-        if stamp_of(head) > floor and stamp_of(head) >= best and not is_typed(head):
-            best = stamp_of(head)
+        if timestamp_of(head) > floor and timestamp_of(head) >= best and not is_typed(head):
+            best = timestamp_of(head)
             winner = head
             body_start[0] = offset
         offset += body_bytes(head)
@@ -64,8 +64,8 @@ cdef inline int by_actor(const uint8_t* left, const uint8_t* right) noexcept nog
     return -1 if actor_of(left) < actor_of(right) else actor_of(left) > actor_of(right)
 
 
-cdef inline int by_stamp(const uint8_t* left, const uint8_t* right) noexcept nogil:
-    return -1 if stamp_of(left) < stamp_of(right) else stamp_of(left) > stamp_of(right)
+cdef inline int by_timestamp(const uint8_t* left, const uint8_t* right) noexcept nogil:
+    return -1 if timestamp_of(left) < timestamp_of(right) else timestamp_of(left) > timestamp_of(right)
 
 
 cdef inline Py_ssize_t unite(
@@ -73,7 +73,9 @@ cdef inline Py_ssize_t unite(
 ) noexcept nogil:
     """Merge two arrays of entries into `out`, and return the count. `out=NULL` only counts."""
     cdef int relation
-    return merge_clocks(left, left_count, right, right_count, ENTRY_BYTES, by_actor, by_stamp, out, &relation)
+    return merge_clocks(
+        left, left_count, right, right_count, ENTRY_BYTES, by_actor, by_timestamp, out, &relation
+    )
 
 
 cdef inline uint64_t seen_by(
@@ -83,7 +85,7 @@ cdef inline uint64_t seen_by(
     while cursor[0] < count and actor_of(entries + cursor[0] * ENTRY_BYTES) < actor:
         cursor[0] += 1
     if cursor[0] < count and actor_of(entries + cursor[0] * ENTRY_BYTES) == actor:
-        return stamp_of(entries + cursor[0] * ENTRY_BYTES)
+        return timestamp_of(entries + cursor[0] * ENTRY_BYTES)
     return 0
 
 
@@ -94,16 +96,16 @@ cdef inline Py_ssize_t mark_uncovered(
     cdef Py_ssize_t i, kept = 0, cursor = 0
     cdef const uint8_t* head = source.heads
     for i in range(source.value_count):
-        keep[i] = stamp_of(head) > seen_by(covers, cover_count, &cursor, actor_of(head))
+        keep[i] = timestamp_of(head) > seen_by(covers, cover_count, &cursor, actor_of(head))
         kept += keep[i]
         head += HEAD_BYTES
     return kept
 
 
 cdef inline Py_ssize_t put_entries(
-    uint8_t* out, const Set* source, uint64_t actor, uint64_t stamp
+    uint8_t* out, const Set* source, uint64_t actor, uint64_t timestamp
 ) noexcept nogil:
-    """Copy the entries of `source`, setting that of `actor` to `stamp`. Returns the number written."""
+    """Copy the entries of `source`, setting that of `actor` to `timestamp`. Returns the number written."""
     cdef Py_ssize_t before = 0, after
     while before < source.entry_count and actor_of(source.entries + before * ENTRY_BYTES) < actor:
         before += 1
@@ -113,17 +115,17 @@ cdef inline Py_ssize_t put_entries(
     memcpy(out, source.entries, before * ENTRY_BYTES)
     out += before * ENTRY_BYTES
     store64(out, actor)
-    store64(out + 8, stamp)
+    store64(out + 8, timestamp)
     memcpy(out + ENTRY_BYTES, source.entries + after * ENTRY_BYTES, (source.entry_count - after) * ENTRY_BYTES)
     return source.entry_count + 1 - (after - before)
 
 
-cdef inline uint64_t greatest_stamp(const uint8_t* entries, Py_ssize_t count) noexcept nogil:
+cdef inline uint64_t greatest_timestamp(const uint8_t* entries, Py_ssize_t count) noexcept nogil:
     cdef uint64_t greatest = 0
     cdef Py_ssize_t i
     for i in range(count):
-        if stamp_of(entries + i * ENTRY_BYTES) > greatest:
-            greatest = stamp_of(entries + i * ENTRY_BYTES)
+        if timestamp_of(entries + i * ENTRY_BYTES) > greatest:
+            greatest = timestamp_of(entries + i * ENTRY_BYTES)
     return greatest
 
 
@@ -175,7 +177,7 @@ cdef struct Walk:
 cdef inline bint is_below(Set* left, Set* right) noexcept nogil:
     """Whether the vector clock of `right` descends from that of `left`."""
     return left.entry_count <= right.entry_count and not LEFT_MORE & compare_clocks(
-        left.entries, left.entry_count, right.entries, right.entry_count, ENTRY_BYTES, by_actor, by_stamp
+        left.entries, left.entry_count, right.entries, right.entry_count, ENTRY_BYTES, by_actor, by_timestamp
     )
 
 
@@ -200,17 +202,23 @@ cdef inline void walk_values(Set* left, Set* right, Walk* walk, uint8_t* out_hea
             right_actor = actor_of(right_head)
             order = (left_actor > right_actor) - (left_actor < right_actor)
             if order == 0:
-                order = (stamp_of(left_head) > stamp_of(right_head)) - (stamp_of(left_head) < stamp_of(right_head))
+                order = (
+                    timestamp_of(left_head) > timestamp_of(right_head)
+                ) - (timestamp_of(left_head) < timestamp_of(right_head))
         head = NULL
         if order < 0:
-            if stamp_of(left_head) > seen_by(right.entries, right.entry_count, &right_cursor, actor_of(left_head)):
+            if timestamp_of(left_head) > seen_by(
+                right.entries, right.entry_count, &right_cursor, actor_of(left_head)
+            ):
                 head = left_head
                 body = left_body
                 walk.right_differs = True
             else:
                 walk.left_differs = True
         elif order > 0:
-            if stamp_of(right_head) > seen_by(left.entries, left.entry_count, &left_cursor, actor_of(right_head)):
+            if timestamp_of(right_head) > seen_by(
+                left.entries, left.entry_count, &left_cursor, actor_of(right_head)
+            ):
                 head = right_head
                 body = right_body
                 walk.left_differs = True
@@ -264,5 +272,5 @@ cdef inline uint64_t fingerprint_of(const uint8_t* digest, Set* source) noexcept
     state = mix((state ^ load64(digest + 8)) + <uint64_t>0x9E3779B97F4A7C15)
     for i in range(source.value_count):
         state = mix((state ^ actor_of(source.heads + i * HEAD_BYTES)) + <uint64_t>0x9E3779B97F4A7C15)
-        state = mix((state ^ stamp_of(source.heads + i * HEAD_BYTES)) + <uint64_t>0x9E3779B97F4A7C15)
+        state = mix((state ^ timestamp_of(source.heads + i * HEAD_BYTES)) + <uint64_t>0x9E3779B97F4A7C15)
     return state if state else 1

@@ -40,7 +40,7 @@ from version_set cimport (
     metadata_bytes,
     open_checked,
     payload_bytes,
-    stamp_of,
+    timestamp_of,
     store64,
     write_head,
     write_header,
@@ -52,7 +52,7 @@ from version_walk cimport (
     due_after,
     first_expiry,
     fingerprint_of,
-    greatest_stamp,
+    greatest_timestamp,
     has_types,
     is_below,
     is_live,
@@ -237,7 +237,7 @@ cdef inline object value_at(const uint8_t* head, const uint8_t* body):
 cdef list entries_list(Set* source):
     cdef Py_ssize_t i
     return [
-        (actor_of(source.entries + i * ENTRY_BYTES), stamp_of(source.entries + i * ENTRY_BYTES))
+        (actor_of(source.entries + i * ENTRY_BYTES), timestamp_of(source.entries + i * ENTRY_BYTES))
         for i in range(source.entry_count)
     ]
 
@@ -333,7 +333,7 @@ cpdef uint64_t stamp_max(data) except? 0:
     acquire(data, &view, 0, "data")
     try:
         open_set(&view, &source)
-        return greatest_stamp(source.entries, source.entry_count)
+        return greatest_timestamp(source.entries, source.entry_count)
     finally:
         PyBuffer_Release(&view)
 
@@ -353,7 +353,7 @@ def siblings(data, floor, now_ms):
         head = source.heads
         body = source.bodies
         for i in range(source.value_count):
-            if stamp_of(head) > above and is_live(head, now) and not is_typed(head):
+            if timestamp_of(head) > above and is_live(head, now) and not is_typed(head):
                 live.append(value_at(head, body))
             body += body_bytes(head)
             head += HEAD_BYTES
@@ -418,7 +418,7 @@ def is_lasting_value(data, floor):
         return (
             source.entry_count == 1 and source.value_count == 1 and not flags_of(source.heads) & FLAG_TOMBSTONE
             and not is_typed(source.heads)
-            and expires_of(source.heads) < 0 and stamp_of(source.heads) > hidden
+            and expires_of(source.heads) < 0 and timestamp_of(source.heads) > hidden
         )
     finally:
         PyBuffer_Release(&view)
@@ -491,7 +491,7 @@ def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, by
                 and memcmp(PyBytes_AS_STRING(names) + name_at, PyBytes_AS_STRING(key), len(key)) == 0:
             if open_checked(<const uint8_t*>PyBytes_AS_STRING(sets) + set_at, set_bytes, &source) != FAULT_NONE:
                 raise CorruptRecord(f"number {i} is not a version set")
-            if greatest_stamp(source.entries, source.entry_count) <= bottom:
+            if greatest_timestamp(source.entries, source.entry_count) <= bottom:
                 digest = <const uint8_t*>PyBytes_AS_STRING(packed_digests) + 16 * i
                 store64(<uint8_t*>PyByteArray_AS_STRING(prints) + 8 * len(found), fingerprint_of(digest, &source))
                 found.append(PyBytes_FromStringAndSize(<const char*>digest, 16))
@@ -601,7 +601,7 @@ cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uin
     free_slots = max(free_slots, 0)
     # Collect the timestamps of the `free_slots` newest entries without values, greatest first.
     for i in range(count):
-        stamp = stamp_of(entries + i * ENTRY_BYTES)
+        stamp = timestamp_of(entries + i * ENTRY_BYTES)
         if valued[i] or free_slots == 0 or (filled == free_slots and stamp <= newest[free_slots - 1]):
             continue
         at = min(filled, free_slots - 1)
@@ -613,7 +613,7 @@ cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uin
     for i in range(filled):
         ties += newest[i] == newest[filled - 1]
     for i in range(count):
-        stamp = stamp_of(entries + i * ENTRY_BYTES)
+        stamp = timestamp_of(entries + i * ENTRY_BYTES)
         if not valued[i]:
             if not filled or stamp < newest[filled - 1] or (stamp == newest[filled - 1] and not ties):
                 continue
@@ -641,8 +641,8 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
         if covers is not None:
             packed = entries_from(covers, &cover_count)
         if (
-            new.stamp <= greatest_stamp(source.entries, source.entry_count)
-            or new.stamp <= greatest_stamp(packed, cover_count)
+            new.stamp <= greatest_timestamp(source.entries, source.entry_count)
+            or new.stamp <= greatest_timestamp(packed, cover_count)
         ):
             raise InvalidRequest("the stamp of an event must be greater than every stamp it knows")
         entries_bytes = (source.entry_count + cover_count + 1) * ENTRY_BYTES
@@ -732,7 +732,7 @@ cdef bytes pruned(object data, object horizon, bint keep_tombstones):
     try:
         open_set(&view, &source)
         # The whole set must be old, because an old entry may have lost its value to the newest write.
-        is_past = greatest_stamp(source.entries, source.entry_count) < oldest
+        is_past = greatest_timestamp(source.entries, source.entry_count) < oldest
         if keep_tombstones and not is_past:
             return same_bytes(data, &view)
         keep = marks_for(&source)
@@ -747,7 +747,7 @@ cdef bytes pruned(object data, object horizon, bint keep_tombstones):
                 if actor_of(head) != actor_of(entry):
                     break
                 keep[cursor] = (
-                    keep_tombstones or not flags_of(head) & FLAG_TOMBSTONE or stamp_of(head) >= oldest
+                    keep_tombstones or not flags_of(head) & FLAG_TOMBSTONE or timestamp_of(head) >= oldest
                 )
                 if keep[cursor]:
                     valued = True

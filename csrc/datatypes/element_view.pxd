@@ -4,7 +4,7 @@
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint64_t
 
 from type_view cimport View, is_total, since_of, view_set
-from version_set cimport FLAG_TOMBSTONE, HEAD_BYTES, Set, actor_of, body_bytes, flags_of, stamp_of
+from version_set cimport FLAG_TOMBSTONE, HEAD_BYTES, Set, actor_of, body_bytes, flags_of, timestamp_of
 from version_walk cimport mix
 
 cdef extern from *:
@@ -47,7 +47,7 @@ cdef inline bint look_at(const Set* source, uint64_t low, uint64_t floor, int64_
         if not flags_of(head) & FLAG_TOMBSTONE:
             # Tombstones are left out of the fingerprint, because replicas purge them at different times.
             out.print = mix(step(out.print ^ actor_of(head)))
-            out.print = mix(step(out.print ^ stamp_of(head)))
+            out.print = mix(step(out.print ^ timestamp_of(head)))
             since = since_of(head, source.bodies + offset) if is_total(head) else 0
             if since > out.view.bottom:
                 out.oldest = since if out.newest == 0 else min(out.oldest, since)
@@ -63,5 +63,5 @@ cdef inline uint64_t print_of(const Set* source) noexcept nogil:
     cdef uint64_t state = 1
     for i in range(source.value_count):
         state = mix(step(state ^ actor_of(source.heads + i * HEAD_BYTES)))
-        state = mix(step(state ^ stamp_of(source.heads + i * HEAD_BYTES)))
+        state = mix(step(state ^ timestamp_of(source.heads + i * HEAD_BYTES)))
     return state if state else 1

@@ -12,9 +12,9 @@ from libc.string cimport memcpy
 
 from version_set cimport (
     ENTRY_BYTES, FLAG_TOMBSTONE, HEAD_BYTES, HEADER_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, expires_of, flags_of, kind_of, load64,
-    metadata_bytes, payload_bytes, stamp_of, store64, write_head, write_header,
+    metadata_bytes, payload_bytes, timestamp_of, store64, write_head, write_header,
 )
-from version_walk cimport greatest_stamp, is_live, mix, put_entries
+from version_walk cimport greatest_timestamp, is_live, mix, put_entries
 
 cdef extern from *:
     """
@@ -24,7 +24,7 @@ cdef extern from *:
     #define UNIT ((int128)100000000000000000ll)     /* units of a total in one */
     """
     ctypedef long long int128
-    const uint64_t QUIET_STAMPS
+    const uint64_t QUIET_TIMESTAMPS
     const int128 UNIT
 
 cdef enum:
@@ -35,7 +35,7 @@ cdef enum:
     FIRST_INCREMENT_BYTES = 78         # bytes that a first increment adds: an entry, a head, a total, and the header of an empty set
     HEAD_PAYLOAD = 17       # clear timestamp 8, created 8, kind 1
     FIELD_METADATA = 17     # field head: `floor` 8, reach 8, has a value 1; a dead head adds its expiry, 8
-    STAMP_SHIFT = 16        # the bits of a timestamp above these are Unix milliseconds
+    TIMESTAMP_SHIFT = 16        # the bits of a timestamp above these are Unix milliseconds
     SERIES_GAP = 128        # timestamps that stay free below a backdated series
     FOLD = 0                # the actor of the total that sums up all ended series
 
@@ -95,14 +95,16 @@ cdef inline bint sets_expiry(
     A head that only creates a collection does not, because other replicas may know an expiry.
     """
     cdef uint64_t created = load64(body + 8)
-    if body[16] != kind or stamp_of(head) <= bottom:
+    if body[16] != kind or timestamp_of(head) <= bottom:
         return False
-    return kind == 0 or (created > bottom and (created != stamp_of(head) or expires_of(head) >= 0))
+    return kind == 0 or (created > bottom and (created != timestamp_of(head) or expires_of(head) >= 0))
 
 
 cdef inline uint64_t end_of(const uint8_t* head) noexcept nogil:
     """The timestamp up to which a value's expiry clears its key."""
-    return max(min(<uint64_t>expires_of(head), UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT, stamp_of(head))
+    return max(
+        min(<uint64_t>expires_of(head), UINT64_MAX >> TIMESTAMP_SHIFT) << TIMESTAMP_SHIFT, timestamp_of(head)
+    )
 
 
 cdef inline bint is_renewed(const Set* source, const uint8_t* dead) noexcept nogil:
@@ -115,7 +117,7 @@ cdef inline bint is_renewed(const Set* source, const uint8_t* dead) noexcept nog
         return False
     for i in range(source.value_count):
         payload = body + metadata_bytes(head)
-        if is_head(head) and payload[16] == 0 and stamp_of(head) > stamp_of(dead) and load64(payload + 8) <= end_of(dead):
+        if is_head(head) and payload[16] == 0 and timestamp_of(head) > timestamp_of(dead) and load64(payload + 8) <= end_of(dead):
             return True
         body += body_bytes(head)
         head += HEAD_BYTES
@@ -134,7 +136,7 @@ cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expir
     cdef const uint8_t* payload
     for i in range(source.value_count):
         payload = body + metadata_bytes(head)
-        if is_head(head) and payload[16] == kind and stamp_of(head) > stamp_of(expired):
+        if is_head(head) and payload[16] == kind and timestamp_of(head) > timestamp_of(expired):
             if load64(payload + 8) > end:
                 result = end
             elif sets_expiry(head, payload, kind, bottom):
@@ -186,11 +188,11 @@ cdef inline bint take_expiry(const uint8_t* head, const uint8_t* body, uint64_t 
     """Give a field the expiry of a value. If it has passed, raise `bottom` instead, and return False."""
     cdef bint is_dead = flags_of(head) & FLAG_TOMBSTONE
     cdef uint64_t end = load64(body + FIELD_METADATA) if is_dead else <uint64_t>expires_of(head)
-    end = min(end, UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT
+    end = min(end, UINT64_MAX >> TIMESTAMP_SHIFT) << TIMESTAMP_SHIFT
     if end:
         # A fast clock may have given the field timestamps after its expiry. The head's timestamp is above all
         # that it has seen.
-        end = max(end, stamp_of(head))
+        end = max(end, timestamp_of(head))
     if is_dead or (expires_of(head) >= 0 and (expires_of(head) <= now_ms or began > end)):
         out.bottom = max(out.bottom, end)
         return False
@@ -213,9 +215,9 @@ cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, V
         elif is_field_head(head):
             out.bottom = max(out.bottom, load64(body))
         else:
-            out.bottom = max(out.bottom, stamp_of(head))
+            out.bottom = max(out.bottom, timestamp_of(head))
             if flags_of(head) & FLAG_TOMBSTONE:
-                deleted = max(deleted, stamp_of(head))
+                deleted = max(deleted, timestamp_of(head))
         body += body_bytes(head)
         head += HEAD_BYTES
     head, body = source.heads, source.bodies
@@ -223,14 +225,16 @@ cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, V
         written = 0
         if not is_field_head(head):
             if not is_total(head) and not flags_of(head) & FLAG_TOMBSTONE:
-                written = stamp_of(head)
+                written = timestamp_of(head)
         elif not body[16]:
-            if counter_head == NULL or stamp_of(head) >= stamp_of(counter_head):
+            if counter_head == NULL or timestamp_of(head) >= timestamp_of(counter_head):
                 counter_head, bare_body = head, body
         elif load64(body + 8) >= deleted:
             written = load64(body)
         if written > floor and (
-            out.value == NULL or written > out.written or (written == out.written and stamp_of(head) >= stamp_of(out.value))
+            out.value == NULL or written > out.written or (
+                written == out.written and timestamp_of(head) >= timestamp_of(out.value)
+            )
         ):
             out.value, out.written, out.body_start = head, written, body - source.bodies
         body += body_bytes(head)
@@ -257,20 +261,20 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
     out.counts = False
     out.total = 0
     for i in range(source.value_count):
-        if stamp_of(head) > floor:
+        if timestamp_of(head) > floor:
             if is_head(head):
                 reset = max(reset, load64(source.bodies + offset + metadata_bytes(head)))
             elif is_total(head):
                 if actor_of(head) == FOLD:
-                    folded = stamp_of(head)
+                    folded = timestamp_of(head)
             elif not element and is_renewed(source, head):
                 reset = max(reset, load64(source.bodies + offset))
             else:
-                reset = max(reset, stamp_of(head))
+                reset = max(reset, timestamp_of(head))
                 # Values are sorted by actor, so of equal timestamps the later value wins. An element's
                 # tombstones do not compete, so an add survives a remove that has not seen it.
-                if stamp_of(head) >= newest and not (element and flags_of(head) & FLAG_TOMBSTONE):
-                    newest = stamp_of(head)
+                if timestamp_of(head) >= newest and not (element and flags_of(head) & FLAG_TOMBSTONE):
+                    newest = timestamp_of(head)
                     out.value = head
                     out.body_start = offset
         offset += body_bytes(head)
@@ -281,7 +285,7 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
     elif element:
         out.bottom = reset
     else:
-        if out.value != NULL and stamp_of(out.value) < reset:
+        if out.value != NULL and timestamp_of(out.value) < reset:
             out.value = NULL
         out.kind = kind_above(source, reset)
         if out.value != NULL:
@@ -294,22 +298,22 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
         head = source.heads
         offset = 0
         for i in range(source.value_count):
-            if is_head(head) and stamp_of(head) >= expiry_set_at and sets_expiry(
+            if is_head(head) and timestamp_of(head) >= expiry_set_at and sets_expiry(
                 head, source.bodies + offset + metadata_bytes(head), out.kind, reset
             ):
-                expiry_set_at = stamp_of(head)
+                expiry_set_at = timestamp_of(head)
                 out.expires = expires_of(head)
             offset += body_bytes(head)
             head += HEAD_BYTES
         if source.value_count > 1:
             reset = max(reset, earlier_end(source, expiring, out.kind, reset, now_ms))
-            if out.value != NULL and stamp_of(out.value) < reset:
+            if out.value != NULL and timestamp_of(out.value) < reset:
                 out.value = NULL
         out.bottom = reset
         if 0 <= out.expires <= now_ms:
             # A fast clock may have given the key timestamps after its expiry. The head's timestamp is above
             # all that it has seen.
-            out.bottom = max(reset, expiry_set_at, <uint64_t>out.expires << STAMP_SHIFT)
+            out.bottom = max(reset, expiry_set_at, <uint64_t>out.expires << TIMESTAMP_SHIFT)
             out.expires = -1
             out.value = NULL
             out.kind = kind_above(source, out.bottom)
@@ -319,7 +323,7 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
         body = source.bodies + offset
         if is_total(head):
             # The folded total already includes all series that ended before it.
-            if since_of(head, body) > out.bottom and (stamp_of(head) > folded or actor_of(head) == FOLD):
+            if since_of(head, body) > out.bottom and (timestamp_of(head) > folded or actor_of(head) == FOLD):
                 memcpy(&part, body + metadata_bytes(head) + 8, 16)
                 out.total += part
                 out.counts = True
@@ -335,7 +339,9 @@ cdef inline uint64_t series_name(uint64_t actor, uint64_t since) noexcept nogil:
 
 
 @cython.overflowcheck(False)
-cdef inline Py_ssize_t own_series(const Set* source, uint64_t bottom, uint64_t actor, uint64_t stamp, Py_ssize_t* body_start) noexcept nogil:
+cdef inline Py_ssize_t own_series(
+    const Set* source, uint64_t bottom, uint64_t actor, uint64_t timestamp, Py_ssize_t* body_start
+) noexcept nogil:
     """The index of the value with the series that this actor may extend, or -1."""
     cdef Py_ssize_t i, offset = 0
     cdef uint64_t since
@@ -343,7 +349,9 @@ cdef inline Py_ssize_t own_series(const Set* source, uint64_t bottom, uint64_t a
     for i in range(source.value_count):
         if is_total(head):
             since = since_of(head, source.bodies + offset)
-            if since > bottom and actor_of(head) == series_name(actor, since) and stamp - stamp_of(head) < QUIET_STAMPS:
+            if since > bottom and actor_of(head) == series_name(
+                actor, since
+            ) and timestamp - timestamp_of(head) < QUIET_TIMESTAMPS:
                 body_start[0] = offset + metadata_bytes(head)
                 return i
         offset += body_bytes(head)
@@ -368,24 +376,24 @@ cdef inline Py_ssize_t put_increment(
     according to `dot_earliest`.
     """
     cdef Py_ssize_t i, at = 0, own, offset = 0, entry_count, kept = 0
-    cdef uint64_t stamp = dot[0], since = dot[0], name
-    cdef uint64_t known = max(greatest_stamp(source.entries, source.entry_count), bottom)
+    cdef uint64_t timestamp = dot[0], since = dot[0], name
+    cdef uint64_t known = max(greatest_timestamp(source.entries, source.entry_count), bottom)
     cdef const uint8_t* head
     cdef const uint8_t* body
     cdef uint8_t* out_head
     cdef uint8_t* out_body
     cdef int128 total
     cdef bint pending = True
-    own = own_series(source, bottom, actor, stamp, &at)
+    own = own_series(source, bottom, actor, timestamp, &at)
     if own >= 0:
         since = load64(source.bodies + at)
         memcpy(&total, source.bodies + at + 8, 16)
         delta += total
     elif earliest:
         since = max(known, earliest)
-        since = since + SERIES_GAP if since < stamp and stamp - since > SERIES_GAP else stamp
+        since = since + SERIES_GAP if since < timestamp and timestamp - since > SERIES_GAP else timestamp
     if dot_earliest:
-        dot[0] = stamp = min(stamp, max(known + 1, since, dot_earliest))
+        dot[0] = timestamp = min(timestamp, max(known + 1, since, dot_earliest))
     name = series_name(actor, since)
     head = source.heads
     for i in range(source.value_count):
@@ -393,7 +401,7 @@ cdef inline Py_ssize_t put_increment(
         offset += body_bytes(head)
         head += HEAD_BYTES
     kept += 1
-    entry_count = put_entries(out + HEADER_BYTES, source, name, stamp)
+    entry_count = put_entries(out + HEADER_BYTES, source, name, timestamp)
     write_header(out, entry_count, kept)
     out_head = out + HEADER_BYTES + entry_count * ENTRY_BYTES
     out_body = out_head + kept * HEAD_BYTES
@@ -402,7 +410,7 @@ cdef inline Py_ssize_t put_increment(
     for i in range(source.value_count + 1):
         if pending and (i == source.value_count or actor_of(head) > name):
             pending = False
-            write_head(out_head, name, stamp, -1, TOTAL_BYTES, 0, 0, KIND_TOTAL)
+            write_head(out_head, name, timestamp, -1, TOTAL_BYTES, 0, 0, KIND_TOTAL)
             store64(out_body, since)
             memcpy(out_body + 8, &delta, 16)
             out_head += HEAD_BYTES

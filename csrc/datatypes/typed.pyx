@@ -12,9 +12,9 @@ from type_view cimport (
     is_total, put_increment, series_name, since_of, view_set,
     may_lapse as set_may_lapse,
 )
-from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, stamp_of, store64
+from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, timestamp_of, store64
 from version_value cimport make_value, new_named, number_of, put_field
-from version_walk cimport greatest_stamp, has_types, seen_by
+from version_walk cimport greatest_timestamp, has_types, seen_by
 
 from collections import namedtuple
 
@@ -112,7 +112,10 @@ cpdef bint may_lapse(bytes data) except -1:
     return set_may_lapse(&source)
 
 
-cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta, uint64_t earliest=0, uint64_t dot_earliest=0):
+cpdef bytes increment(
+    data, uint64_t bottom, uint64_t actor, uint64_t timestamp, delta, uint64_t earliest=0,
+    uint64_t dot_earliest=0
+):
     cdef Py_buffer view
     cdef Set source
     cdef int128 units
@@ -126,10 +129,13 @@ cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, del
     acquire(data, &view, 0, "data")
     try:
         open_set(&view, &source)
-        if stamp <= greatest_stamp(source.entries, source.entry_count) or stamp <= bottom:
+        if timestamp <= greatest_timestamp(source.entries, source.entry_count) or timestamp <= bottom:
             raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
         result = PyBytes_FromStringAndSize(NULL, increment_bytes_max(view.len))
-        length = put_increment(<uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, &stamp, units, earliest, dot_earliest)
+        length = put_increment(
+            <uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, &timestamp, units, earliest,
+            dot_earliest
+        )
         return PyBytes_AS_STRING(result)[:length]
     finally:
         PyBuffer_Release(&view)
@@ -163,13 +169,13 @@ def is_ahead(data, known, uint64_t actor, uint64_t since, uint64_t reach=0):
             for i in range(source.entry_count):
                 entry = source.entries + i * ENTRY_BYTES
                 name = actor_of(entry)
-                if stamp_of(entry) <= seen_by(before.entries, before.entry_count, &cursor, name):
+                if timestamp_of(entry) <= seen_by(before.entries, before.entry_count, &cursor, name):
                     continue
                 ahead = True
                 if name == actor or name == ephemeral_of(actor):
-                    if stamp_of(entry) < since:
+                    if timestamp_of(entry) < since:
                         return False
-                elif stamp_of(entry) < since - min(since, reach) or not (
+                elif timestamp_of(entry) < since - min(since, reach) or not (
                     is_series_of(actor, name, &source) or is_series_of(actor, name, &before)
                 ):
                     return False

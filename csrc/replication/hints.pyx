@@ -25,7 +25,7 @@ cdef enum:
     IS_STORED = 0
     IS_ABSENT = 1
     HEADER = 28
-    STAMP_AT = 4
+    TIMESTAMP_AT = 4
     DIGEST_AT = 12
 
 
@@ -80,7 +80,7 @@ cdef inline bint is_hint(
     """Whether a stored hint equals `wanted` and names this key. The time is ignored."""
     return (
         length == wanted_length
-        and memcmp(value, wanted, STAMP_AT) == 0
+        and memcmp(value, wanted, TIMESTAMP_AT) == 0
         and memcmp(value + DIGEST_AT, key, 16) == 0
         and memcmp(value + HEADER, wanted + HEADER, <size_t>(length - HEADER)) == 0
     )

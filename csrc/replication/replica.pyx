@@ -38,7 +38,7 @@ from version_walk cimport (
     due_after,
     fingerprint_of,
     first_expiry,
-    greatest_stamp,
+    greatest_timestamp,
     has_types,
     is_below,
     newest_head,
@@ -147,7 +147,7 @@ cdef class Stored:
         return 0
 
 
-cdef uint64_t as_stamp(number, str name) except? 0:
+cdef uint64_t as_timestamp(number, str name) except? 0:
     try:
         return <uint64_t>PyNumber_Index(number)
     except OverflowError:
@@ -155,8 +155,9 @@ cdef uint64_t as_stamp(number, str name) except? 0:
 
 
 cpdef apply(
-    Batch batch, stored, actor, stamp_first, stamp_limit, int64_t now_ms, uint32_t value_bytes_max=0xFFFFFFFF,
-    bint asks=False, stamp_earliest=0, series_earliest=0, run_context=None,
+    Batch batch, stored, actor, timestamp_first, timestamp_limit, int64_t now_ms,
+    uint32_t value_bytes_max=0xFFFFFFFF,
+    bint asks=False, timestamp_earliest=0, series_earliest=0, run_context=None,
 ):
     require(batch, "batch")
     cdef Stored source = Stored()
@@ -166,11 +167,11 @@ cpdef apply(
     cdef list answers = []
     cdef bytes text
     source.open(stored, batch, &work)
-    work.actor = as_stamp(actor, "actor")
-    work.stamp_first = as_stamp(stamp_first, "stamp_first")
-    work.stamp_limit = as_stamp(stamp_limit, "stamp_limit")
-    work.stamp_earliest = as_stamp(stamp_earliest, "stamp_earliest")
-    work.series_earliest = as_stamp(series_earliest, "series_earliest")
+    work.actor = as_timestamp(actor, "actor")
+    work.timestamp_first = as_timestamp(timestamp_first, "timestamp_first")
+    work.timestamp_limit = as_timestamp(timestamp_limit, "timestamp_limit")
+    work.timestamp_earliest = as_timestamp(timestamp_earliest, "timestamp_earliest")
+    work.series_earliest = as_timestamp(series_earliest, "series_earliest")
     # This time and a time to live are both below 2**62, so their sum fits into an int64.
     if now_ms < 0 or now_ms >> 62:
         raise ValueError("now_ms must be Unix milliseconds")
@@ -195,7 +196,7 @@ cpdef apply(
         PyByteArray_Resize(batch.values, work.values_used)
         for i, text in answers:
             batch.put_value(i, OK_STATUS, text, len(text))
-        return work.stamp_last
+        return work.timestamp_last
     finally:
         PyMem_Free(work.slots)
 
@@ -370,7 +371,7 @@ cdef inline int64_t due_of(
     return due_after(first_expiry(new_set, -1), base, now_ms)
 
 
-cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
+cpdef tuple merge(Batch batch, stored, timestamp_limit, int64_t now_ms=0):
     require(batch, "batch")
     cdef Stored source = Stored()
     cdef Work work
@@ -379,7 +380,7 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
     cdef uint8_t* flags
     cdef int64_t* offsets
     cdef int32_t* origins = NULL
-    cdef uint64_t limit = as_stamp(stamp_limit, "stamp_limit"), stamp, known, last = 0
+    cdef uint64_t limit = as_timestamp(timestamp_limit, "timestamp_limit"), timestamp, known, last = 0
     cdef bint readable
     cdef Set base, incoming, merged
     cdef Walk walk
@@ -415,7 +416,7 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
             if length == 0 or open_checked(work.data + work.payload_starts[i], length, &incoming) != FAULT_NONE:
                 work.status[i] = 2
                 continue
-            stamp = greatest_stamp(incoming.entries, incoming.entry_count)
+            timestamp = greatest_timestamp(incoming.entries, incoming.entry_count)
             readable = True
             if origin >= 0:
                 reserve(&arena, offsets[origin + 1] - offsets[origin] + incoming.length + HEADER_BYTES)
@@ -423,11 +424,11 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
             else:
                 readable = open_stored(work.stored_status, work.stored, work.stored_offsets, i, &base)
                 reserve(&arena, base.length + incoming.length + HEADER_BYTES)
-            if stamp > limit:
+            if timestamp > limit:
                 # A key whose set or flush timestamp is already ahead of the clock accepts timestamps a little
                 # beyond its own.
-                known = max(greatest_stamp(base.entries, base.entry_count), work.floors[i])
-                if known <= limit or (stamp > known and stamp - known > AHEAD_STEP):
+                known = max(greatest_timestamp(base.entries, base.entry_count), work.floors[i])
+                if known <= limit or (timestamp > known and timestamp - known > AHEAD_STEP):
                     work.status[i] = 4
                     continue
             unreadable += not readable
@@ -459,7 +460,7 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
             offsets[i + 1] += length
             work.status[i] = 0
             origins[i] = <int32_t>i
-            last = max(last, stamp)
+            last = max(last, timestamp)
         for i in range(work.count, batch.count):
             offsets[i + 1] = offsets[work.count]
         PyByteArray_Resize(batch.sets, arena.used)

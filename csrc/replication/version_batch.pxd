@@ -37,7 +37,7 @@ from version_set cimport (
     write_head,
     write_header,
 )
-from version_walk cimport all_gone_at, due_after, fingerprint_of, first_expiry, greatest_stamp, has_types, is_live, newest_head, put_entries, seen_by
+from version_walk cimport all_gone_at, due_after, fingerprint_of, first_expiry, greatest_timestamp, has_types, is_live, newest_head, put_entries, seen_by
 
 from sadik.kernels.native.batch cimport (
     ADD_KIND, AGAIN_STATUS, APPEND_KIND, AT_ASKING, AT_HERE, CLAIM_KIND, CLOCK_STATUS, DELETE_KIND, GET_KIND, KEY_KIND,
@@ -48,7 +48,8 @@ from record cimport FLAG_DEAD_
 from resp_text cimport to_int64
 from scores cimport of_units, put_digits, put_score, to_decimal
 from type_view cimport (
-    HEAD_PAYLOAD, KIND_SORTED, STAMP_SHIFT, FIRST_INCREMENT_BYTES, UNIT, View, int128, may_lapse, own_series,
+    HEAD_PAYLOAD, KIND_SORTED, TIMESTAMP_SHIFT, FIRST_INCREMENT_BYTES, UNIT, View, int128, may_lapse,
+    own_series,
     put_amount, put_increment,
     total_whole, view_set,
 )
@@ -100,9 +101,9 @@ cdef struct Work:
     bint asks                # a MAKE waits until the other replicas have been asked for its key
     uint64_t key_token       # the first half of that key's digest, which its elements share
     uint64_t actor
-    uint64_t stamp_first
-    uint64_t stamp_limit
-    uint64_t stamp_earliest  # updates are backdated, but not below this timestamp; 0: not at all
+    uint64_t timestamp_first
+    uint64_t timestamp_limit
+    uint64_t timestamp_earliest  # updates are backdated, but not below this timestamp; 0: not at all
     uint64_t series_earliest  # the same bound for the series that an ADD starts
     int64_t now_ms
     Py_ssize_t value_bytes_max
@@ -119,7 +120,7 @@ cdef struct Work:
     uint64_t* before
     uint64_t* after
     int64_t* due
-    uint64_t stamp_last
+    uint64_t timestamp_last
     uint64_t blocked[1024]   # bitmap of keys with an AGAIN, by two digest bytes; must be the last field
 
 
@@ -239,23 +240,23 @@ cdef inline const char* check_work(
     return NULL
 
 
-cdef inline uint64_t stamp_for(Work* work, Py_ssize_t i, uint64_t known) noexcept nogil:
-    """Choose the timestamp of write i, above `known`. Returns 0 if it would exceed `stamp_limit`."""
-    cdef uint64_t stamp
+cdef inline uint64_t timestamp_for(Work* work, Py_ssize_t i, uint64_t known) noexcept nogil:
+    """Choose the timestamp of write i, above `known`. Returns 0 if it would exceed `timestamp_limit`."""
+    cdef uint64_t timestamp
     if work.kinds[i] == SET_KIND and not work.slots[i].is_replaced:
         # SETs that are not overwritten within the batch share its last timestamp, so a concurrent command
         # wins or loses on all addresses alike.
         i = work.count - 1
-    if known == UINT64_MAX or work.stamp_first > UINT64_MAX - <uint64_t>i:
+    if known == UINT64_MAX or work.timestamp_first > UINT64_MAX - <uint64_t>i:
         return 0
-    stamp = max(work.stamp_first + <uint64_t>i, known + 1)
-    if stamp > work.stamp_limit:
-        if known <= work.stamp_limit:
+    timestamp = max(work.timestamp_first + <uint64_t>i, known + 1)
+    if timestamp > work.timestamp_limit:
+        if known <= work.timestamp_limit:
             return 0
         # A fast clock has written this key, or flushed its bucket. The key's timestamps continue from there
         # in steps of one.
-        stamp = known + 1
-    return stamp
+        timestamp = known + 1
+    return timestamp
 
 
 cdef inline uint64_t backdated(const Work* work, const Set* source, const View* view, uint64_t floor) noexcept nogil:
@@ -267,14 +268,16 @@ cdef inline uint64_t backdated(const Work* work, const Set* source, const View* 
     for at in range(source.value_count):
         if kind_of(source.heads + at * HEAD_BYTES):
             floor = view.bottom
-    return max(max(greatest_stamp(source.entries, source.entry_count), floor) + 1, work.stamp_earliest)
+    return max(
+        max(greatest_timestamp(source.entries, source.entry_count), floor) + 1, work.timestamp_earliest
+    )
 
 
 cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* view) noexcept nogil:
     """Replace all siblings with one value: a string, the head of a collection, or a tombstone."""
     cdef bint deletes = work.kinds[i] == DELETE_KIND, makes = work.kinds[i] == MAKE_KIND
     cdef bint keeps = work.kinds[i] == APPEND_KIND and view.value != NULL
-    cdef uint64_t stamp, actor = work.actor, cleared_at = view.bottom
+    cdef uint64_t timestamp, actor = work.actor, cleared_at = view.bottom
     cdef Py_ssize_t entry_count, cursor = 0
     # An APPEND keeps the metadata, the payload and the expiry of the old value.
     cdef Py_ssize_t metadata = metadata_bytes(view.value) if keeps else 0
@@ -295,11 +298,13 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
     ):
         return LIMIT_STATUS
     # A timestamp at or below `cleared_at` would be hidden as soon as it is written.
-    stamp = stamp_for(work, i, max(greatest_stamp(source.entries, source.entry_count), cleared_at))
-    if stamp == 0:
+    timestamp = timestamp_for(
+        work, i, max(greatest_timestamp(source.entries, source.entry_count), cleared_at)
+    )
+    if timestamp == 0:
         return CLOCK_STATUS
-    if work.stamp_earliest and work.kinds[i] & UPDATE_BIT:
-        stamp = min(stamp, backdated(work, source, view, work.floors[i]))
+    if work.timestamp_earliest and work.kinds[i] & UPDATE_BIT:
+        timestamp = min(timestamp, backdated(work, source, view, work.floors[i]))
     cursor = 0
     entry_count = source.entry_count + (seen_by(source.entries, source.entry_count, &cursor, actor) == 0)
     if HEADER_BYTES + entry_count * ENTRY_BYTES + HEAD_BYTES + length > work.slots[i].bytes_max:
@@ -307,24 +312,24 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
         # totals than was estimated.
         return AGAIN_STATUS
     work.due[i] = due_after(expires, source, work.now_ms)
-    entry_count = put_entries(out + HEADER_BYTES, source, actor, stamp)
+    entry_count = put_entries(out + HEADER_BYTES, source, actor, timestamp)
     write_header(out, entry_count, 1)
     out += HEADER_BYTES + entry_count * ENTRY_BYTES
     if deletes:
-        write_head(out, actor, stamp, expires, 0, 0, FLAG_TOMBSTONE, 0)
+        write_head(out, actor, timestamp, expires, 0, 0, FLAG_TOMBSTONE, 0)
         work.flags[i] = FLAG_DEAD_
     elif makes:
-        write_head(out, actor, stamp, expires, length, 0, 0, KIND_HEAD)
+        write_head(out, actor, timestamp, expires, length, 0, 0, KIND_HEAD)
         store64(out + HEAD_BYTES, cleared_at)
-        store64(out + HEAD_BYTES + 8, stamp)
+        store64(out + HEAD_BYTES + 8, timestamp)
         out[HEAD_BYTES + 16] = work.data[work.payload_starts[i]]
     else:
-        write_head(out, actor, stamp, expires, length - metadata, metadata, 0, 0)
+        write_head(out, actor, timestamp, expires, length - metadata, metadata, 0, 0)
         if keeps:
             memcpy(out + HEAD_BYTES, source.bodies + view.body_start, kept)
         memcpy(out + HEAD_BYTES + kept, work.data + work.payload_starts[i], length - kept)
     work.set_offsets[i + 1] += HEADER_BYTES + entry_count * ENTRY_BYTES + HEAD_BYTES + length
-    work.stamp_last = max(work.stamp_last, stamp)
+    work.timestamp_last = max(work.timestamp_last, timestamp)
     return OK_STATUS
 
 
@@ -354,19 +359,21 @@ cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* 
     cdef Py_ssize_t at = 0, growth = FIRST_INCREMENT_BYTES
     # A SCORE is not backdated, because no blind write competes with it.
     cdef bint is_backdated = work.kinds[i] == ADD_KIND
-    cdef uint64_t stamp = stamp_for(work, i, max(greatest_stamp(source.entries, source.entry_count), view.bottom))
-    if stamp == 0:
+    cdef uint64_t timestamp = timestamp_for(
+        work, i, max(greatest_timestamp(source.entries, source.entry_count), view.bottom)
+    )
+    if timestamp == 0:
         return CLOCK_STATUS
-    if own_series(source, view.bottom, work.actor, stamp, &at) >= 0:
+    if own_series(source, view.bottom, work.actor, timestamp, &at) >= 0:
         growth = 0
     if source.length + growth > work.slots[i].bytes_max:
         # An earlier write was refused, so the set is longer than was estimated.
         return AGAIN_STATUS
     work.set_offsets[i + 1] += put_increment(
-        work.sets + work.set_offsets[i], source, view.bottom, work.actor, &stamp, units,
-        work.series_earliest if is_backdated else 0, work.stamp_earliest if is_backdated else 0,
+        work.sets + work.set_offsets[i], source, view.bottom, work.actor, &timestamp, units,
+        work.series_earliest if is_backdated else 0, work.timestamp_earliest if is_backdated else 0,
     )
-    work.stamp_last = max(work.stamp_last, stamp)
+    work.timestamp_last = max(work.timestamp_last, timestamp)
     return OK_STATUS
 
 
@@ -466,11 +473,13 @@ cdef inline int kind_of_element(const Work* work, Py_ssize_t i) noexcept nogil:
     return name[own] if own < work.name_lengths[i] else 0
 
 
-cdef inline bint is_stamped_after(Work* work, Py_ssize_t i, const Set* source, const View* view, int64_t expires) noexcept nogil:
+cdef inline bint is_timestamped_after(
+    Work* work, Py_ssize_t i, const Set* source, const View* view, int64_t expires
+) noexcept nogil:
     """Whether the timestamp of write i would lie after an expiry, so that the write would survive it."""
-    return expires >= 0 and <uint64_t>expires <= stamp_for(
-        work, i, max(greatest_stamp(source.entries, source.entry_count), view.bottom)
-    ) >> STAMP_SHIFT
+    return expires >= 0 and <uint64_t>expires <= timestamp_for(
+        work, i, max(greatest_timestamp(source.entries, source.entry_count), view.bottom)
+    ) >> TIMESTAMP_SHIFT
 
 
 cdef inline bint meets_expiry(Work* work, Py_ssize_t i, const Set* source, const View* view) noexcept nogil:
@@ -480,7 +489,7 @@ cdef inline bint meets_expiry(Work* work, Py_ssize_t i, const Set* source, const
     """
     if view.expires < 0:
         return view.value == NULL and not view.counts and first_expiry(source, -1) >= 0
-    return is_stamped_after(work, i, source, view, view.expires)
+    return is_timestamped_after(work, i, source, view, view.expires)
 
 
 cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noexcept nogil:
@@ -503,7 +512,9 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
             # one.
             return AGAIN_STATUS
         view_set(source, max(work.floors[i], work.key.bottom), work.now_ms, True, view)
-        if work.kinds[i] in (SET_KIND, ADD_KIND, SCORE_KIND) and is_stamped_after(work, i, source, view, work.key.expires):
+        if work.kinds[i] in (SET_KIND, ADD_KIND, SCORE_KIND) and is_timestamped_after(
+            work, i, source, view, work.key.expires
+        ):
             return AGAIN_STATUS
         if work.kinds[i] == SCORE_KIND:
             return OK_STATUS
@@ -577,7 +588,7 @@ cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_r
             raise ValueError("a put has made no version set, or one with more than it has added")
         memcpy(work.sets + work.set_offsets[i], <const char*>new_set, len(new_set))
         work.set_offsets[i + 1] += len(new_set)
-        work.stamp_last = max(work.stamp_last, greatest_stamp(result.entries, result.entry_count))
+        work.timestamp_last = max(work.timestamp_last, greatest_timestamp(result.entries, result.entry_count))
         work.due[i] = due_after(first_expiry(&result, -1), source, work.now_ms)
         work.flags[i] = FLAG_DEAD_
         for at in range(result.value_count):

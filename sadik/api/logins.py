@@ -91,7 +91,7 @@ class Logins:
         *,
         clock: Clock,
         entropy: Entropy,
-        stamp: Callable[[], int],
+        timestamp: Callable[[], int],
         durable: Callable[[int], Awaitable[None]],
         changing: Callable[[UserRegistry, bytes], AbstractAsyncContextManager[None]],
         compute: Callable[[Work, Done], None],
@@ -106,7 +106,7 @@ class Logins:
         self._old_secret = old_secret
         self._clock = clock
         self._entropy = entropy
-        self._stamp = stamp
+        self._timestamp = timestamp
         self._durable = durable
         self._changing = changing
         self._compute = compute
@@ -267,11 +267,11 @@ class Logins:
         Raises:
             InvalidRequest, LimitReached, StorageError: ``UserRegistry.put`` has failed.
         """
-        await self._durable(self.users.put(msgspec.structs.replace(account, stamp=self._stamp())))
+        await self._durable(self.users.put(msgspec.structs.replace(account, stamp=self._timestamp())))
 
     async def change(self, known: Account, changes: Mapping[str, Any]) -> None:
         """Change some fields of a user's current record at this node. Raises as ``store``."""
-        await self._durable(self.users.change(known, self._stamp(), changes))
+        await self._durable(self.users.change(known, self._timestamp(), changes))
 
     def changing(self, name: str) -> AbstractAsyncContextManager[None]:
         """Synchronize a user's record with the other nodes, before and after a block that changes it."""

@@ -160,7 +160,7 @@ async def assemble(
     logins = Logins(
         config.secret,
         node.users,
-        stamp=lambda: node.store.stamp_above(0),
+        timestamp=lambda: node.store.timestamp_above(0),
         durable=node.sync.durable,
         changing=node.members.changing,
         clock=clock,

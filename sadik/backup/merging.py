@@ -68,7 +68,7 @@ class Merged:
         ]
         self._exact_prefixes = {bucket.prefix for bucket in self.buckets.by_name.values() if bucket.is_exact}
         # The flush timestamp of each bucket. A node may still hold older records.
-        self._flush_stamps = {
+        self._flush_timestamps = {
             bucket.prefix: bucket.floor
             for name in self.buckets.names()
             if (bucket := self.buckets.get(name)).floor
@@ -85,7 +85,7 @@ class Merged:
         while after != _LAST_DIGEST:
             pages = self._read(after, _LAST_DIGEST, [*zip(self.engines, self._skipped_spaces, strict=True)])
             last = min(page.last for page in pages)
-            if not self._flush_stamps and all(page == pages[0] for page in pages):
+            if not self._flush_timestamps and all(page == pages[0] for page in pages):
                 if pages[0].taken:
                     yield pages[0].taken, packets.join_sets(pages[:1], REASONS["exchange"])
             elif items := self._merge(pages, last):
@@ -169,7 +169,7 @@ class Merged:
             # This is a hint from before the bucket became strongly consistent, and the bucket then began
             # empty.
             return b""
-        flushed_at = self._flush_stamps.get(name[: 1 + name[0]])
+        flushed_at = self._flush_timestamps.get(name[: 1 + name[0]])
         return stored if flushed_at is None else above(stored, flushed_at)
 
     def _is_readable(self, digest: bytes) -> bool:

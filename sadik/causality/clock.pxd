@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t, uint64_t
 
 cdef int64_t _WALL_MS_MAX
 cdef uint64_t _LOGIC_BITS, _LOGIC_MAX
-cdef object _STAMP_MAX
+cdef object _TIMESTAMP_MAX
 
 cdef _wall_ms(clock)
 @cython.locals(last_ms=uint64_t)

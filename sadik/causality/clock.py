@@ -25,14 +25,14 @@ from sadik.ids import STAMP_LOGIC_BITS, Stamp, stamp_ms
 
 WALL_MS_MAX: Final = (1 << 48) - 1
 LOGIC_MAX: Final = (1 << STAMP_LOGIC_BITS) - 1
-STAMP_MAX: Final = WALL_MS_MAX << STAMP_LOGIC_BITS | LOGIC_MAX
+TIMESTAMP_MAX: Final = WALL_MS_MAX << STAMP_LOGIC_BITS | LOGIC_MAX
 CLOCK_OFFSET_MAX_MS: Final = 500
 
 # The compiled module holds these copies in C variables, which need no lookup.
 _LOGIC_BITS: Final = STAMP_LOGIC_BITS
 _WALL_MS_MAX: Final = WALL_MS_MAX
 _LOGIC_MAX: Final = LOGIC_MAX
-_STAMP_MAX: Final = STAMP_MAX
+_TIMESTAMP_MAX: Final = TIMESTAMP_MAX
 
 
 def _wall_ms(clock: Clock) -> int:
@@ -96,7 +96,7 @@ class HybridClock:
         now = wall_ms << _LOGIC_BITS
         first = max(self._last + 1, now)
         self._last = first + (count - 1)
-        return first, min(now + self._reach, _STAMP_MAX), wall_ms
+        return first, min(now + self._reach, _TIMESTAMP_MAX), wall_ms
 
     def reserve(self, count: int) -> Stamp:
         """Reserve ``count`` >= 1 consecutive timestamps, and return the first.
@@ -116,13 +116,13 @@ class HybridClock:
         wall_ms = _wall_ms(self._clock)
         now = wall_ms << _LOGIC_BITS
         stamp = max(now, max(self._last, above) + 1)
-        if stamp > now + self._reach or stamp > _STAMP_MAX:
+        if stamp > now + self._reach or stamp > _TIMESTAMP_MAX:
             raise self._too_far(stamp, wall_ms)
         self._last = stamp
         return stamp  # type: ignore[return-value]  # Stamp() would be one more call for each write.
 
     def observe(self, stamp: int) -> None:
-        """Never mint at or below ``stamp`` again.
+        """Never mint at or below ``timestamp`` again.
 
         Raises:
             ClockError: It lies too far ahead of the wall clock; nothing has changed.
@@ -145,7 +145,7 @@ class HybridClock:
     def look(self) -> tuple[int, int]:
         """Return the greatest timestamp that may be minted now, and the Unix time in milliseconds."""
         wall_ms = _wall_ms(self._clock)
-        return min((wall_ms << _LOGIC_BITS) + self._reach, _STAMP_MAX), wall_ms
+        return min((wall_ms << _LOGIC_BITS) + self._reach, _TIMESTAMP_MAX), wall_ms
 
     def limit(self) -> Stamp:
         """Return the greatest timestamp that may be minted, stored or merged now."""

@@ -281,7 +281,7 @@ def _replica(view: ReplicaView) -> Reply:
         "role": view.role,
         "up": view.up,
         "state": view.state,
-        "entries": [[f"{actor:016x}", stamp] for actor, stamp in view.entries],
+        "entries": [[f"{actor:016x}", timestamp] for actor, timestamp in view.entries],
         "siblings": view.siblings,
         "bytes": view.bytes,
         "holds": view.holds,

@@ -30,7 +30,7 @@ OLD_COPY: Final = (
 
 
 class Proof(Packed, frozen=True, order=True):
-    """A proof that every replica has every write that was made before ``stamp``.
+    """A proof that every replica has every write that was made before ``timestamp``.
 
     Proofs are ordered by their numbers, because clocks may be set back.
     """
@@ -153,10 +153,10 @@ class ProofRecord:
         self.raise_horizon(gossiped.horizon)
         return True
 
-    def raise_horizon(self, stamp: int) -> None:
+    def raise_horizon(self, timestamp: int) -> None:
         """Note a purge without a proof, unless a proof covers it. The next ``save`` stores it."""
-        if stamp > max(self.horizon, self.forgotten.stamp):
-            self.horizon = stamp
+        if timestamp > max(self.horizon, self.forgotten.stamp):
+            self.horizon = timestamp
 
     def note_alone(self, is_alone: bool, written: int) -> None:
         """Note whether this node holds its keys alone. All its writes are below the timestamp ``written``."""

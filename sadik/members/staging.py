@@ -43,7 +43,7 @@ from sadik.parts import PLACEMENTS, PartGroup
 STAGED_MAX: Final = 2 * NODES_MAX
 """The most changes that may be staged until the next commit. Reverted changes count, too."""
 
-_STAMP_MAX: Final = 1 << 63
+_TIMESTAMP_MAX: Final = 1 << 63
 
 
 class _StagingGossip(msgspec.Struct, frozen=True, array_like=True):
@@ -190,7 +190,7 @@ class LayoutState:
             shared = msgspec.msgpack.decode(data, type=_StagingGossip)
         except DECODE_ERRORS as error:
             raise ProtocolError(f"not the state of a layout: {error}") from None
-        if any(not 0 <= change.stamp < _STAMP_MAX for change in shared.staged):
+        if any(not 0 <= change.stamp < _TIMESTAMP_MAX for change in shared.staged):
             raise ProtocolError("a staged change with a stamp that no node gives")
         known = self.layout
         if shared.base and shared.base != known.digest:
@@ -310,11 +310,11 @@ class LayoutState:
         return {**self.layout.by_node.as_document(), "staged": staged}
 
     def _put(self, changes: Iterable[LayoutChange]) -> None:
-        stamp = 1 + max((change.stamp for change in self._staged.values()), default=0)
-        if stamp >= _STAMP_MAX:
+        timestamp = 1 + max((change.stamp for change in self._staged.values()), default=0)
+        if timestamp >= _TIMESTAMP_MAX:
             raise LimitReached("no more changes can be planned before the next commit")
-        stamped = {change.node: msgspec.structs.replace(change, stamp=stamp) for change in changes}
-        staged = {**self._staged, **stamped}
+        timestamped = {change.node: msgspec.structs.replace(change, stamp=timestamp) for change in changes}
+        staged = {**self._staged, **timestamped}
         if len(staged) > STAGED_MAX:
             raise LimitReached(f"at most {STAGED_MAX} changes can be planned between two commits")
         self._set(self.layout, staged)

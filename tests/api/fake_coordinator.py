@@ -58,7 +58,7 @@ class FakeCoordinator:
         self.trouble = ""
         self.calls: list[tuple[object, ...]] = []
         self.facts: dict[str, object] = {"node_id": "n1", "engine": {"keys": 3}}
-        self._stamp = stamp_at(WALL_MS)
+        self._timestamp = stamp_at(WALL_MS)
 
     async def read(self, bucket: bytes, key: bytes, options: RequestOptions) -> ReadOutcome:
         await self._begin("read", bucket, key, options)
@@ -181,10 +181,10 @@ class FakeCoordinator:
         kept = [value for value in held.values if value.stamp > covered]
         if len(kept) >= 64:
             raise LimitReached("64 siblings")
-        self._stamp += 1 << 16
-        value = versions.Value(ACTOR, self._stamp, flags, 0, expires_at_ms, metadata, payload)
-        self.held[bucket, key] = Held(self._stamp, [value, *kept])
-        return WriteReply(None if kept else _context(bucket, key, self._stamp))
+        self._timestamp += 1 << 16
+        value = versions.Value(ACTOR, self._timestamp, flags, 0, expires_at_ms, metadata, payload)
+        self.held[bucket, key] = Held(self._timestamp, [value, *kept])
+        return WriteReply(None if kept else _context(bucket, key, self._timestamp))
 
 
 def _context(bucket: bytes, key: bytes, seen: int) -> bytes:

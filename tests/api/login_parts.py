@@ -38,7 +38,7 @@ def logins(
     return Logins(
         secret,
         users,
-        stamp=lambda: 0,
+        timestamp=lambda: 0,
         durable=durable if node is None else node.sync.durable,
         changing=(lambda table, key: nullcontext()) if node is None else node.members.changing,
         clock=clock or SystemClock(),

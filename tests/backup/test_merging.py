@@ -112,8 +112,8 @@ def test_hints_bring_nothing_back_that_a_flush_has_hidden() -> None:
     registry.newest = lambda: 400
     registry.raise_floor(BUCKET, 200)
     hints = HintStore(kept, SystemClock(), bytes_max=1 << 20, age_ms=1 << 40)
-    for number, stamp in ((1, 100), (2, 300)):
-        stored = versions.event(b"", None, 1, stamp, payload=b"for n9")
+    for number, timestamp in ((1, 100), (2, 300)):
+        stored = versions.event(b"", None, 1, timestamp, payload=b"for n9")
         hints.add_sets(NodeId("n9"), [(*digest_and_name(number), stored)])
     ((count, packet),) = hinted_packets(kept, Merged([data]))
     batch, _, _, _ = packets.decode_sets([packet])

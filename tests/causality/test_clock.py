@@ -131,12 +131,12 @@ def test_no_stamp_comes_twice_and_none_is_minted_too_far_ahead(steps: list[objec
             given_out = first + step[0] - 1
         else:
             try:
-                stamp = clock.mint()
+                timestamp = clock.mint()
             except ClockError:
                 assert given_out >= clock.limit()
                 continue
-            assert given_out < stamp <= clock.limit()
-            given_out = stamp
+            assert given_out < timestamp <= clock.limit()
+            given_out = timestamp
 
 
 def test_stamps_minted_below_a_limit_are_taken_over_even_when_the_wall_clock_goes_back() -> None:

@@ -62,4 +62,6 @@ def test_sets_merge_and_compare_as_their_clocks_do(ours: dict[int, int], theirs:
     assert left.clock == VectorClock(ours)
     assert (left | right).clock.pairs() == (left.clock | right.clock).pairs()
     assert left.descends(right) == left.clock.descends(right.clock)
-    assert [time_ms for _, _, time_ms in left.clock.pairs()] == [stamp >> 16 for _, stamp in left.entries]
+    assert [time_ms for _, _, time_ms in left.clock.pairs()] == [
+        timestamp >> 16 for _, timestamp in left.entries
+    ]

@@ -177,18 +177,18 @@ def test_session_that_is_not_monotonic_shows_what_comes():
     async def story() -> None:
         nodes = [FakeNode(), FakeNode()]
 
-        def show(stamp: int) -> None:
+        def show(timestamp: int) -> None:
             for node in nodes:
-                node.script = lambda _: values(context_of(KEY, (1, stamp)), b"%d" % stamp)
+                node.script = lambda _: values(context_of(KEY, (1, timestamp)), b"%d" % timestamp)
 
         async with fakes(*nodes):
             lay_out(nodes)
             async with client(*nodes, monotonic=False) as session:
                 strict = session.session(monotonic=True)
-                for stamp in (6, 5):
-                    show(stamp)
-                    assert (await session.get(KEY)).value == b"%d" % stamp
-                    if stamp == 6:
+                for timestamp in (6, 5):
+                    show(timestamp)
+                    assert (await session.get(KEY)).value == b"%d" % timestamp
+                    if timestamp == 6:
                         await strict.get(KEY)
                 with pytest.raises(StaleRead):
                     await strict.get(KEY, timeout_ms=500)

@@ -117,8 +117,8 @@ def test_explain_is_a_map_of_what_each_replica_has(sadik: Harness, protocol: int
     replica = fields[b"replicas"][0]
     replica = replica if protocol == 3 else dict(zip(replica[::2], replica[1::2], strict=True))
     assert (replica[b"siblings"], replica[b"state"], replica[b"up"]) == (2, b"stored", 1)
-    ((actor, stamp),) = sadik.record(b"k").context()
-    assert replica[b"entries"] == [[b"%016x" % actor, stamp]]
+    ((actor, timestamp),) = sadik.record(b"k").context()
+    assert replica[b"entries"] == [[b"%016x" % actor, timestamp]]
 
 
 def test_keys_of_native_commands_are_known(sadik: Harness) -> None:

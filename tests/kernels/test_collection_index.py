@@ -46,10 +46,10 @@ def empty(twin, kind):
     return twin.CollectionIndex(KEY, kind, 0, add_up)
 
 
-def filled(twin, kind, items, stamp=100):
+def filled(twin, kind, items, timestamp=100):
     made = empty(twin, kind)
     for name, what in items:
-        assert made.put(*address(kind, name), written(stamp, payload_of(kind, what)))
+        assert made.put(*address(kind, name), written(timestamp, payload_of(kind, what)))
     return made
 
 
@@ -104,7 +104,7 @@ def test_twins_agree_and_are_what_was_written(kind, steps):
         made.record = written(1, b"head")
     known: dict[bytes, tuple[int, bytes]] = {}
     floor = 0
-    for stamp, (step, *what) in enumerate(steps, 1):
+    for timestamp, (step, *what) in enumerate(steps, 1):
         if step == "floor":
             floor = max(floor, what[0])
             assert [made.raise_floor(what[0]) for made in twins] == [True, True]
@@ -115,11 +115,11 @@ def test_twins_agree_and_are_what_was_written(kind, steps):
             payload = (
                 payload_of(kind, what[1] if kind == native.SORTED else what[2]) if step == "put" else b""
             )
-            known[what[0]] = (stamp if step == "put" else 0, payload)
+            known[what[0]] = (timestamp if step == "put" else 0, payload)
             flags = versions.TOMBSTONE if step == "delete" else 0
-            stored = versions.event(b"", None, 7, stamp, flags, payload=payload)
+            stored = versions.event(b"", None, 7, timestamp, flags, payload=payload)
             assert [made.put(*address(kind, what[0]), stored) for made in twins] == [True, True]
-    left = {name: payload for name, (stamp, payload) in known.items() if stamp > floor}
+    left = {name: payload for name, (timestamp, payload) in known.items() if timestamp > floor}
     if kind == native.SORTED:
         assert {name: struct.pack("<d", score) for name, score in twins[0].range(0, 99)} == left
     else:
@@ -145,15 +145,15 @@ def test_twins_agree_and_are_what_was_written(kind, steps):
 def test_clearance_removes_elements_of_its_ranks_alone(stamps, first, length, latest):
     """As many as a single floor can."""
     twins = [empty(native, native.SORTED), empty(reference, native.SORTED)]
-    for score, stamp in enumerate(stamps):
+    for score, timestamp in enumerate(stamps):
         for made in twins:
-            made.put(*address(native.SORTED, b"%d" % score), written(stamp, payload_of(3, float(score))))
+            made.put(*address(native.SORTED, b"%d" % score), written(timestamp, payload_of(3, float(score))))
     ranks = range(max(0, first), max(0, min(first + length, len(stamps))))
     floor, gone = native.CollectionIndex.clearance(twins[0], first, first + length, latest)
     assert (floor, gone) == twins[1].clearance(first, first + length, latest)
     assert gone == sum(stamps[rank] <= floor for rank in ranks)
-    assert all(stamp > floor for rank, stamp in enumerate(stamps) if rank not in ranks)
-    others = [stamp for rank, stamp in enumerate(stamps) if rank not in ranks]
+    assert all(timestamp > floor for rank, timestamp in enumerate(stamps) if rank not in ranks)
+    others = [timestamp for rank, timestamp in enumerate(stamps) if rank not in ranks]
     assert gone == sum(stamps[rank] < min([latest + 1, *others]) for rank in ranks)
 
 
@@ -161,8 +161,8 @@ def test_clearance_removes_elements_of_its_ranks_alone(stamps, first, length, la
 def test_clearance_leaves_no_part_of_an_element(twin):
     """A counter's plain score and its increments may lie on two sides of a floor."""
     made = empty(twin, twin.SORTED)
-    for name, stamp in ((b"a", 5), (b"b", 6), (b"c", 20)):
-        made.put(*address(twin.SORTED, name), written(stamp, payload_of(3, 1.0)))
+    for name, timestamp in ((b"a", 5), (b"b", 6), (b"c", 20)):
+        made.put(*address(twin.SORTED, name), written(timestamp, payload_of(3, 1.0)))
     made.put(*address(twin.SORTED, b"d"), typed.increment(written(7, payload_of(3, 1.0)), 7, 1, 15, 10))
     assert made.clearance(0, 4, 10) == (6, 2)
     assert made.clearance(0, 4, 15) == (15, 3)
@@ -426,23 +426,23 @@ def test_an_index_follows_what_a_batch_writes(twin):
 @pytest.mark.parametrize("kind", [native.HASH, native.SORTED, native.LIST])
 def test_tables_grow_and_shrink_with_their_elements(kind):
     rng = random.Random(5)
-    made, twin, stamp = empty(native, kind), empty(reference, kind), 0
+    made, twin, timestamp = empty(native, kind), empty(reference, kind), 0
     for count in (500, 30, 700, 3, 300):
         names = [b"%d" % i for i in range(700)]
         rng.shuffle(names)
         flags = 0 if count > len(made) else versions.TOMBSTONE
         for name in names if flags else names[:count]:
-            stamp += 1
+            timestamp += 1
             if flags and len(made) <= count:
                 break
-            payload = b"" if flags else payload_of(kind, float(stamp) if kind == native.SORTED else name)
-            stored = versions.event(b"", None, 7, stamp, flags, payload=payload)
+            payload = b"" if flags else payload_of(kind, float(timestamp) if kind == native.SORTED else name)
+            stored = versions.event(b"", None, 7, timestamp, flags, payload=payload)
             for one in (made, twin):
                 one.put(*address(kind, name), stored)
-            if stamp % 40 == 0:
+            if timestamp % 40 == 0:
                 assert picture(made) == picture(twin)
-    assert made.raise_floor(stamp - 20)
-    assert twin.raise_floor(stamp - 20)
+    assert made.raise_floor(timestamp - 20)
+    assert twin.raise_floor(timestamp - 20)
     assert picture(made) == picture(twin)
     assert len(made) == 20
 
@@ -451,16 +451,16 @@ def test_a_large_sorted_set_stays_in_order():
     """Blocks are split and joined; the twin is too slow for that many."""
     rng = random.Random(1)
     made, known = empty(native, native.SORTED), {}
-    for stamp in range(1, 30_000):
+    for timestamp in range(1, 30_000):
         name = b"%d" % rng.randrange(6000)
-        if rng.random() < (0.3 if stamp < 15_000 else 0.8):
+        if rng.random() < (0.3 if timestamp < 15_000 else 0.8):
             known.pop(name, None)
-            stored = versions.event(b"", None, 7, stamp, versions.TOMBSTONE)
+            stored = versions.event(b"", None, 7, timestamp, versions.TOMBSTONE)
         else:
             known[name] = float(rng.randrange(2000))
-            stored = written(stamp, struct.pack("<d", known[name]))
+            stored = written(timestamp, struct.pack("<d", known[name]))
         made.put(*address(native.SORTED, name), stored)
-        if stamp % 3000 == 0:
+        if timestamp % 3000 == 0:
             order = sorted((score, name) for name, score in known.items())
             assert made.range(0, len(made)) == [(name, score) for score, name in order]
             assert [made.rank(name) for _, name in order[::50]] == list(range(len(order)))[::50]
@@ -510,18 +510,18 @@ def test_elements_on_disk_read_like_those_in_memory(twin, kind, seed):
     rng, disk = random.Random(seed), {}
     whole, lean = empty(twin, kind), empty(twin, kind)
     lean.use_disk(disk.get, 8, 2000, 1 << 30)
-    for stamp in range(1, 300):
+    for timestamp in range(1, 300):
         number = rng.randrange(80)
         place, name = address(kind, b"alike" * (number % 3 * 20) + b"%d" % number)
         what = float(rng.randrange(3)) if kind == native.SORTED else rng.randbytes(rng.choice((1, 300)))
-        stored = written(stamp, payload_of(kind, what))
+        stored = written(timestamp, payload_of(kind, what))
         if rng.random() < 0.2:
-            stored = versions.event(b"", None, 7, stamp, versions.TOMBSTONE)
+            stored = versions.event(b"", None, 7, timestamp, versions.TOMBSTONE)
         disk[place[8:]] = name, stored
         for made in (whole, lean):
             made.load(1, place, name, struct.pack("I", len(name)), stored, struct.pack("I", len(stored)))
-        if stamp == 200:
+        if timestamp == 200:
             lean.free_spare()
-        if stamp % 50 == 49:
+        if timestamp % 50 == 49:
             assert picture(lean) == picture(whole)
     assert twin is reference or lean.bytes_used() < whole.bytes_used()

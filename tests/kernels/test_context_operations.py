@@ -39,8 +39,8 @@ def applied(form, commands):
         context, value, _ = contexts.decode_put(batch.payload(index))
         if len(context) == 3:
             return None
-        covers, stamp = None if context else (), versions.stamp_max(stored) + 1
-        return context, versions.event(stored, covers, 9, stamp, value is None, 0, 500, b"", value or b"")
+        covers, timestamp = None if context else (), versions.stamp_max(stored) + 1
+        return context, versions.event(stored, covers, 9, timestamp, value is None, 0, 500, b"", value or b"")
 
     absent = batch.count, b"\1" * batch.count, b"", bytes(8 * batch.count + 8)
     last = import_module(f"sadik.kernels.{form}.replica").apply(batch, absent, 1, 10, 999, 5, run_context=run)

@@ -113,14 +113,14 @@ def applied(
     st.integers(0, 4),
 )
 def test_a_batch_equals_one_operation_after_another(
-    operations, held, floors, actor, stamp_first, stamp_limit, now_ms
+    operations, held, floors, actor, timestamp_first, timestamp_limit, now_ms
 ):
     """Within a batch, operations on one key take effect in arrival order, as if each had come alone."""
     keys = [operation["key"] for operation in operations]
     seen = []
     for twin in (reference, native):
         batch = batch_of(twin, operations, floors)
-        last = twin.apply(batch, read_for(keys, held), actor, stamp_first, stamp_limit, now_ms)
+        last = twin.apply(batch, read_for(keys, held), actor, timestamp_first, timestamp_limit, now_ms)
         seen.append((last, shown(batch)))
     assert seen[0] == seen[1]
     current = [
@@ -142,19 +142,19 @@ def test_a_batch_equals_one_operation_after_another(
         elif known is not None and payload is not None and not refused[key]:
             newest = max(versions.stamp_max(known), floors[key])
             is_replaced = any(one["key"] == key and one["payload"] is not None for one in operations[i + 1 :])
-            stamp = max(stamp_first + (i if is_replaced else len(operations) - 1), newest + 1)
-            ahead = newest > stamp_limit and stamp < 2**64
+            timestamp = max(timestamp_first + (i if is_replaced else len(operations) - 1), newest + 1)
+            ahead = newest > timestamp_limit and timestamp < 2**64
             if ahead:
-                stamp = newest + 1
-            expected = columns.OK if ahead or stamp <= stamp_limit else columns.CLOCK
+                timestamp = newest + 1
+            expected = columns.OK if ahead or timestamp <= timestamp_limit else columns.CLOCK
             if expected == columns.OK:
                 expires_at_ms = -1 if operation["ttl_ms"] < 0 else now_ms + operation["ttl_ms"]
                 writer = versions.ephemeral(actor) if outlives(expires_at_ms, known) else actor
                 made = versions.event(
-                    known, None, writer, stamp, expires_at_ms=expires_at_ms, payload=payload
+                    known, None, writer, timestamp, expires_at_ms=expires_at_ms, payload=payload
                 )
                 current[key] = made
-                minted = max(minted, stamp)
+                minted = max(minted, timestamp)
         if payload is not None:
             refused[key] = expected != columns.OK
         assert (batch.status[i], batch.set(i)) == (expected, made)
@@ -300,7 +300,7 @@ def test_what_was_read_is_checked_before_the_loop(twin, stored):
 def test_numbers_out_of_range_are_refused(twin, numbers):
     with pytest.raises(ValueError, match=r"actor|stamp|now_ms"):
         twin.apply(batch_of(twin, [get()]), read_for([0], [(ABSENT, b"")]), *numbers)
-    with pytest.raises(ValueError, match="stamp_limit"):
+    with pytest.raises(ValueError, match="timestamp_limit"):
         twin.merge(batch_of(twin, []), read_for([], []), -1)
 
 
@@ -334,7 +334,7 @@ def test_merge_twins_agree(items, held, limit):
 @given(base=stored_sets, incoming=stored_sets)
 def test_merge_is_that_of_single_sets(twin, base, incoming):
     """The loop decides nothing of its own."""
-    batch, (stamp_last, _) = merged(twin, [(0, incoming, False)], [(STORED if base else ABSENT, base)])
+    batch, (timestamp_last, _) = merged(twin, [(0, incoming, False)], [(STORED if base else ABSENT, base)])
     wanted = versions.merge(base, incoming)
     if not incoming:
         assert batch.status[0] == twin.INVALID
@@ -343,13 +343,13 @@ def test_merge_is_that_of_single_sets(twin, base, incoming):
     else:
         assert (batch.status[0], batch.set(0)) == (twin.MERGED, wanted)
         assert batch.flags[0] == (segment.FLAG_DEAD if versions.is_dead(wanted) else 0)
-        assert stamp_last == versions.stamp_max(incoming)
+        assert timestamp_last == versions.stamp_max(incoming)
         prints = [items_of(column, "Q", 1)[0] for column in (batch.before, batch.after)]
         assert prints == [versions.fingerprint(bytes(16), one) for one in (base, wanted)]
 
 
-def written(actor: int, stamp: int, payload: bytes, current: bytes = b"") -> bytes:
-    return versions.event(current, (), actor, stamp, payload=payload)
+def written(actor: int, timestamp: int, payload: bytes, current: bytes = b"") -> bytes:
+    return versions.event(current, (), actor, timestamp, payload=payload)
 
 
 @TWINS

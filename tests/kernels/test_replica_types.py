@@ -18,7 +18,7 @@ from sadik.kernels.native import digest, typed, versions
 from sadik.kernels.native import replica as native
 from sadik.kernels.reference import batch as reference_batch
 from sadik.kernels.reference import replica as reference
-from tests.kernels.typed_cases import NOW, stamp, typed_sets
+from tests.kernels.typed_cases import NOW, timestamp, typed_sets
 from tests.kernels.version_cases import sets
 
 COLUMNS = ("places", "status", "values", "sets", "set_offsets", "before", "after", "due", "flags")
@@ -49,7 +49,7 @@ def applied(
         batch.append(kind, NAMES[name], payload)
     digest.name_digests(batch.count, batch.data, batch.name_starts, batch.name_lengths, batch.digests)
     batch.link()
-    batch.set_bucket(0, batch.count, 7, stamp(-3))
+    batch.set_bucket(0, batch.count, 7, timestamp(-3))
     data = [held[name] for name, _, _ in operations]
     offsets = [0]
     for one in data:
@@ -64,11 +64,11 @@ def applied(
         batch,
         stored,
         9,
-        stamp(4),
-        stamp(60_000),
+        timestamp(4),
+        timestamp(60_000),
         NOW,
         asks=asks,
-        stamp_earliest=earliest,
+        timestamp_earliest=earliest,
         series_earliest=earliest,
     )
     return batch
@@ -94,7 +94,7 @@ FIRST_ELEMENT = [(0, LOOK_AT_KEY, b""), (0, MAKE, b"\2"), (2, LOOK, b""), (2, SE
 commands = st.lists(st.one_of(st.tuples(operation()), st.just(FIRST_ELEMENT)), max_size=12)
 
 
-@given(commands, held, st.booleans(), st.sampled_from([0, 1, stamp(-1), stamp(9)]))
+@given(commands, held, st.booleans(), st.sampled_from([0, 1, timestamp(-1), timestamp(9)]))
 def test_twins_do_the_same(parts, stored, asks, earliest):
     operations = [one for part in parts for one in part]
     pair = [(native_batch, native), (reference_batch, reference)]
@@ -118,8 +118,12 @@ def test_increments_of_a_batch_follow_each_other() -> None:
 
 def test_an_update_is_dated_right_above_what_it_knows() -> None:
     operations = [(0, CLAIM, b"a"), (0, APPEND, b"b"), (0, SET, b"c")]
-    batch = applied(native_batch, native, operations, [b""] * 4, earliest=stamp(-1))
-    assert [versions.stamp_max(batch.set(i)) for i in range(3)] == [stamp(-1), stamp(-1) + 1, stamp(4) + 2]
+    batch = applied(native_batch, native, operations, [b""] * 4, earliest=timestamp(-1))
+    assert [versions.stamp_max(batch.set(i)) for i in range(3)] == [
+        timestamp(-1),
+        timestamp(-1) + 1,
+        timestamp(4) + 2,
+    ]
 
 
 def test_the_first_element_makes_the_collection() -> None:
@@ -138,14 +142,14 @@ def test_a_new_collection_waits_for_the_other_replicas():
     assert list(batch.places) == [native_batch.HERE] + [native_batch.ASKING] * 5
     assert not batch.sets
     batch = applied(
-        native_batch, native, FIRST_ELEMENT, [head(typed.HASH, stamp(0)), b"", b"", b""], asks=True
+        native_batch, native, FIRST_ELEMENT, [head(typed.HASH, timestamp(0)), b"", b"", b""], asks=True
     )
     assert set(batch.places) == {native_batch.HERE}
     assert batch.set(3)
 
 
 def test_elements_are_seen_through_their_key() -> None:
-    field = versions.event(b"", None, 1, stamp(1), payload=b"7")
+    field = versions.event(b"", None, 1, timestamp(1), payload=b"7")
     operations = [
         (0, LOOK_AT_KEY, b""),
         (2, GET, b""),
@@ -154,14 +158,14 @@ def test_elements_are_seen_through_their_key() -> None:
         (2, ADD, number(2)),
         (2, GET, b""),
     ]
-    batch = applied(native_batch, native, operations, [head(typed.HASH, stamp(0)), b"", field, b""])
+    batch = applied(native_batch, native, operations, [head(typed.HASH, timestamp(0)), b"", field, b""])
     assert (bytes(batch.status), bytes(batch.values)) == (bytes(6), b"7810")
     # Without a head there is no field, and a set is no hash.
     again, nothing = native_batch.AGAIN, native_batch.NOTHING
     for stored, statuses in (
         (b"", [nothing, nothing, again, again, again, again]),
-        (head(typed.SET, stamp(0)), [0, again, again, again, again, again]),
-        (versions.event(b"", None, 1, stamp(1)), [again] * 6),
+        (head(typed.SET, timestamp(0)), [0, again, again, again, again, again]),
+        (versions.event(b"", None, 1, timestamp(1)), [again] * 6),
     ):
         batch = applied(native_batch, native, operations, [stored, b"", field, b""])
         assert list(batch.status) == statuses
@@ -196,7 +200,7 @@ for count in range(1, 40):
 
 
 def test_the_least_of_all_sums_is_left_to_a_command_of_its_own() -> None:
-    counter = typed.increment(b"", 0, 9, stamp(0), -(2**127))
+    counter = typed.increment(b"", 0, 9, timestamp(0), -(2**127))
     for columns, twin in ((native_batch, native), (reference_batch, reference)):
         batch = applied(columns, twin, [(0, GET, b"")], [counter] * 4)
         assert (bytes(batch.status), bytes(batch.values)) == (bytes([native_batch.AGAIN]), b"")
@@ -220,9 +224,9 @@ decimals = st.from_regex(rb"-?[0-9]{1,15}", fullmatch=True).flatmap(
 
 @given(st.lists(decimals, min_size=1, max_size=6), st.floats(-2e15, 2e15) | st.floats(allow_nan=False))
 def test_scores_add_up_to_the_nearest_number(amounts: list[bytes], base: float) -> None:
-    member = versions.event(b"", None, 1, stamp(1), payload=struct.pack("<d", base))
+    member = versions.event(b"", None, 1, timestamp(1), payload=struct.pack("<d", base))
     operations = [(0, LOOK_AT_KEY, b""), *((3, SCORE, amount) for amount in amounts)]
-    stored = [head(typed.SORTED, stamp(0)), b"", b"", member]
+    stored = [head(typed.SORTED, timestamp(0)), b"", b"", member]
     one = applied(native_batch, native, operations, stored)
     other = applied(reference_batch, reference, operations, stored)
     assert bytes(one.status) == bytes(other.status)
@@ -238,7 +242,7 @@ def test_scores_add_up_to_the_nearest_number(amounts: list[bytes], base: float) 
 
 
 def test_an_append_keeps_expiry_and_metadata_and_a_claim_keeps_the_value() -> None:
-    old = versions.event(b"", None, 1, stamp(1), 0, 0, NOW + 50, b"type", b"ab")
+    old = versions.event(b"", None, 1, timestamp(1), 0, 0, NOW + 50, b"type", b"ab")
     operations = [(0, CLAIM, b"new"), (0, APPEND, b"cd"), (0, DELETE, b""), (0, CLAIM, b"new"), (0, GET, b"")]
     for columns, twin in ((native_batch, native), (reference_batch, reference)):
         batch = applied(columns, twin, operations, [old] * 4)

@@ -17,13 +17,13 @@ from sadik.kernels.native import typed as native
 from sadik.kernels.native import versions
 from sadik.kernels.reference import digest as reference_digest
 from sadik.kernels.reference import typed as reference
-from tests.kernels.typed_cases import NOW, stamp, typed_sets
+from tests.kernels.typed_cases import NOW, timestamp, typed_sets
 from tests.kernels.version_cases import UINT64_MAX, Value, floors, sets
 
 TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
 
 
-@given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(stamp), st.booleans())
+@given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(timestamp), st.booleans())
 def test_twins_read_alike(data: bytes, floor: int, element: bool) -> None:
     assert native.look(data, floor, NOW, element) == reference.look(data, floor, NOW, element)
     assert native.is_typed(data) == reference.is_typed(data)
@@ -31,17 +31,17 @@ def test_twins_read_alike(data: bytes, floor: int, element: bool) -> None:
 
 @given(
     typed_sets(),
-    st.integers(0, 3).map(stamp),
+    st.integers(0, 3).map(timestamp),
     st.integers(1, 3),
     st.integers(-(2**80), 2**80),
-    st.tuples(*[st.just(0) | st.integers(-3, 6).map(stamp)] * 2),
+    st.tuples(*[st.just(0) | st.integers(-3, 6).map(timestamp)] * 2),
 )
 def test_twins_count_alike(data: bytes, bottom: int, actor: int, delta: int, limits: tuple[int, int]) -> None:
-    arguments = data, bottom, actor, stamp(4), delta, *limits
+    arguments = data, bottom, actor, timestamp(4), delta, *limits
     counted = native.increment(*arguments)
     assert counted == reference.increment(*arguments)
-    again = native.increment(counted, bottom, actor, stamp(5), delta)
-    assert again == reference.increment(counted, bottom, actor, stamp(5), delta)
+    again = native.increment(counted, bottom, actor, timestamp(5), delta)
+    assert again == reference.increment(counted, bottom, actor, timestamp(5), delta)
     # The node's own series goes on.
     assert len(versions.decode(again)[1]) == len(versions.decode(counted)[1])
 
@@ -55,7 +55,7 @@ def test_concurrent_increments_add_up(seed: int) -> None:
         node = chosen.randrange(3)
         if chosen.random() < 0.6:
             amount, clock = chosen.randint(-5, 9), clock + 1
-            replicas[node] = native.increment(replicas[node], 0, node + 1, stamp(clock), amount)
+            replicas[node] = native.increment(replicas[node], 0, node + 1, timestamp(clock), amount)
             total += amount
         else:
             replicas[node] = versions.merge(replicas[node], chosen.choice(replicas))
@@ -65,22 +65,22 @@ def test_concurrent_increments_add_up(seed: int) -> None:
 
 
 def test_a_write_ends_the_increments_that_began_before_it() -> None:
-    counted = native.increment(b"", 0, 1, stamp(1), 7)
+    counted = native.increment(b"", 0, 1, timestamp(1), 7)
     # Another node has not heard of the counter, and writes the key later.
-    written = versions.event(b"", None, 2, stamp(2), payload=b"10")
+    written = versions.event(b"", None, 2, timestamp(2), payload=b"10")
     merged = versions.merge(counted, written)
     view = native.look(merged, 0, NOW)
     assert (view.value.payload, view.total) == (b"10", None)
     # The next increment begins a new series: it counts, and the old one does not come back.
-    counted = native.increment(merged, view.bottom, 1, stamp(3), 2)
+    counted = native.increment(merged, view.bottom, 1, timestamp(3), 2)
     view = native.look(versions.merge(counted, merged), 0, NOW)
     assert (view.value.payload, view.total) == (b"10", 2)
 
 
 def test_an_add_survives_a_remove_that_has_not_seen_it() -> None:
-    first = versions.event(b"", None, 1, stamp(1), payload=b"a")
-    removed = versions.event(first, None, 2, stamp(3), flags=versions.TOMBSTONE)
-    added = versions.event(first, None, 1, stamp(2), payload=b"b")
+    first = versions.event(b"", None, 1, timestamp(1), payload=b"a")
+    removed = versions.event(first, None, 2, timestamp(3), flags=versions.TOMBSTONE)
+    added = versions.event(first, None, 1, timestamp(2), payload=b"b")
     assert native.look(removed, 0, NOW, True).value is None
     assert native.look(versions.merge(removed, added), 0, NOW, True).value.payload == b"b"
     assert native.look(versions.merge(removed, added), 0, NOW).value is None
@@ -88,9 +88,9 @@ def test_an_add_survives_a_remove_that_has_not_seen_it() -> None:
 
 def head(at: int, kind: int, created: int, expires_at_ms: int = -1) -> bytes:
     """The set of a key to which one node has given a head."""
-    payload = struct.pack("<QQB", 0, stamp(created), kind)
+    payload = struct.pack("<QQB", 0, timestamp(created), kind)
     return versions.encode(
-        [(at, stamp(at))], [Value(at, stamp(at), 0, native.HEAD, expires_at_ms, b"", payload)]
+        [(at, timestamp(at))], [Value(at, timestamp(at), 0, native.HEAD, expires_at_ms, b"", payload)]
     )
 
 
@@ -105,7 +105,7 @@ def test_a_collection_that_begins_twice_keeps_its_expiry(twin: Any) -> None:
     assert twin.look(persisted, 0, NOW)[:2] == (twin.SET, -1)
     # That of another type, or of a collection that a DEL has ended, does not.
     assert twin.look(versions.merge(expiring, head(3, twin.HASH, 3)), 0, NOW)[:2] == (twin.HASH, -1)
-    deleted = versions.event(b"", None, 9, stamp(1) + 1, flags=versions.TOMBSTONE)
+    deleted = versions.event(b"", None, 9, timestamp(1) + 1, flags=versions.TOMBSTONE)
     assert twin.look(versions.merge(begun, deleted), 0, NOW)[:2] == (twin.SET, -1)
 
 
@@ -113,12 +113,12 @@ def test_a_collection_that_begins_twice_keeps_its_expiry(twin: Any) -> None:
 def test_bad_input_is_refused(twin: Any) -> None:
     with pytest.raises(CorruptRecord):
         twin.look(b"garbage", 0, NOW)
-    counted = twin.increment(b"", 0, 1, stamp(1), 7)
-    for bottom, at in ((0, stamp(1)), (stamp(2), stamp(2))):
+    counted = twin.increment(b"", 0, 1, timestamp(1), 7)
+    for bottom, at in ((0, timestamp(1)), (timestamp(2), timestamp(2))):
         with pytest.raises(InvalidRequest, match="greater than every stamp"):
             twin.increment(counted, bottom, 1, at, 1)
     with pytest.raises(OverflowError):
-        twin.increment(counted, 0, 1, stamp(2), 2**127)
+        twin.increment(counted, 0, 1, timestamp(2), 2**127)
 
 
 @given(st.binary(min_size=1, max_size=5), st.binary(max_size=80), st.integers(1, 255), st.binary(max_size=80))
@@ -148,7 +148,7 @@ def test_elements_lie_beside_their_key(bucket: bytes, key: bytes, kind: int, ele
 
 
 def test_floor_beyond_all_stamps_hides_all() -> None:
-    data = versions.event(b"", None, 1, stamp(1), payload=b"a")
+    data = versions.event(b"", None, 1, timestamp(1), payload=b"a")
     assert native.look(data, UINT64_MAX, NOW, True).value is None
 
 
@@ -156,7 +156,7 @@ def test_floor_beyond_all_stamps_hides_all() -> None:
     st.one_of(typed_sets(), sets),
     st.one_of(typed_sets(), sets),
     st.integers(0, 3),
-    st.just(0) | st.integers(-3, 3).map(stamp),
+    st.just(0) | st.integers(-3, 3).map(timestamp),
 )
 def test_twins_tell_alike_who_is_ahead(data: bytes, known: bytes, actor: int, since: int) -> None:
     for reach in (0, 2 << 16, UINT64_MAX):
@@ -166,30 +166,34 @@ def test_twins_tell_alike_who_is_ahead(data: bytes, known: bytes, actor: int, si
 
 @TWINS
 def test_the_dot_of_an_increment_is_backdated_but_not_below_its_series(twin: Any) -> None:
-    first = twin.increment(b"", 0, 7, stamp(9), 1, stamp(3), stamp(1))
-    second = twin.increment(first, 0, 7, stamp(10), 1, stamp(8), stamp(2))
-    third = twin.increment(second, 0, 7, stamp(11), 1, stamp(9), stamp(5))
-    assert [*map(versions.stamp_max, (first, second, third))] == [stamp(3) + 128, stamp(3) + 129, stamp(5)]
-    assert twin.is_ahead(third, second, 7, stamp(11), stamp(11) - stamp(5))
-    assert not twin.is_ahead(third, second, 7, stamp(11), stamp(11) - stamp(6))
+    first = twin.increment(b"", 0, 7, timestamp(9), 1, timestamp(3), timestamp(1))
+    second = twin.increment(first, 0, 7, timestamp(10), 1, timestamp(8), timestamp(2))
+    third = twin.increment(second, 0, 7, timestamp(11), 1, timestamp(9), timestamp(5))
+    assert [*map(versions.stamp_max, (first, second, third))] == [
+        timestamp(3) + 128,
+        timestamp(3) + 129,
+        timestamp(5),
+    ]
+    assert twin.is_ahead(third, second, 7, timestamp(11), timestamp(11) - timestamp(5))
+    assert not twin.is_ahead(third, second, 7, timestamp(11), timestamp(11) - timestamp(6))
 
 
 @TWINS
 def test_a_set_is_ahead_by_writes_of_one_actor(twin: Any) -> None:
     """Increments stand under names of their own, which follow from the actor."""
-    first = twin.increment(versions.encode([], []), 0, 7, stamp(1), 1)
-    second, others = (twin.increment(first, 0, actor, stamp(2), 1) for actor in (7, 8))
-    assert twin.is_ahead(second, first, 7, stamp(2))
+    first = twin.increment(versions.encode([], []), 0, 7, timestamp(1), 1)
+    second, others = (twin.increment(first, 0, actor, timestamp(2), 1) for actor in (7, 8))
+    assert twin.is_ahead(second, first, 7, timestamp(2))
     assert not twin.is_ahead(first, second, 7, 0)
-    assert not twin.is_ahead(first, first, 7, stamp(2))
-    assert not twin.is_ahead(second, first, 7, stamp(3))
+    assert not twin.is_ahead(first, first, 7, timestamp(2))
+    assert not twin.is_ahead(second, first, 7, timestamp(3))
     assert not twin.is_ahead(second, first, 8, 0)
-    assert not twin.is_ahead(others, first, 7, stamp(2))
-    assert not twin.is_ahead(versions.merge(second, others), first, 7, stamp(2))
+    assert not twin.is_ahead(others, first, 7, timestamp(2))
+    assert not twin.is_ahead(versions.merge(second, others), first, 7, timestamp(2))
 
 
 @TWINS
-@given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(stamp), st.booleans())
+@given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(timestamp), st.booleans())
 def test_a_glance_sees_what_a_look_sees(twin: Any, data: bytes, floor: int, element: bool) -> None:
     view = twin.look(data, floor, NOW, element)
     *numbers, start, middle, stop, has_total = twin.glance(data, floor, NOW, element)
@@ -217,13 +221,13 @@ def test_twins_read_fields_alike_and_time_only_ends_them(data: bytes, rng: rando
     entries, values = versions.decode(data)
     for at, value in enumerate(values):
         if value.kind in (1, native.HEAD, 4):
-            floor, reach = stamp(rng.randint(-4, 1)), stamp(rng.randint(-3, 3))
+            floor, reach = timestamp(rng.randint(-4, 1)), timestamp(rng.randint(-3, 3))
             ended = struct.pack("<Q", NOW + rng.randint(-3, 3)) * value.flags
             metadata = struct.pack("<QQB", floor, reach, rng.randint(0, 1)) + ended
             values[at] = value._replace(kind=native.HEAD, metadata=metadata)
     data = versions.encode(entries, values)
     assert native.may_lapse(data) == reference.may_lapse(data)
-    for floor in (0, stamp(-1)):
+    for floor in (0, timestamp(-1)):
         first = native.look(data, floor, 0, True)
         for now_ms in range(NOW - 2, NOW + 6):
             view = native.look(data, floor, now_ms, True)

@@ -283,17 +283,17 @@ def test_fingerprints_of_what_is_no_set(twin: Any) -> None:
 
 @given(sets, st.one_of(st.none(), covers), actors, stamps, st.binary(max_size=20), st.integers(-1, 2))
 def test_event_is_discard_and_a_new_dot(
-    data: bytes, seen: Any, actor: int, stamp: int, payload: bytes, flags: int
+    data: bytes, seen: Any, actor: int, timestamp: int, payload: bytes, flags: int
 ) -> None:
     """A write replaces exactly what its writer saw (Dotted Version Vector Sets, ``update``)."""
-    result = same("event", data, seen, actor, stamp, flags, 0, -1, b"m", payload)
+    result = same("event", data, seen, actor, timestamp, flags, 0, -1, b"m", payload)
     if isinstance(result, type):
         return
     remaining = native.discard(data, native.context(data) if seen is None else seen)
-    dotted = native.encode([(actor, stamp)], [Value(actor, stamp, flags, 0, -1, b"m", payload)])
+    dotted = native.encode([(actor, timestamp)], [Value(actor, timestamp, flags, 0, -1, b"m", payload)])
     entries, values = native.decode(remaining)
     assert native.decode(result)[1] == sorted([*values, *native.decode(dotted)[1]])
-    assert dict(native.context(result)) == {**dict(entries), actor: stamp}
+    assert dict(native.context(result)) == {**dict(entries), actor: timestamp}
     # What was there before adds nothing to what came after.
     if seen is None or dict(native.context(data)).items() <= dict(seen).items():
         assert native.merge(data, result) == result
@@ -314,7 +314,7 @@ def test_twins_agree_on_prune_and_keep_newest(data: bytes, horizon: int) -> None
     values = [value for value in native.decode(data)[1] if not value.flags]
     assert [value for value in native.decode(pruned)[1] if not value.flags] == values
     left = native.context(pruned)
-    assert not left or values or any(stamp >= horizon for _, stamp in left)
+    assert not left or values or any(timestamp >= horizon for _, timestamp in left)
     newest = same("keep_newest", data)
     assert native.context(newest) == native.context(data)
     if typed.is_typed(data):
@@ -366,9 +366,9 @@ def test_event_needs_a_stamp_above_all_it_knows(twin: Any) -> None:
     679).
     """
     data = twin.event(b"", None, 1, 10)
-    for seen, stamp in ((None, 10), (None, 9), ((), 10), ([(2, 30)], 30), ((), 0)):
+    for seen, timestamp in ((None, 10), (None, 9), ((), 10), ([(2, 30)], 30), ((), 0)):
         with pytest.raises(InvalidRequest):
-            twin.event(data, seen, 3, stamp)
+            twin.event(data, seen, 3, timestamp)
     with pytest.raises(InvalidRequest):
         twin.event(b"", None, 3, 0)
     with pytest.raises(InvalidRequest):
@@ -381,8 +381,8 @@ def test_event_needs_a_stamp_above_all_it_knows(twin: Any) -> None:
 def test_client_writes_stop_at_64_siblings(twin: Any) -> None:
     """A limit that is reached is a clear refusal, and merges pass it."""
     full = b""
-    for stamp in range(1, 65):
-        full = twin.event(full, (), 1, stamp)
+    for timestamp in range(1, 65):
+        full = twin.event(full, (), 1, timestamp)
     with pytest.raises(LimitReached):
         twin.event(full, (), 1, 65)
     assert len(twin.decode(twin.event(full, [(1, 1)], 1, 65))[1]) == 64
@@ -435,10 +435,10 @@ def test_actors_of_values_stay_however_old(twin: Any) -> None:
 def test_native_drops_the_actors_that_the_reference_drops(held: bytes, others: list[tuple[int, int]]) -> None:
     """On any mix of values, ages and ties."""
     crowd = native.merge(held, native.encode(sorted(dict(others).items()), []))
-    stamp = native.stamp_max(crowd) + 1
-    if stamp <= UINT64_MAX:
-        same("event", crowd, None, 7, stamp)
-        same("event", crowd, (), 7, stamp)
+    timestamp = native.stamp_max(crowd) + 1
+    if timestamp <= UINT64_MAX:
+        same("event", crowd, None, 7, timestamp)
+        same("event", crowd, (), 7, timestamp)
 
 
 @TWINS
@@ -551,9 +551,9 @@ def test_interleaved_writers_do_not_pile_up_siblings(twin: Any, blind: bool) -> 
     state, most = b"", 0
     seen: list[Any] = [(), ()]
     for turn in range(101):
-        client, stamp = turn % 2, turn + 1
+        client, timestamp = turn % 2, turn + 1
         covers_of = () if blind and client else seen[client]
-        state = twin.event(state, covers_of, 1, stamp, payload=b"%d" % turn)
+        state = twin.event(state, covers_of, 1, timestamp, payload=b"%d" % turn)
         seen[client] = twin.context(state)
         most = max(most, len(twin.decode(state)[1]))
     assert most <= 3
@@ -563,11 +563,18 @@ def test_interleaved_writers_do_not_pile_up_siblings(twin: Any, blind: bool) -> 
 @TWINS
 @given(sets, actors, stamps, st.integers(0, 2), times, st.binary(max_size=3), st.binary(max_size=3))
 def test_a_replacement_is_an_event_that_covers_all(
-    twin: Any, data: bytes, actor: int, stamp: int, flags: int, expires: int, metadata: bytes, payload: bytes
+    twin: Any,
+    data: bytes,
+    actor: int,
+    timestamp: int,
+    flags: int,
+    expires: int,
+    metadata: bytes,
+    payload: bytes,
 ) -> None:
     def outcome(write: Any, *first: Any) -> Any:
         try:
-            return write(*first, actor, stamp, flags, 0, expires, metadata, payload)
+            return write(*first, actor, timestamp, flags, 0, expires, metadata, payload)
         except InvalidRequest as error:
             return str(error)
 

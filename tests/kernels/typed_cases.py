@@ -14,14 +14,14 @@ from tests.kernels.version_cases import Value
 NOW = 1_800_000_000_000
 
 
-def stamp(ms: int) -> int:
+def timestamp(ms: int) -> int:
     return (NOW + ms) << 16
 
 
 @st.composite
 def typed_sets(draw: Any) -> bytes:
     """Sets with every kind of value, whose stamps and expiries are close to each other."""
-    times = st.integers(-3, 3).map(stamp)
+    times = st.integers(-3, 3).map(timestamp)
     values = {}
     for _ in range(draw(st.integers(0, 6))):
         actor, at, kind = draw(st.integers(0, 3)), draw(times), draw(st.integers(0, 4))

@@ -30,15 +30,15 @@ times = st.one_of(st.just(-1), st.integers(0, 5), st.just(2**63 - 1))
 
 
 @cache
-def content(actor: int, stamp: int) -> Any:
+def content(actor: int, timestamp: int) -> Any:
     """The value of a dot: the same wherever it turns up, as a dot stands for one event."""
-    rng = random.Random(actor * 31 + stamp)
+    rng = random.Random(actor * 31 + timestamp)
     tombstone = rng.random() < 0.25
     expires_at_ms = rng.choice([1, 3] if actor in SHORT_LIVED else [-1, -1, 0, 3])
     payload = b"" if tombstone else rng.randbytes(rng.choice([0, 1, 7, 100]))
     return Value(
         actor,
-        stamp,
+        timestamp,
         int(tombstone),
         rng.choice([0, 0, 9]),
         expires_at_ms,
@@ -59,8 +59,8 @@ def parts(draw: st.DrawFn, entries_max: int = 5) -> tuple[list[tuple[int, int]],
     values = []
     for actor, seen in entries:
         alive = draw(st.integers(0, 15))
-        chosen = [stamp for i, stamp in enumerate(near(seen)) if alive >> i & 1]
-        values += [content(actor, stamp) for stamp in chosen]
+        chosen = [timestamp for i, timestamp in enumerate(near(seen)) if alive >> i & 1]
+        values += [content(actor, timestamp) for timestamp in chosen]
     return entries, values
 
 
@@ -83,5 +83,5 @@ def same(name: str, *arguments: Any) -> Any:
     return results[0]
 
 
-def written(stamp: int, payload: bytes, actor: int = 7) -> bytes:
-    return versions.event(b"", None, actor, stamp, payload=payload)
+def written(timestamp: int, payload: bytes, actor: int = 7) -> bytes:
+    return versions.event(b"", None, actor, timestamp, payload=payload)

@@ -186,10 +186,10 @@ def every_copy_is_unchanged() -> Iterator[None]:
 def exact_stamps_are_the_wall_clock() -> Iterator[None]:
     """A stamp is only above those of its own key. When the clock goes back, a later position looks older."""
 
-    def by_the_clock(self: Any, stamp: int) -> int:
-        return max(stamp + 1, stamp_at(self._host.clock.wall_ms()))
+    def by_the_clock(self: Any, timestamp: int) -> int:
+        return max(timestamp + 1, stamp_at(self._host.clock.wall_ms()))
 
-    with replaced(Term, "stamp_above", by_the_clock):
+    with replaced(Term, "timestamp_above", by_the_clock):
         yield
 
 

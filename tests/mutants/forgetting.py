@@ -85,7 +85,7 @@ def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
                 record.floor = call.transaction.bucket.floor
 
     with (
-        replaced(HybridClock, "observe", lambda self, stamp: None),
+        replaced(HybridClock, "observe", lambda self, timestamp: None),
         replaced(batch_store, "replica", Shim(replica, apply=unaware)),
         wrapped_handlers("getset mset set sadik.put", write_unaware),
     ):

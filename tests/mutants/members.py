@@ -110,7 +110,7 @@ def a_forced_revert_needs_a_majority() -> Iterator[None]:
 @mutant("membership", claims=("test_the_deletes_of_a_single_node_stay_final_after_the_cluster_has_grown",))
 def a_grown_cluster_forgets_the_purges_of_its_first_node() -> Iterator[None]:
     """A single node purges without a proof. After others have joined, a restore undoes its deletes."""
-    with replaced(proof_record.ProofRecord, "raise_horizon", lambda self, stamp: None):
+    with replaced(proof_record.ProofRecord, "raise_horizon", lambda self, timestamp: None):
         yield
 
 

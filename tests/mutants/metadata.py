@@ -39,7 +39,9 @@ def the_newest_whole_user_record_wins() -> Iterator[None]:
 def a_removal_begins_no_incarnation() -> Iterator[None]:
     """A later change at a node that has missed a bucket's removal applies to the next bucket of that name."""
     with replaced(
-        FieldTimestamps, "whole", staticmethod(lambda stamp, begins_incarnation: FieldTimestamps(stamp))
+        FieldTimestamps,
+        "whole",
+        staticmethod(lambda timestamp, begins_incarnation: FieldTimestamps(timestamp)),
     ):
         yield
 

@@ -68,7 +68,9 @@ def a_set_claims_to_have_seen_everything() -> Iterator[None]:
             if one := batch.set(index):
                 entries, values = versions.decode(one)
                 newest = max(value.stamp for value in values)
-                one = versions.encode([(actor, max(stamp, newest)) for actor, stamp in entries], values)
+                one = versions.encode(
+                    [(actor, max(timestamp, newest)) for actor, timestamp in entries], values
+                )
                 batch.sets[offsets[index] : offsets[index + 1]] = one
                 after = versions.fingerprint(batch.digest(index), one)
                 batch.after[8 * index : 8 * index + 8] = after.to_bytes(8, sys.byteorder)

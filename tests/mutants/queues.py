@@ -14,7 +14,7 @@ def positions_are_counted() -> Iterator[None]:
     """A push takes the number behind that of its neighbour. The two sides of a split take the same numbers,
     and of two jobs at one position only one is left."""
 
-    def counted(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[bytes]:
+    def counted(end: bytes, count: int, actor: int, timestamp: int, left: bool) -> list[bytes]:
         return list_positions.pushed(end, count, 0, 1, left)
 
     with replaced(ordered, "pushed", counted):
@@ -26,8 +26,8 @@ def positions_have_no_time() -> Iterator[None]:
     """A push takes the number behind that of its neighbour, and a mark of its own. After a split the jobs of
     both sides stand in turns, whenever they were pushed."""
 
-    def marked(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[bytes]:
-        mark = list_positions.mark_of(actor, stamp).to_bytes(4)
+    def marked(end: bytes, count: int, actor: int, timestamp: int, left: bool) -> list[bytes]:
+        mark = list_positions.mark_of(actor, timestamp).to_bytes(4)
         return [one[:-4] + mark for one in list_positions.pushed(end, count, 0, 1, left)]
 
     with replaced(ordered, "pushed", marked):

@@ -106,13 +106,13 @@ def name_of(key: int, bucket: bytes = BUCKET) -> bytes:
     return digest.address_name(bucket, b"key %d" % key)
 
 
-def value(actor: int, stamp: int, payload: bytes = b"x", *, flags: int = 0) -> versions.Value:
-    return versions.Value(actor, STAMP + stamp, flags, 0, -1, b"", payload)
+def value(actor: int, timestamp: int, payload: bytes = b"x", *, flags: int = 0) -> versions.Value:
+    return versions.Value(actor, STAMP + timestamp, flags, 0, -1, b"", payload)
 
 
-def one(actor: int, stamp: int, payload: bytes = b"x") -> bytes:
+def one(actor: int, timestamp: int, payload: bytes = b"x") -> bytes:
     """A version set of one value."""
-    return versions.encode([(actor, STAMP + stamp)], [value(actor, stamp, payload)])
+    return versions.encode([(actor, STAMP + timestamp)], [value(actor, timestamp, payload)])
 
 
 class Side:
@@ -258,13 +258,15 @@ class Talk:
         return sum(len(payload) for payload in self.payloads)
 
 
-def deleted(actor: int, stamp: int) -> bytes:
-    return versions.encode([(actor, STAMP + stamp)], [value(actor, stamp, b"", flags=versions.TOMBSTONE)])
+def deleted(actor: int, timestamp: int) -> bytes:
+    return versions.encode(
+        [(actor, STAMP + timestamp)], [value(actor, timestamp, b"", flags=versions.TOMBSTONE)]
+    )
 
 
-def seen_only(actor: int, stamp: int) -> bytes:
+def seen_only(actor: int, timestamp: int) -> bytes:
     """The version set that garbage collection leaves of an expired value."""
-    return versions.encode([(actor, STAMP + stamp)], [])
+    return versions.encode([(actor, STAMP + timestamp)], [])
 
 
 def mutations(reply: bytes, draw: st.DataObject) -> bytes:

@@ -44,14 +44,14 @@ def key_of(number: int) -> bytes:
     return digest.digest(name_of(number))
 
 
-def set_of(number: int, *, actor: int = 1, stamp: int = 1) -> bytes:
+def set_of(number: int, *, actor: int = 1, timestamp: int = 1) -> bytes:
     """A version set of one value; sets of several actors are siblings."""
     payload = b"value %d of %d" % (number, actor)
-    return versions.event(b"", (), actor, stamp, payload=payload)
+    return versions.event(b"", (), actor, timestamp, payload=payload)
 
 
-def item_of(number: int, *, actor: int = 1, stamp: int = 1) -> Item:
-    return key_of(number), name_of(number), set_of(number, actor=actor, stamp=stamp)
+def item_of(number: int, *, actor: int = 1, timestamp: int = 1) -> Item:
+    return key_of(number), name_of(number), set_of(number, actor=actor, timestamp=timestamp)
 
 
 def add_keys(store: HintStore, owner: NodeId, numbers: Sequence[int]) -> int:

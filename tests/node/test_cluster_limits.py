@@ -129,10 +129,10 @@ def test_a_flush_of_all_that_fails_on_the_way_says_that_some_is_gone(
                 assert await client.call(b"SET", KEY, b"v") == b"+OK\r\n"
             truncate = BucketRegistry.truncate
 
-            def full(self: BucketRegistry, name: bytes, stamp: int) -> int:
+            def full(self: BucketRegistry, name: bytes, timestamp: int) -> int:
                 if name == b"5":
                     raise StorageFull("the disk is full")
-                return truncate(self, name, stamp)
+                return truncate(self, name, timestamp)
 
             monkeypatch.setattr(BucketRegistry, "truncate", full)
             reply = await client.call(b"FLUSHALL")

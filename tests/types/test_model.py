@@ -51,7 +51,7 @@ class Key:
         return {
             name
             for name, (_, dots) in self.elements.items()
-            if any(is_add and stamp > bottom for (_, stamp), is_add in dots.items())
+            if any(is_add and timestamp > bottom for (_, timestamp), is_add in dots.items())
         }
 
     def began(self):
@@ -60,7 +60,7 @@ class Key:
         return max([first for _, first in self.series] + adds, default=0)
 
     def stamp_max(self):
-        dots = [stamp for _, dots in self.elements.values() for _, stamp in dots]
+        dots = [timestamp for _, dots in self.elements.values() for _, timestamp in dots]
         return max(
             [self.floor, self.expiry[0], self.kind[0], *(last for last, _ in self.series.values()), *dots]
         )
@@ -221,28 +221,28 @@ class Cluster:
             event.known |= before
             self.certain |= {number}
 
-    def increment(self, node, number, stamp):
+    def increment(self, node, number, timestamp):
         """Extend the series of this run that is alive and young, or begin one."""
         key, actor = self.keys[node], self.actor[node]
         young = [
             name
             for name, (last, _) in key.series.items()
-            if name[0] == actor and name[1] > key.bottom(stamp)
-            if stamp - last < QUIET or self.bug == "a series may be extended for ever"
+            if name[0] == actor and name[1] > key.bottom(timestamp)
+            if timestamp - last < QUIET or self.bug == "a series may be extended for ever"
         ]
-        name = max(young, default=(actor, stamp))
+        name = max(young, default=(actor, timestamp))
         _, before = key.series.get(name, (0, ()))
         self.keys[node] = replace(
             key,
-            series=key.series | {name: (stamp, (*before, number))},
-            lasting=key.lasting or not key.expiry[1] > stamp,
+            series=key.series | {name: (timestamp, (*before, number))},
+            lasting=key.lasting or not key.expiry[1] > timestamp,
         )
         return name[1]
 
-    def write_element(self, node, name, stamp, is_add):
+    def write_element(self, node, name, timestamp, is_add):
         key, actor = self.keys[node], self.actor[node]
         seen, _ = key.elements.get(name, ({}, {}))
-        written = seen | {actor: stamp}, {(actor, stamp): is_add}
+        written = seen | {actor: timestamp}, {(actor, timestamp): is_add}
         self.keys[node] = replace(key, elements=key.elements | {name: written}, lasting=True)
 
     def crash(self, node):

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"
 CONTEXT_HEADER: Final = "X-Sadik-Context"
-STAMP_HEADER: Final = "X-Sadik-Stamp-Ms"
+TIMESTAMP_HEADER: Final = "X-Sadik-Stamp-Ms"
 EXPIRES_HEADER: Final = "X-Sadik-Expires-At-Ms"
 READ_HEADER: Final = "X-Sadik-Read"
 ONLY_UNSET_HEADER: Final = "X-Sadik-Only-Unset"
@@ -125,7 +125,7 @@ def decode_metadata(data: bytes) -> Metadata:
 def value_headers(value: versions.Value) -> dict[str, str]:
     """Return the headers of one value or multipart part: content type, timestamp, expiry and metadata."""
     metadata = decode_metadata(value.metadata)
-    headers = {"Content-Type": metadata.content_type, STAMP_HEADER: str(stamp_ms(value.stamp))}
+    headers = {"Content-Type": metadata.content_type, TIMESTAMP_HEADER: str(stamp_ms(value.stamp))}
     if value.expires_at_ms >= 0:
         headers[EXPIRES_HEADER] = str(value.expires_at_ms)
     for name, text in metadata.fields.items():

@@ -29,7 +29,9 @@ def document(explanation: KeyExplanation) -> dict[str, object]:
 
 
 def _replica(replica: ReplicaView) -> dict[str, object]:
-    entries = [{"actor": f"{actor:016x}", "stamp": f"{stamp:016x}"} for actor, stamp in replica.entries]
+    entries = [
+        {"actor": f"{actor:016x}", "stamp": f"{timestamp:016x}"} for actor, timestamp in replica.entries
+    ]
     result: dict[str, object] = replica._asdict() | {"entries": entries}
     del result["exact"]
     if (state := replica.exact) is not None:

@@ -320,7 +320,7 @@ def _parameter(name: str) -> Json:
 def _header_references(*names: str) -> Json:
     titles = {
         "context": bodies.CONTEXT_HEADER,
-        "stamp": bodies.STAMP_HEADER,
+        "stamp": bodies.TIMESTAMP_HEADER,
         "expires": bodies.EXPIRES_HEADER,
         "etag": "ETag",
         "read": bodies.READ_HEADER,

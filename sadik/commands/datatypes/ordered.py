@@ -62,7 +62,7 @@ class OrderedCollection:
         low = self.entries(rank - 1, rank)[0][0] if rank else b""
         high = self.entries(rank, rank + 1)[0][0] if rank < self.length else b""
         self.open()
-        position = between(low, high, self._owner.dot_source.actor, self._owner.dot_source.stamp_above(0))
+        position = between(low, high, self._owner.dot_source.actor, self._owner.dot_source.timestamp_above(0))
         if len(position) > POSITION_BYTES_MAX:
             raise LimitReached("there were too many insertions at this place of the list")
         self.add(position, value)
@@ -71,7 +71,7 @@ class OrderedCollection:
         """Put values at one end, one after the other."""
         self.open()
         dot_source = self._owner.dot_source
-        positions = pushed(self.end(left), len(values), dot_source.actor, dot_source.stamp_above(0), left)
+        positions = pushed(self.end(left), len(values), dot_source.actor, dot_source.timestamp_above(0), left)
         for at in range(len(values)):
             self.add(positions[at], values[at])
 

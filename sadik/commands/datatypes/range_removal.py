@@ -31,7 +31,7 @@ from sadik.node.quorums.options import RequestOptions
 
 MANY: Final = 4 * PART_ELEMENTS
 """A smaller range is removed element by element, because it is not worth a proof or a renewal."""
-_STAMP_MAX: Final = (1 << 64) - 1
+_TIMESTAMP_MAX: Final = (1 << 64) - 1
 """The greatest possible timestamp."""
 _ASK_MS: Final = 1000
 _LENGTHS: Final = {typed.SORTED: b"ZCARD", typed.LIST: b"LLEN", typed.STREAM: b"XLEN"}
@@ -112,7 +112,7 @@ def _max_clear_timestamp(call: Call, collection: kernel.CollectionIndex) -> int:
     if call.record.is_foreign or not collection.is_whole:
         return 0
     if not call.transaction.asks:
-        return _STAMP_MAX
+        return _TIMESTAMP_MAX
     # Writes of other nodes that are newer than this may still be in flight.
     latest = stamp_at(call.now_ms - call.server.underway_ms)
     view = call.server.node.batches.view

@@ -89,7 +89,7 @@ def expire(command: str, unit_ms: int, relative: bool, call: Call) -> Reply:
     if when - call.now_ms < 2 * call.server.clock_offset_max_ms:
         # A node with a fast clock may have written elements whose timestamps are later than so near an
         # expiry.
-        call.transaction.learn_stamps(record)
+        call.transaction.learn_timestamps(record)
     if when <= call.now_ms:
         record.delete()
     else:

@@ -92,10 +92,10 @@ def _begin(call: Call, step: ImportStep, kind: int, has_items: bool) -> int:
     if step.replaces:
         if has_items:
             _check_replicas(call)
-        call.transaction.learn_stamps(owner)
+        call.transaction.learn_timestamps(owner)
         if not keeps_old_elements:
             owner.delete()
-    return owner.dot_source.stamp_above(versions.stamp_max(owner.stored)) if keeps_old_elements else 0
+    return owner.dot_source.timestamp_above(versions.stamp_max(owner.stored)) if keeps_old_elements else 0
 
 
 def _resume(call: Call, step: ImportStep) -> int:
@@ -105,7 +105,7 @@ def _resume(call: Call, step: ImportStep) -> int:
         # Followers at their memory limit would reject the entry, and stall the partition.
         raise memory.error()
     # The key may have a new coordinator, whose clock is behind ``cleared_at``.
-    dot_source.stamp_above(step.cleared_at)
+    dot_source.timestamp_above(step.cleared_at)
     return step.cleared_at
 
 

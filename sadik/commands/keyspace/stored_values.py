@@ -96,7 +96,7 @@ def _hash_of(collection: kernel.CollectionIndex) -> Steps[RdbHash]:
 def restore_steps(call: Call, payload: bytes, expires_at_ms: int) -> Steps[Handler]:
     """Check a payload against all limits, and give the handler that replaces the command's key."""
     server, record = call.server, call.record
-    write = record.dot_source.actor, record.dot_source.stamp_above(0)
+    write = record.dot_source.actor, record.dot_source.timestamp_above(0)
     value = yield from _decoded(call, payload)
     if isinstance(value, bytes):
         check_value_bytes(server, len(value))
@@ -151,8 +151,8 @@ def _elements(
     return typed.STREAM, stream_items(value, now_ms)
 
 
-def _positions(actor: int, stamp: int) -> Iterator[bytes]:
+def _positions(actor: int, timestamp: int) -> Iterator[bytes]:
     positions = [b""]
     while True:
-        positions = pushed(positions[-1], 16, actor, stamp, False)
+        positions = pushed(positions[-1], 16, actor, timestamp, False)
         yield from positions

@@ -299,7 +299,7 @@ def add(call: Call) -> Reply:
     if not (trim.creates or stream.length):
         return None
     dot_source, last = call.record.dot_source, _last_name(stream.members)
-    name = _new_name(given, last, call.now_ms, mark_of(dot_source.actor, dot_source.stamp_above(0)))
+    name = _new_name(given, last, call.now_ms, mark_of(dot_source.actor, dot_source.timestamp_above(0)))
     if given == b"*" and call.transaction.asks:
         name = _own_id(call, name)
     stream.open()

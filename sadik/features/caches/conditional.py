@@ -52,7 +52,7 @@ async def confirmed_tombstones(
         unconfirmed = {*transaction.unasked, *transaction.uncompared.values()}
         try:
             if not unconfirmed or copies.asks == _READS_MAX:
-                now = core.store.stamp_above(bucket.floor)
+                now = core.store.timestamp_above(bucket.floor)
                 return [_delete(record, now) for record in records if record not in unconfirmed]
             copies.asks += 1
             answered.clear()
@@ -94,7 +94,7 @@ def _evictable(
             # The elements of a key without a value may have arrived before the collection's head record.
             # Leave them to garbage collection.
             if has_value(record.view) or not core.store.may_have_elements(bucket, record.name):
-                transaction.learn_stamps(record)
+                transaction.learn_timestamps(record)
                 records.append(record)
     return records
 

@@ -93,10 +93,10 @@ class Exclusions:
             exclusion = Exclusion(exclusion.node, max(exclusion.stamp, self.latest.stamp), buckets)
         return self._store(exclusion)
 
-    def end(self, stamp: int) -> None:
+    def end(self, timestamp: int) -> None:
         """End the exclusion if a later round has settled on all nodes, including the excluded one."""
-        if self.latest.node and stamp > self.latest.stamp:
-            self._store(Exclusion(NodeId(""), stamp, ()))
+        if self.latest.node and timestamp > self.latest.stamp:
+            self._store(Exclusion(NodeId(""), timestamp, ()))
 
     def applies_to_this_node(self, exclusion: Exclusion) -> bool:
         """Whether an exclusion names this node, and this node has not applied it yet."""

@@ -37,7 +37,7 @@ class Bury(Packed, frozen=True, tag=0):
 
 
 class Exclusion(Packed, frozen=True, tag=6):
-    """States that the caches ``buckets`` purge their tombstones without ``node``, as of ``stamp``.
+    """States that the caches ``buckets`` purge their tombstones without ``node``, as of ``timestamp``.
 
     Sent alone as a request, it asks the receiver to consent (``exclusion.py``).
     """

@@ -114,12 +114,12 @@ class EvictionProtocol(Feature):
         self._unanswered = 0
         self._revocations: list[Callable[[], None]] = []
         core.takeover.on_demoted.subscribe(self._on_demoted)
-        self._stamps = dict.fromkeys((_SETTLED, _FORGOTTEN), 0)
-        self._stamps |= {
-            k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._stamps
+        self._timestamps = dict.fromkeys((_SETTLED, _FORGOTTEN), 0)
+        self._timestamps |= {
+            k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._timestamps
         }
-        self._advance_clock(self._stamps[_SETTLED])
-        self._limit_backdating(self._stamps[_SETTLED])
+        self._advance_clock(self._timestamps[_SETTLED])
+        self._limit_backdating(self._timestamps[_SETTLED])
         # The buckets that had data when this node started, each with whether it was a cache then.
         self._from_disk = {
             name: name in self._buckets.caches
@@ -303,14 +303,14 @@ class EvictionProtocol(Feature):
         view = self._core.batches.view
         lots = {lot: number for lot, (waiting, number) in self._lots.items() if not waiting}
         try:
-            stamp, exclusion = self._core.store.stamp_above(self.exclusions.latest.stamp), None
+            timestamp, exclusion = self._core.store.timestamp_above(self.exclusions.latest.stamp), None
             nodes = [self._me, *self._others(absent := self.exclusions.absent())]
             if absent:
-                exclusion = Exclusion(absent, stamp, tuple(sorted(self._buckets_with_lots)))
+                exclusion = Exclusion(absent, timestamp, tuple(sorted(self._buckets_with_lots)))
                 # Ask for consent first. Two nodes that cannot reach only each other must not exclude each
                 # other.
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(exclusion)))
-            request = Settle(view.layout.mark, stamp, exclusion)
+            request = Settle(view.layout.mark, timestamp, exclusion)
             if not view.holds_alone:
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(request)))
             # A replica that has restarted since its answer may have lost the tombstones.
@@ -327,12 +327,12 @@ class EvictionProtocol(Feature):
         self.has_failed = True
         self._finish_lots(lots, 0)
 
-    def _finish_lots(self, lots: list[int], stamp: int) -> None:
+    def _finish_lots(self, lots: list[int], timestamp: int) -> None:
         """Send ``Forget`` for some lots, and apply it locally. A timestamp of 0 keeps the tombstones."""
         if lots := [lot for lot in lots if self._lots.pop(lot, None)]:
             for node in () if self._core.batches.view.holds_alone else self._others():
-                self.tell(node, Forget(lots, stamp))
-            self._forget(self._me, Forget(lots, stamp))
+                self.tell(node, Forget(lots, timestamp))
+            self._forget(self._me, Forget(lots, timestamp))
 
     def _others(self, without: str = "") -> list[NodeId]:
         nodes = {*self._core.batches.view.nodes, *self._core.members.linked()} - {self._me}
@@ -361,21 +361,21 @@ class EvictionProtocol(Feature):
 
         The nodes were backed up at different times, so one restored disk must not make another look outdated.
         """
-        if is_backup and self._stamps[_FORGOTTEN]:
+        if is_backup and self._timestamps[_FORGOTTEN]:
             self._engine.system_put(_FORGOTTEN, bytes(8))
-            self._stamps[_FORGOTTEN] = 0
+            self._timestamps[_FORGOTTEN] = 0
 
     def _send_past(self, nodes: Iterable[NodeId]) -> None:
         """Send some nodes a ``Past`` notice with the flushes and evictions that they may have missed."""
-        exclusion, stamp = (
+        exclusion, timestamp = (
             self.exclusions.latest if self.exclusions.latest.node else None,
-            self._stamps[_FORGOTTEN],
+            self._timestamps[_FORGOTTEN],
         )
-        if self._buckets.caches or exclusion or stamp:
+        if self._buckets.caches or exclusion or timestamp:
             complete = [] if self._core.batches.routes.refilling else sorted(self._settled_with)
             if self._core.exchange.is_complete_in([*self._buckets.caches, *self.tombstones.forgotten]):
                 complete.append(self._me)
-            past = Past(self._buckets.export(self._buckets.caches), stamp, exclusion, tuple(complete))
+            past = Past(self._buckets.export(self._buckets.caches), timestamp, exclusion, tuple(complete))
             for node in sorted(self._core.members.present().intersection(nodes)):
                 self.tell(node, past)
 
@@ -445,7 +445,7 @@ class EvictionProtocol(Feature):
     def _forget(self, peer: NodeId, notice: Forget) -> None:
         """Handle a ``Forget``: purge its lots, or stop tracking them if its timestamp is 0."""
         # Record only a timestamp that this node has settled. Any other says nothing about the nodes' disks.
-        if notice.stamp <= self._stamps[_SETTLED]:
+        if notice.stamp <= self._timestamps[_SETTLED]:
             self._persist_timestamp(_FORGOTTEN, notice.stamp)
             self._limit_backdating(notice.stamp)
             self.exclusions.end(notice.stamp)
@@ -480,7 +480,7 @@ class EvictionProtocol(Feature):
             self._limit_backdating(past.exclusion.stamp)
             self.exclusions.take(past.exclusion)
             self._persist_timestamp(_SETTLED, past.exclusion.stamp)
-        if past.stamp <= self._stamps[_SETTLED]:
+        if past.stamp <= self._timestamps[_SETTLED]:
             return
         # This disk lacks tombstones that the others have purged, so its caches may have deleted values.
         self._newer_nodes.update((node,) if past.complete is None else past.complete)
@@ -501,24 +501,24 @@ class EvictionProtocol(Feature):
         is_ahead = np.array([node in self._newer_nodes for node in view.nodes], np.bool_)
         return bool(is_ahead[primaries[(primaries == view.me).any(1)]].any(1).all())
 
-    def _persist_timestamp(self, name: bytes, stamp: int) -> int:
+    def _persist_timestamp(self, name: bytes, timestamp: int) -> int:
         """Raise a timestamp in the system table. Returns the engine's ticket, or 0 if it is not higher."""
-        if stamp <= self._stamps[name]:
+        if timestamp <= self._timestamps[name]:
             return 0
-        ticket = self._engine.system_put(name, stamp.to_bytes(8))
-        self._stamps[name] = stamp
-        self._advance_clock(stamp)
+        ticket = self._engine.system_put(name, timestamp.to_bytes(8))
+        self._timestamps[name] = timestamp
+        self._advance_clock(timestamp)
         return ticket
 
-    def _advance_clock(self, stamp: int) -> None:
+    def _advance_clock(self, timestamp: int) -> None:
         """Advance the hybrid clock, so that later blind writes rank above a ``Settle``.
 
         A timestamp that comes from a faulty clock is ignored.
         """
         with suppress(ClockError):
-            self._core.store.hybrid.observe(stamp)
+            self._core.store.hybrid.observe(timestamp)
 
-    def _limit_backdating(self, stamp: int) -> None:
+    def _limit_backdating(self, timestamp: int) -> None:
         """Stop updates from being backdated below the timestamp of purged tombstones.
 
         This node may lack tombstones that another replica still has, and an update must rank above them. The
@@ -526,4 +526,4 @@ class EvictionProtocol(Feature):
         may be in flight, and would lose to an update that has missed it.
         """
         backdating = self._core.store.backdating
-        backdating.evicted = max(backdating.evicted, stamp)
+        backdating.evicted = max(backdating.evicted, timestamp)

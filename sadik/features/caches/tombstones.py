@@ -70,7 +70,7 @@ class EvictionTombstones:
 
     def make(self, bucket: Bucket, choice: EvictionChoice) -> list[Item]:
         """Return a tombstone for each cold key under an ``allkeys`` policy. Raises ``ClockError``."""
-        now, now_ms = self._store.stamp_above(bucket.floor), self._store.clock.wall_ms()
+        now, now_ms = self._store.timestamp_above(bucket.floor), self._store.clock.wall_ms()
         backdated = now - stamp_at(_BACKDATE_MS)
         items = []
         for digest, _, _, name, value in choice.cold:
@@ -113,11 +113,11 @@ class EvictionTombstones:
         """Remove the elements that stored tombstones hide. This yields between pages."""
         space, seen = bucket.space | ELEMENTS, 0
         for digest, name, tombstone in items if self._engine.count_bytes(space) else ():
-            (after, last), stamp = range_of(digest), versions.stamp_max(tombstone)
+            (after, last), timestamp = range_of(digest), versions.stamp_max(tombstone)
             while page := self._engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, space):
                 elements = [entry for entry in page if entry.value and entry.name.startswith(name)]
                 self._store.remove(
-                    [entry for entry in elements if versions.stamp_max(entry.value or b"") <= stamp]
+                    [entry for entry in elements if versions.stamp_max(entry.value or b"") <= timestamp]
                 )
                 after, seen = page[-1].digest, seen + len(page)
                 if seen >= _PAGE_KEYS:
@@ -156,12 +156,12 @@ class EvictionTombstones:
                 ]
             self._store.remove(purgeable)
 
-    def _note_forgotten(self, bucket: Bucket, stamp: int) -> None:
+    def _note_forgotten(self, bucket: Bucket, timestamp: int) -> None:
         """Raise a bucket's timestamp in ``forgotten``. It is set a second ahead, to save writes."""
-        if stamp >= self.forgotten.get(bucket.name, 0):
-            stamp += stamp_at(1000)
-            self._engine.system_put(_EVICTED + bucket.name, stamp.to_bytes(8))
-            self.forgotten[bucket.name] = stamp
+        if timestamp >= self.forgotten.get(bucket.name, 0):
+            timestamp += stamp_at(1000)
+            self._engine.system_put(_EVICTED + bucket.name, timestamp.to_bytes(8))
+            self.forgotten[bucket.name] = timestamp
 
     def give_up(self, node: NodeId, number: int) -> None:
         """Stop waiting for a lot's ``Forget``. A later eviction or garbage collection purges it."""
@@ -183,8 +183,8 @@ def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: i
     if typed.is_typed(stored) or versions.is_dead(stored):
         # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
         hidden_until = typed.glance(stored, hidden_until, now_ms, False)[2]
-    stamp = max(timestamp_min, hidden_until + 1, versions.stamp_max(stored) + 1)
-    return versions.replace(stored, _ACTOR, stamp, versions.TOMBSTONE, 0, -1, b"", b"")
+    timestamp = max(timestamp_min, hidden_until + 1, versions.stamp_max(stored) + 1)
+    return versions.replace(stored, _ACTOR, timestamp, versions.TOMBSTONE, 0, -1, b"", b"")
 
 
 def _undo_tombstone(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes:

@@ -18,7 +18,7 @@ from sadik.errors import ClockError, SadikError
 from sadik.features.collections.comparison import Replicas
 from sadik.ids import NodeId
 
-_STAMP_BYTES: Final = 8
+_TIMESTAMP_BYTES: Final = 8
 
 
 class ReplicaClocks:
@@ -26,7 +26,7 @@ class ReplicaClocks:
 
     def __init__(self, hybrid: HybridClock, peers: Peers) -> None:
         self._hybrid, self._peers = hybrid, peers
-        peers.serve(Kind.CLOCK, lambda node, payload: hybrid.last.to_bytes(_STAMP_BYTES, "little"))
+        peers.serve(Kind.CLOCK, lambda node, payload: hybrid.last.to_bytes(_TIMESTAMP_BYTES, "little"))
 
     def learn(self, replicas: Replicas, timeout_ms: int, done: Callable[[], None]) -> None:
         """Advance this node's clock to those of some replicas.
@@ -47,7 +47,7 @@ class ReplicaClocks:
                 return
             if isinstance(outcome, bytes):
                 with suppress(ClockError):
-                    self._hybrid.observe(int.from_bytes(outcome[:_STAMP_BYTES], "little"))
+                    self._hybrid.observe(int.from_bytes(outcome[:_TIMESTAMP_BYTES], "little"))
             need, outstanding = need - isinstance(outcome, bytes), outstanding - 1
             if need <= 0 or not outstanding:
                 done()

@@ -173,12 +173,12 @@ class CollectionCollector(Collector):
     def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
         stored, key_length = entry.value or b"", key_bytes(entry.name)
         if key_length < len(entry.name):
-            parent, stamp = (
+            parent, timestamp = (
                 self._parent_of(entry.name[:key_length], bucket, now_ms),
                 versions.stamp_max(stored),
             )
-            is_hidden = parent.is_ended or stamp <= parent.bottom
-            if is_hidden and stamp > parent.confirmed and not versions.is_dead(stored):
+            is_hidden = parent.is_ended or timestamp <= parent.bottom
+            if is_hidden and timestamp > parent.confirmed and not versions.is_dead(stored):
                 self._left_to_expiry[digest_in(bucket, parent.name)] = None
             return versions.is_lasting_value(stored, parent.confirmed)
         if super()._can_skip(entry, bucket, now_ms):

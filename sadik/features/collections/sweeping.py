@@ -234,9 +234,9 @@ class CollectionSweeper(TombstoneSweeper):
         return [entry for entry in super()._purgeable(entries, bucket) if entry.digest not in hiding]
 
 
-def _remember(table: dict[bytes, int], digest: bytes, stamp: int) -> None:
+def _remember(table: dict[bytes, int], digest: bytes, timestamp: int) -> None:
     """Store a timestamp in a bounded table, which evicts its oldest entry."""
     table.pop(digest, None)
-    table[digest] = stamp
+    table[digest] = timestamp
     if len(table) > _REMEMBERED_MAX:
         del table[next(iter(table))]

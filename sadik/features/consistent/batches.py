@@ -17,7 +17,7 @@ from typing import Final
 from sadik.errors import Misrouted, QuorumMissed, SadikError, StorageError, Unavailable
 from sadik.features.consistent import expiry, voting
 from sadik.features.consistent.bucket import ExactBucket
-from sadik.features.consistent.hard_state import STAMP_LIMIT
+from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
 from sadik.features.consistent.places import PartitionRoute
 from sadik.features.consistent.service import ExactService
 from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
@@ -208,16 +208,23 @@ class ExactBatches:
             stored = store.read(part)
         if stored.taken < part.count:
             refusals.leave(part, stored.taken)
-        stamp = term.stamp_above(0)
+        timestamp = term.timestamp_above(0)
         gets = partial(store.run_context, None, part, now_ms)
-        stamp = replica.apply(
-            part, stored, term.actor, stamp, STAMP_LIMIT, now_ms, self._value_bytes_max, run_context=gets
+        timestamp = replica.apply(
+            part,
+            stored,
+            term.actor,
+            timestamp,
+            TIMESTAMP_LIMIT,
+            now_ms,
+            self._value_bytes_max,
+            run_context=gets,
         )
-        if stamp:
+        if timestamp:
             try:
                 if store.memory.is_full or term in store.memory.full_terms:
                     store.memory.refuse_growth(part)
-                term.write(part, expiry.packet_of(part), stamp=stamp)
+                term.write(part, expiry.packet_of(part), timestamp=timestamp)
             except StorageError as error:
                 refusals.fail_writes(part, error)
 

@@ -348,12 +348,12 @@ class Election:
             groups.setdefault(group, {})[partition] = choice.copy.position
         for bases in groups.values():
             first = choices[next(iter(bases))]
-            stamp = max(position.stamp for position in bases.values()) + 1
+            timestamp = max(position.stamp for position in bases.values()) + 1
             if first.is_salvaged:
                 self._note_losses(bases)
                 # Mark the partitions as changed, so that no other copy is considered equal to this one.
-                self._hard_state.changed[list(bases)] = stamp
-            position = Position(self.ballot, stamp, first.voters)
+                self._hard_state.changed[list(bases)] = timestamp
+            position = Position(self.ballot, timestamp, first.voters)
             self._bucket.begin_term(bases, position, is_salvaged=first.is_salvaged)
 
     def _note_losses(self, bases: dict[int, Position]) -> None:

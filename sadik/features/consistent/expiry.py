@@ -65,8 +65,8 @@ def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes
         return
     check_entry([len(record.stored) + len(record.name) for record in records])
     batch = term.hard_state.store.batch_of(records)
-    stamp = max([versions.stamp_max(record.stored) for record in records])
-    term.write(batch, packet_of(batch), removed, stamp=stamp)
+    timestamp = max([versions.stamp_max(record.stored) for record in records])
+    term.write(batch, packet_of(batch), removed, timestamp=timestamp)
     for record in records:
         record.base, record.changed = record.stored, False
 

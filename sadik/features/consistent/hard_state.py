@@ -42,12 +42,12 @@ from sadik.node.data.pages import as_replacements
 from sadik.node.data.store import Store
 from sadik.storage.service import SyncService
 
-STAMP_LIMIT: Final = (1 << 64) - 1
+TIMESTAMP_LIMIT: Final = (1 << 64) - 1
 """The timestamps of a strongly consistent bucket may be arbitrarily far ahead of the wall clock."""
 LOSS_REPORTED_MS: Final = 86_400_000
 """A node reports a data loss for this long (one day)."""
 
-_STAMP: Final = struct.Struct("<QQ")
+_TIMESTAMP: Final = struct.Struct("<QQ")
 """The stored form of a cursor's serial number and timestamp."""
 
 
@@ -106,9 +106,11 @@ def _cursors_of(table: _StateTable, name: bytes, stored: Mapping[bytes, bytes]) 
     """Return a table's cursors by serial number, advanced to the timestamps stored after the table."""
     cursors = {fields[3]: TermCursor(*fields) for fields in table.cursors}
     for cursor in cursors.values():
-        serial, stamp = _STAMP.unpack(stored.get(b"%b:%d" % (name, cursor.slot), bytes(_STAMP.size)))
+        serial, timestamp = _TIMESTAMP.unpack(
+            stored.get(b"%b:%d" % (name, cursor.slot), bytes(_TIMESTAMP.size))
+        )
         if serial == cursor.serial:
-            cursor.stamp = max(cursor.stamp, stamp)
+            cursor.stamp = max(cursor.stamp, timestamp)
     return cursors
 
 
@@ -302,7 +304,7 @@ class HardState:
     def append(
         self,
         cursor: TermCursor,
-        stamp: int,
+        timestamp: int,
         batch: columns.Batch | None,
         removed: Sequence[bytes],
         voters: Voters | None,
@@ -312,15 +314,15 @@ class HardState:
         if voters is not None:
             cursor.voters, self._is_saved = voters, False
         try:
-            self._step(batch, removed, [(self._name_of(cursor), _STAMP.pack(cursor.serial, stamp))])
+            self._step(batch, removed, [(self._name_of(cursor), _TIMESTAMP.pack(cursor.serial, timestamp))])
         except StorageError:
             cursor.voters = before
             raise
-        cursor.stamp = stamp
+        cursor.stamp = timestamp
         if batch is not None:
-            self.changed[np.frombuffer(batch.digests, ">u2", 8 * batch.count)[::8] >> self._shift] = stamp
+            self.changed[np.frombuffer(batch.digests, ">u2", 8 * batch.count)[::8] >> self._shift] = timestamp
         for digest in removed:
-            self.changed[self.partition_of(digest)] = stamp
+            self.changed[self.partition_of(digest)] = timestamp
 
     def adopt(
         self, batch: columns.Batch | None, removed: Sequence[bytes], cursors: Mapping[int, TermCursor]
@@ -385,7 +387,7 @@ class HardState:
         batch = packets.decode_sets(list(given))[0]
         if self.store.memory.is_overfull and growing_sets(self.store.engine, batch):
             raise self.store.memory.error()
-        as_replacements(batch, self.bucket.space, STAMP_LIMIT)
+        as_replacements(batch, self.bucket.space, TIMESTAMP_LIMIT)
         if batch.status.count(replica.MERGED) < batch.count:
             raise ProtocolError("an entry of an exact bucket holds an invalid version set")
         return batch

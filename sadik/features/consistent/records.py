@@ -59,8 +59,8 @@ _CONCURRENT_MAX: Final = 32
 class _CopyDotSource(DotSource):
     """The ``DotSource`` of read-only copies of records, which cannot be committed."""
 
-    def stamp_above(self, stamp: int) -> int:
-        return stamp + 1
+    def timestamp_above(self, timestamp: int) -> int:
+        return timestamp + 1
 
 
 COPIED: Final = _CopyDotSource(EXACT_ACTOR, 0)

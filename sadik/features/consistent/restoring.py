@@ -25,7 +25,7 @@ from sadik.node.ranges import range_of
 
 _UNFINISHED: Final = 2
 """The actor whose vector clock entry marks a collection as unfinished. It survives client writes."""
-_STAMP_MAX: Final = 1 << 63
+_TIMESTAMP_MAX: Final = 1 << 63
 """The upper bound of a restored timestamp, which leaves headroom for those of later writes."""
 _ENTRY_RECORDS: Final = 128
 """The leader yields to other requests after this many records."""
@@ -90,7 +90,7 @@ def _rejection_reason(name: bytes, stored: bytes) -> str:
         and sum(value.kind not in (typed.HEAD, typed.TOTAL) for value in values) > 1
     ):
         return "a record has siblings"
-    return "a stamp is too large" if versions.stamp_max(stored) >= _STAMP_MAX else ""
+    return "a stamp is too large" if versions.stamp_max(stored) >= _TIMESTAMP_MAX else ""
 
 
 async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], Record]) -> int:
@@ -124,8 +124,8 @@ async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], R
 def _write(term: Term, items: Sequence[Item]) -> None:
     if items:
         packet = encode_items(items, EXCHANGE)
-        stamp = max(versions.stamp_max(stored) for _, _, stored in items)
-        term.write(term.hard_state.batch_of(packet), packet, stamp=stamp)
+        timestamp = max(versions.stamp_max(stored) for _, _, stored in items)
+        term.write(term.hard_state.batch_of(packet), packet, timestamp=timestamp)
 
 
 async def _flush(term: Term, waiting: list[Item]) -> None:

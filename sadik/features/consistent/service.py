@@ -239,7 +239,7 @@ class ExactService(Feature):
 
     # Conversions.
 
-    def prepare(self, staged: Bucket, *, incarnation: int, stamp: int) -> None:
+    def prepare(self, staged: Bucket, *, incarnation: int, timestamp: int) -> None:
         """Store the initial hard state of a bucket that is being converted to strong consistency.
 
         The replicas of the staged copy become the voters of its first position. They all have the same
@@ -255,7 +255,7 @@ class ExactService(Feature):
             voters = tuple(sorted(Voter(view.nodes[number], incarnation) for number in numbers))
             hard_state.promise(partitions, ballot)
             hard_state.settle(
-                partitions, hard_state.new_cursor(Position(ballot, stamp, (voters,)), partitions[0])
+                partitions, hard_state.new_cursor(Position(ballot, timestamp, (voters,)), partitions[0])
             )
         hard_state.note_opened(hard_state.bits_of(range(len(hard_state.cursors))))
         hard_state.save()

@@ -192,9 +192,11 @@ class Term(DotSource):
 
     # Requests.
 
-    def stamp_above(self, stamp: int) -> int:
-        """Issue a timestamp above ``stamp`` and all that the partitions ever had, whatever the clock says."""
-        self._last_issued = max(self._last_issued + 1, stamp + 1, stamp_at(self._host.clock.wall_ms()))
+    def timestamp_above(self, timestamp: int) -> int:
+        """Issue a timestamp above ``timestamp`` and all that the partitions ever had, whatever the clock
+        says.
+        """
+        self._last_issued = max(self._last_issued + 1, timestamp + 1, stamp_at(self._host.clock.wall_ms()))
         return self._last_issued
 
     def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:
@@ -212,20 +214,20 @@ class Term(DotSource):
         packet: bytes,
         removed: Sequence[bytes] = (),
         *,
-        stamp: int = 0,
+        timestamp: int = 0,
         voters: Voters | None = None,
     ) -> None:
         """Store one entry locally, and queue it for the next round.
 
         Args:
             batch, packet: The same version sets, for the engine and for the followers.
-            stamp: The greatest timestamp in the sets. It may be omitted if this term issued it.
+            timestamp: The greatest timestamp in the sets. It may be omitted if this term issued it.
         Raises:
             StorageError: Nothing was stored.
         """
-        stamp = self.stamp_above(stamp)
-        self.hard_state.append(self.cursor, stamp, batch, removed, voters)
-        self._entries.append(Entry(stamp, packet, list(removed), voters))
+        timestamp = self.timestamp_above(timestamp)
+        self.hard_state.append(self.cursor, timestamp, batch, removed, voters)
+        self._entries.append(Entry(timestamp, packet, list(removed), voters))
         if sum([len(entry.packet) for entry in self._entries]) > _ROUND_BYTES:
             self._send_round()
         self._flush_soon()
@@ -356,7 +358,7 @@ class Term(DotSource):
     def _divide(self, groups: list[list[int]]) -> None:
         """Replace this term with one term per group. They keep the ballot, so no election is needed."""
         waiters, self._waiters = self._waiters, deque()
-        position = self.cursor.position._replace(stamp=self.stamp_above(0))
+        position = self.cursor.position._replace(stamp=self.timestamp_above(0))
         self.close("the owner divides its term")
         parts = [
             Term(

@@ -322,8 +322,12 @@ class Conversions(Feature):
         absent: tuple[NodeId, ...] = (),
     ) -> Conversion:
         bucket = self._buckets.get(name)
-        stamp = max(self._store.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
-        conversion = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target, named=named)
+        timestamp = max(
+            self._store.timestamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0
+        )
+        conversion = Conversion(
+            timestamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target, named=named
+        )
         if bucket.conversion:
             conversion = replace(conversion, uncopied=bucket.conversion.uncopied)
         if absent and not copies:
@@ -338,7 +342,9 @@ class Conversions(Feature):
                 self._copy(name, conversion, flushed_at) if copies else self._pause_empty(name, conversion)
             )
         except SadikError as error:
-            if (known := self._conversion_of(name)).stamp != stamp or known.phase > ConversionPhase.PREPARED:
+            if (
+                known := self._conversion_of(name)
+            ).stamp != timestamp or known.phase > ConversionPhase.PREPARED:
                 raise Unavailable(_CALLED_OFF) from error
             self._buckets.convert(name, known.called_off())
             if copies:
@@ -370,8 +376,8 @@ class Conversions(Feature):
         self._check_capacity(name, target, replies)
         layout = self._members.view.layout.mark
 
-        async def ask(action: Action, stamp: int = 0) -> list[ConvertReply]:
-            request = ConvertRequest(name, conversion.stamp, Step(action, layout, flushed_at, stamp))
+        async def ask(action: Action, timestamp: int = 0) -> list[ConvertReply]:
+            request = ConvertRequest(name, conversion.stamp, Step(action, layout, flushed_at, timestamp))
             timeout_ms = None if conversion.phase == ConversionPhase.COPYING else _PAUSED_MS
             outcomes = await self._participant.endpoint.ask_all(replies, request, timeout_ms=timeout_ms)
             self._check_unchanged(name, conversion)
@@ -392,9 +398,9 @@ class Conversions(Feature):
         await self._propose_phase(name, conversion)
         await self._without_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
         await ask(Action.SEAL)
-        stamp = max(reply.stamp for reply in await ask(Action.FINISH))
+        timestamp = max(reply.stamp for reply in await ask(Action.FINISH))
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
-        await ask(Action.PREPARE, stamp)
+        await ask(Action.PREPARE, timestamp)
 
         conversion, flushed_at = (
             replace(conversion, phase=ConversionPhase.SWITCHED),
@@ -402,7 +408,7 @@ class Conversions(Feature):
         )
         metadata = {"conversion": conversion, "generation": conversion.generation, "floor": flushed_at}
         self._buckets.set_properties(
-            name, target, self._store.stamp_above(0), conversion.named or None, **metadata
+            name, target, self._store.timestamp_above(0), conversion.named or None, **metadata
         )
         return conversion
 
@@ -477,19 +483,21 @@ class Conversions(Feature):
 
     async def _change_empty(self, name: bytes, conversion: Conversion) -> None:
         """Give a bucket without records its new properties, or empty and remove a bucket."""
-        buckets, stamp = self._buckets, partial(self._store.stamp_above, 0)
+        buckets, timestamp = self._buckets, partial(self._store.timestamp_above, 0)
         metadata = {"generation": conversion.next_generation} if conversion.absent else {}
         if (target := conversion.properties) is not None:
             if conversion.absent and target.consistent:
                 metadata["floor"] = 0
-            buckets.set_properties(name, target, stamp(), conversion.named or None, **metadata)
+            buckets.set_properties(name, target, timestamp(), conversion.named or None, **metadata)
         else:
             if buckets.get(name).is_exact:
                 # All replicas must drop their records before any replica starts afresh.
-                buckets.set_properties(name, replace(buckets.get(name).properties, consistent=False), stamp())
+                buckets.set_properties(
+                    name, replace(buckets.get(name).properties, consistent=False), timestamp()
+                )
             if any(reply.has_records for reply in (await self._propose_phase(name, conversion)).values()):
                 await self._flusher.flush_paused(name)
-            buckets.remove(name, stamp(), **metadata)
+            buckets.remove(name, timestamp(), **metadata)
         await self._propose_phase(name, conversion)
 
     async def _end(self, name: bytes, conversion: Conversion) -> None:
@@ -502,7 +510,7 @@ class Conversions(Feature):
 
     async def _remove_spare(self, spare: bytes) -> None:
         await self._flusher.flush_paused(spare)
-        self._buckets.remove(spare, self._store.stamp_above(0))
+        self._buckets.remove(spare, self._store.timestamp_above(0))
 
     # Agreement between the members.
 

@@ -76,15 +76,15 @@ def above(stored: bytes, flushed_at: int) -> bytes:
     if versions.stamp_max(stored) <= flushed_at:
         return b""
     entries, values = versions.decode(stored)
-    kept = [value for value in values if _first_stamp(value) > flushed_at]
+    kept = [value for value in values if _first_timestamp(value) > flushed_at]
     if not kept:
         return b""
     return stored if len(kept) == len(values) else versions.encode(entries, kept)
 
 
-def _first_stamp(value: versions.Value) -> int:
+def _first_timestamp(value: versions.Value) -> int:
     """The timestamp at which a value began. Counter totals and collection heads hold it in the payload."""
-    if (of_field := field_heads.first_stamp(value)) is not None:
+    if (of_field := field_heads.first_timestamp(value)) is not None:
         return of_field
     if value.kind == typed.TOTAL:
         return int.from_bytes(value.payload[:8], "little")

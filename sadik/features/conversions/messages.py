@@ -92,7 +92,7 @@ Order = Step | Records | Check | Fetch
 
 
 class ConvertRequest(Packed, frozen=True):
-    """A request that belongs to the conversion identified by ``stamp``."""
+    """A request that belongs to the conversion identified by ``timestamp``."""
 
     bucket: BucketName
     stamp: Unsigned

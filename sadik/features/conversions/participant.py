@@ -19,7 +19,7 @@ from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, Unavailable
-from sadik.features.consistent.hard_state import STAMP_LIMIT
+from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
 from sadik.features.consistent.service import ExactService
 from sadik.features.conversions.messages import (
     Action,
@@ -167,7 +167,7 @@ class ConversionParticipant:
                 await self._finish(copy)
             case Action.PREPARE:
                 if copy.target.is_exact:
-                    self._exact.prepare(copy.target, incarnation=copy.stamp, stamp=step.stamp)
+                    self._exact.prepare(copy.target, incarnation=copy.stamp, timestamp=step.stamp)
                 await self._sync.on_disk(self._prepare(self._buckets.get(name)))
         return ConvertReply(sender.sent, sender.checked, is_copied, sender.stamp)
 
@@ -175,17 +175,17 @@ class ConversionParticipant:
         if self._view().layout.mark != step.layout:
             raise Unavailable("the layout has changed during the copy")
 
-    def _stage(self, name: bytes, stamp: int) -> int:
+    def _stage(self, name: bytes, timestamp: int) -> int:
         """Begin a copy; returns the engine's ticket."""
         conversion = self._buckets.get(name).conversion
         if (
             conversion is None
-            or (conversion.stamp, conversion.phase) != (stamp, ConversionPhase.COPYING)
+            or (conversion.stamp, conversion.phase) != (timestamp, ConversionPhase.COPYING)
             or name in self._copies
         ):
             raise Unavailable(f"node {self._peers.node} has called the conversion off")
         ticket = self._buckets.update(
-            self._buckets.get(name), staged=StagedCopy(self._buckets.next_space(), stamp)
+            self._buckets.get(name), staged=StagedCopy(self._buckets.next_space(), timestamp)
         )
         source, target = source_of(self._buckets, name), self._buckets.staged_form(name)
         sender = CopySender(
@@ -195,9 +195,9 @@ class ConversionParticipant:
             store=self._store,
             peers=self._peers,
             pace=self._pace,
-            call=partial(self._call, name, stamp),
+            call=partial(self._call, name, timestamp),
         )
-        self._copies[name] = _Copy(stamp, source, target, sender, self._store.engine.losses)
+        self._copies[name] = _Copy(timestamp, source, target, sender, self._store.engine.losses)
         return ticket
 
     def _prepare(self, bucket: Bucket) -> int:
@@ -208,8 +208,8 @@ class ConversionParticipant:
             bucket, conversion=conversion, staged=bucket.staged._replace(is_prepared=True)
         )
 
-    async def _call(self, name: bytes, stamp: int, node: NodeId, order: Order) -> ConvertReply:
-        return await self.endpoint.call(node, ConvertRequest(name, stamp, order), lane=BULK)
+    async def _call(self, name: bytes, timestamp: int, node: NodeId, order: Order) -> ConvertReply:
+        return await self.endpoint.call(node, ConvertRequest(name, timestamp, order), lane=BULK)
 
     async def _finish(self, copy: _Copy) -> None:
         name, partitions = copy.source.name, copy.sender.partitions if copy.source.is_exact else []
@@ -221,15 +221,15 @@ class ConversionParticipant:
     # The staged copy.
 
     def _save(self, copy: _Copy, records: Records) -> ConvertReply:
-        store, batch, stamp = self._store, None, 0
+        store, batch, timestamp = self._store, None, 0
         if records.packet:
             if store.memory.is_full:
                 raise LimitReached(f"node {self._peers.node} has no memory for the copy of the bucket")
             batch = packets.decode_sets([records.packet])[0]
             # Eventually consistent replicas would never repair or rebalance a record with a future timestamp.
             is_bound = copy.source.is_exact and not copy.target.is_exact
-            stamp = pages.as_replacements(
-                batch, copy.target.space, store.hybrid.limit() if is_bound else STAMP_LIMIT
+            timestamp = pages.as_replacements(
+                batch, copy.target.space, store.hybrid.limit() if is_bound else TIMESTAMP_LIMIT
             )
             if replica.CLOCK in batch.status[: batch.count]:
                 raise InvalidRequest(
@@ -238,8 +238,8 @@ class ConversionParticipant:
                 )
             if batch.status.count(replica.MERGED, 0, batch.count) < batch.count:
                 raise ProtocolError("a page of a conversion holds an invalid version set")
-        _store_staged(store, copy.target, batch, pages.split_digests(records.removed), stamp)
-        return ConvertReply(stamp=stamp)
+        _store_staged(store, copy.target, batch, pages.split_digests(records.removed), timestamp)
+        return ConvertReply(stamp=timestamp)
 
     def _check(self, check: Check) -> ConvertReply:
         status = self._store.compare(
@@ -256,20 +256,20 @@ def source_of(buckets: BucketRegistry, name: bytes) -> Bucket:
 
 
 def _store_staged(
-    store: Store, target: Bucket, batch: columns.Batch | None, removed: Sequence[bytes], stamp: int
+    store: Store, target: Bucket, batch: columns.Batch | None, removed: Sequence[bytes], timestamp: int
 ) -> None:
-    """Write to the staged copy of a bucket. ``stamp`` is the greatest timestamp in the batch."""
+    """Write to the staged copy of a bucket. ``timestamp`` is the greatest timestamp in the batch."""
     if target.is_exact:
         store.ticket_last = store.engine.write_step(batch, removed, ())
     elif batch is None:
         store.ticket_last = store.engine.remove_many(removed)
     else:
-        if stamp <= store.hybrid.limit():
-            store.hybrid.advance(stamp)
-        if stamp >= store.bound.stamp:
-            store.bound.cover(stamp)
+        if timestamp <= store.hybrid.limit():
+            store.hybrid.advance(timestamp)
+        if timestamp >= store.bound.stamp:
+            store.bound.cover(timestamp)
         bucket = store.bucket(target.name)
-        bucket.newest = max(bucket.newest, stamp)
+        bucket.newest = max(bucket.newest, timestamp)
         names = batch.count, batch.digests, batch.data, batch.name_starts, batch.name_lengths
         store.ticket_last = store.engine.write_batch(
             *names, batch.sets, batch.set_offsets, batch.spaces, batch.flags

@@ -163,12 +163,12 @@ class KeyEvents:
                 # Check for remaining fields now, because later writes may expire them before this one is
                 # announced.
                 on_confirmed = partial(announce, not self._stores_fields(bucket, head_digest, head.bottom))
-                event, stamp = (
+                event, timestamp = (
                     event_id(bucket.name, key, "hexpired", this_field[0]),
                     versions.stamp_max(stored),
                 )
                 self._on_expiry(
-                    Ending(bucket, key, field, event, this_field[0], stamp, on_confirmed), replacement
+                    Ending(bucket, key, field, event, this_field[0], timestamp, on_confirmed), replacement
                 )
 
         if not self._is_unannounced_expiry(bucket, stored, replacement, before.expires_at_ms):
@@ -179,13 +179,13 @@ class KeyEvents:
 
     def _on_eviction(self, bucket: Bucket, key: bytes, stored: bytes, replacement: bytes) -> None:
         """Announce an eviction if this node coordinates the key. Otherwise wait for a report."""
-        stamp, now_ms = versions.stamp_max(stored), self._store.clock.wall_ms()
-        announce = partial(self._announce_once, bucket.name, key, "evicted", stamp)
+        timestamp, now_ms = versions.stamp_max(stored), self._store.clock.wall_ms()
+        announce = partial(self._announce_once, bucket.name, key, "evicted", timestamp)
         if self.endings.coordinates(bucket, key) and not self.endings.defers_to_other_replica(bucket, key):
             announce()
         else:
-            event, newest = event_id(bucket.name, key, "evicted", stamp), versions.stamp_max(replacement)
-            self.endings.wait_for(Ending(bucket, key, None, event, now_ms, max(stamp, newest), announce))
+            event, newest = event_id(bucket.name, key, "evicted", timestamp), versions.stamp_max(replacement)
+            self.endings.wait_for(Ending(bucket, key, None, event, now_ms, max(timestamp, newest), announce))
 
     def _on_expiry(self, ending: Ending, replacement: bytes) -> None:
         """Announce an expiry at once, after a quorum read, or after waiting for a report.

@@ -27,7 +27,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from sadik.causality.clock import STAMP_MAX
+from sadik.causality.clock import TIMESTAMP_MAX
 from sadik.comms.endpoint import Endpoint, all_replies, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
@@ -153,11 +153,13 @@ class BucketFlusher:
         store, others = self._store, self._members.linked()
         asked_ns = store.clock.monotonic_ns()
         replies = all_replies(await self._ask(others, TruncateRequest(name)), _no_answer)
-        local_reply = TruncateReply(await self._highest_stamp(name), store.hybrid.limit())
+        local_reply = TruncateReply(await self._highest_timestamp(name), store.hybrid.limit())
         # Timestamps from a clock that was too far ahead must not advance this node's clock. They are left out
         # here, and raise the flush timestamp further down.
-        reported = [(reply.stamp, reply.limit or STAMP_MAX) for reply in (local_reply, *replies.values())]
-        flushed_at = store.stamp_above(max((stamp for stamp, limit in reported if stamp <= limit), default=0))
+        reported = [(reply.stamp, reply.limit or TIMESTAMP_MAX) for reply in (local_reply, *replies.values())]
+        flushed_at = store.timestamp_above(
+            max((timestamp for timestamp, limit in reported if timestamp <= limit), default=0)
+        )
         elapsed = stamp_at((store.clock.monotonic_ns() - asked_ns) // 1_000_000 + 1)
         for node, reply in replies.items():
             # That node could not write until its clock has reached the flush timestamp.
@@ -165,7 +167,7 @@ class BucketFlusher:
                 raise Unavailable(
                     f"the clocks of node {self._me} and node {node} are too far apart; {NOTHING_DONE}"
                 )
-        flushed_at = max(flushed_at, *(stamp + 1 for stamp, _ in reported))
+        flushed_at = max(flushed_at, *(timestamp + 1 for timestamp, _ in reported))
         if others:
             await self._send_flush_timestamp(
                 sorted({*others, *self._members.linked()}), TruncateRequest(name, flushed_at)
@@ -197,16 +199,16 @@ class BucketFlusher:
                 outcomes[node] = relayed[relay]
         return outcomes
 
-    async def _highest_stamp(self, name: bytes) -> int:
+    async def _highest_timestamp(self, name: bytes) -> int:
         """An upper bound of the timestamps that this node has in a bucket."""
         store = self._store
-        if store.stamp_above(0) <= store.bound.at_start:
+        if store.timestamp_above(0) <= store.bound.at_start:
             # An earlier run of this node may have issued higher timestamps, if it has just restarted or the
             # wall clock went back. So scan the stored timestamps. Jumping ahead to the bound instead would
             # drive the hybrid clock away from the wall clock.
             greatest = 0
-            for stamp in highest_stamps(store.engine, self._buckets.get(name)):
-                greatest = max(greatest, stamp)
+            for timestamp in highest_timestamps(store.engine, self._buckets.get(name)):
+                greatest = max(greatest, timestamp)
                 await asyncio.sleep(0)
             return max(store.hybrid.last, greatest)
         return max(store.hybrid.last, self._buckets.get(name).newest)
@@ -215,23 +217,23 @@ class BucketFlusher:
         """Handle one round of a flush: relay, hold, release, query or apply."""
         if request.relay_to:
             return await self._endpoint.call(request.relay_to, replace(request, relay_to=None))
-        store, name, stamp = self._store, request.bucket, request.stamp
+        store, name, timestamp = self._store, request.bucket, request.stamp
         if request.holds:
             await self._pauses.hold_here(name, request.holder)
         elif request.holder:
             self._pauses.release_here(name, request.holder)
-        elif not stamp:
-            stamp = await self._highest_stamp(name)
+        elif not timestamp:
+            timestamp = await self._highest_timestamp(name)
         else:
             # Later writes of this node must have higher timestamps, or the flush would hide them. A timestamp
             # beyond the clock's limit does not advance the clock, and applies to this bucket alone.
-            if stamp <= store.hybrid.limit():
-                store.hybrid.observe(stamp)
+            if timestamp <= store.hybrid.limit():
+                store.hybrid.observe(timestamp)
             # Gossip may have brought the flush timestamp already, without waiting for fsync.
             buckets = self._buckets
-            store.ticket_last = buckets.raise_floor(name, stamp) or buckets.store(buckets.get(name))
+            store.ticket_last = buckets.raise_floor(name, timestamp) or buckets.store(buckets.get(name))
             await self._sync.durable(store.ticket_last)
-        return TruncateReply(stamp, store.hybrid.limit(), tuple(self._members.linked()))
+        return TruncateReply(timestamp, store.hybrid.limit(), tuple(self._members.linked()))
 
 
 def _no_answer(node: NodeId, error: SadikError) -> Unavailable:
@@ -243,7 +245,7 @@ def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
     return Unavailable(text, maybe_applied=True)
 
 
-def highest_stamps(engine: Engine, bucket: Bucket) -> Iterator[int]:
+def highest_timestamps(engine: Engine, bucket: Bucket) -> Iterator[int]:
     """Scan a whole bucket, and yield the highest timestamp of each page."""
     after = b""
     while bucket.stored and (page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space)):

@@ -25,7 +25,7 @@ cdef class Transaction(RecordOwner):
     cdef public dict uncompared
     cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
     cdef object _first_actor, _foreign_actor, _local, _prepare, _get, _flushed_at, _ticket, _name, _rule, _hasher
-    cdef uint64_t _stamp, _stamp_limit, _step_stamp, _earliest
+    cdef uint64_t _timestamp, _timestamp_limit, _step_timestamp, _earliest
     cdef BatchStore _store
     cdef readonly CollectionCache index
     cdef Py_ssize_t _set_bytes_max, _siblings_max, _step
@@ -60,10 +60,12 @@ cdef class Transaction(RecordOwner):
     cdef CollectionIndex _own_collection(
         self, Record owner, int kind, uint64_t cleared_at, CollectionIndex copy
     )
-    cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
+    cpdef uint64_t timestamp_above(self, uint64_t timestamp) except? 0
     cpdef overwrite(self)
     @cython.locals(elements=UsedElements)
-    cpdef uint64_t stamp_of_write(self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat) except? 0
+    cpdef uint64_t timestamp_of_write(
+        self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat
+    ) except? 0
     cpdef uint64_t update_earliest(self) except? 0
     @cython.locals(cached=CacheEntry)
     cdef bint _is_unchanged(self, Record owner, UsedElements elements) except -1
@@ -93,7 +95,7 @@ cdef class Transaction(RecordOwner):
     cpdef read_ahead(self, list keys)
     @cython.locals(elements=UsedElements)
     cpdef delete(self, Record owner)
-    cpdef learn_stamps(self, Record owner)
+    cpdef learn_timestamps(self, Record owner)
 
 
 cdef int _kind_of(Record record) except -1

@@ -142,7 +142,7 @@ class Transaction(RecordOwner):
         self._store.check_losses()
         self.actor, self.horizon = self._store.actor, self._store.horizon
         self._first_actor, self._foreign_actor, self._ticket = self.actor, 0, self._store.ticket_last
-        self._stamp = self._stamp_limit = self._step_stamp = self._earliest = 0
+        self._timestamp = self._timestamp_limit = self._step_timestamp = self._earliest = 0
         self._name, self._rule, self._hasher = self.bucket.name, self.bucket.rule, self.bucket.hasher
         self._is_stored = self.bucket.stored
         # The changes that were applied to shared cached collections, which ``close`` reverts.
@@ -263,24 +263,26 @@ class Transaction(RecordOwner):
         if failure is not None:
             raise Unread(failure)
 
-    def stamp_above(self, stamp: int) -> int:
-        """Issue a new timestamp above ``stamp`` (``DotSource``). A run reads the clock for its first one."""
-        if self._stamp < self._stamp_limit and stamp < self._stamp_limit:
-            self._stamp = max(self._stamp, stamp) + 1
+    def timestamp_above(self, timestamp: int) -> int:
+        """Issue a new timestamp above ``timestamp`` (``DotSource``). A run reads the clock for its first one."""
+        if self._timestamp < self._timestamp_limit and timestamp < self._timestamp_limit:
+            self._timestamp = max(self._timestamp, timestamp) + 1
         else:
             hybrid = self._store.hybrid
-            if self._stamp:
-                hybrid.advance(self._stamp)
+            if self._timestamp:
+                hybrid.advance(self._timestamp)
             elif self.asks:
                 hybrid.reserve(GAP)
-            self._stamp, self._stamp_limit = hybrid.mint(stamp), self._store.stamp_limit()
-        return self._stamp
+            self._timestamp, self._timestamp_limit = hybrid.mint(timestamp), self._store.timestamp_limit()
+        return self._timestamp
 
     def overwrite(self) -> None:
         """Note that the current command writes the same data whatever it reads, as HSET does."""
         self.is_dependent = self.has_read
 
-    def stamp_of_write(self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool) -> int:
+    def timestamp_of_write(
+        self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool
+    ) -> int:
         """Choose a write's timestamp: backdated if it depends on a read, or else shared by its step.
 
         A SET or HSET therefore wins over an update that has missed it, and of two concurrent steps one wins
@@ -308,14 +310,18 @@ class Transaction(RecordOwner):
             if not is_backdated and (deletes or record.element_kind >= _LIST):
                 return fresh
         if is_backdated:
-            stamp = min(fresh, max(known + 1, self.update_earliest()))
-            return stamp if stamp > self._store.backdating.fence else self.fenced(record, known, stamp, fresh)
-        if self._step_stamp < known or (self._step_stamp == known and not may_repeat):
-            if fresh > self._stamp_limit:
+            timestamp = min(fresh, max(known + 1, self.update_earliest()))
+            return (
+                timestamp
+                if timestamp > self._store.backdating.fence
+                else self.fenced(record, known, timestamp, fresh)
+            )
+        if self._step_timestamp < known or (self._step_timestamp == known and not may_repeat):
+            if fresh > self._timestamp_limit:
                 # A key whose timestamp is ahead of the clock must not drag the step's other keys along.
                 return fresh
-            self._step_stamp = fresh
-        return self._step_stamp
+            self._step_timestamp = fresh
+        return self._step_timestamp
 
     def update_earliest(self) -> int:
         """Return the lowest timestamp for this transaction's backdated writes (``RecordOwner``)."""
@@ -324,13 +330,13 @@ class Transaction(RecordOwner):
             self._earliest = max(self._earliest, self._store.backdating.floor)
         return self._earliest
 
-    def fenced(self, record: Record, known: int, stamp: int, fresh: int) -> int:
+    def fenced(self, record: Record, known: int, timestamp: int, fresh: int) -> int:
         """Raise a backdated timestamp above the failed updates of earlier coordinators (``RecordOwner``)."""
         backdating = self._store.backdating
-        if not self.asks or stamp > backdating.fence:
-            return stamp
+        if not self.asks or timestamp > backdating.fence:
+            return timestamp
         least = backdating.least(record.digest, record.stored, known, self.actor, self.bucket.evicts)
-        return max(stamp, min(least, fresh))
+        return max(timestamp, min(least, fresh))
 
     def series_earliest(self, record: Record, fresh: int) -> int:
         """Return how far increments and TTLs of strings and fields may be backdated (``RecordOwner``).
@@ -511,10 +517,10 @@ class Transaction(RecordOwner):
                     self.element(owner, collection.kind, name).delete()
                 owner.forget_expiry()
                 return
-        self.learn_stamps(owner)
+        self.learn_timestamps(owner)
         owner.delete()
 
-    def learn_stamps(self, owner: Record) -> None:
+    def learn_timestamps(self, owner: Record) -> None:
         """Have the replicas' timestamps fetched before a write that ends a collection.
 
         A node with a fast clock may have written an element that this node lacks, and the write's timestamp
@@ -556,7 +562,7 @@ class Transaction(RecordOwner):
     def begin_step(self) -> int:
         """Begin a step, and return the mark for ``undo``."""
         self._step += 1
-        self.draws = self._step_stamp = 0
+        self.draws = self._step_timestamp = 0
         self.has_read = self.is_dependent = False
         return len(self.log)
 
@@ -634,8 +640,8 @@ class Transaction(RecordOwner):
         if self.bucket.evicts:
             digests = b"".join([record.digest for record in self._keys.values()])
             self._store.buckets.on_use(self.bucket, digests, False, False)
-        if self._stamp:
-            self._store.hybrid.advance(self._stamp)
+        if self._timestamp:
+            self._store.hybrid.advance(self._timestamp)
 
     def is_valid(self) -> bool:
         """Whether all that the run has read is unchanged, so that its writes may be stored."""

@@ -6,10 +6,10 @@ from sadik.kernels.native.batch cimport Batch
 
 
 cpdef apply(
-    Batch batch, stored, actor, stamp_first, stamp_limit, int64_t now_ms, uint32_t value_bytes_max=*,
-    bint asks=*, stamp_earliest=*, series_earliest=*, run_context=*,
+    Batch batch, stored, actor, timestamp_first, timestamp_limit, int64_t now_ms, uint32_t value_bytes_max=*,
+    bint asks=*, timestamp_earliest=*, series_earliest=*, run_context=*,
 )
 cpdef look(Batch batch, stored)
 cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stored, stored_offsets)
-cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=*)
+cpdef tuple merge(Batch batch, stored, timestamp_limit, int64_t now_ms=*)
 cpdef describe(Batch batch, list met, int64_t now_ms)

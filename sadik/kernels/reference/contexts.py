@@ -66,9 +66,9 @@ def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:
 def encode_siblings(siblings: list[Value], context: bytes, kind: int) -> bytes:
     """Return the answer of a CONTEXT_GET, in which each sibling has this kind."""
     parts = [struct.pack("<HH", len(context), len(siblings)), context]
-    for actor, stamp, _, _, expires_at_ms, metadata, value in siblings:
+    for actor, timestamp, _, _, expires_at_ms, metadata, value in siblings:
         parts += [
-            _SIBLING.pack(actor, stamp, expires_at_ms, kind, len(metadata), len(value)),
+            _SIBLING.pack(actor, timestamp, expires_at_ms, kind, len(metadata), len(value)),
             metadata,
             value,
         ]

@@ -94,7 +94,7 @@ INVALID: Final = 2
 LIMIT: Final = 3
 """The merged set would exceed what the format holds."""
 CLOCK: Final = 4
-"""The incoming version set has a timestamp beyond ``stamp_limit``, too far in the future.
+"""The incoming version set has a timestamp beyond ``timestamp_limit``, too far in the future.
 
 If the stored set is beyond that limit already, timestamps up to 2**32 above its own are accepted.
 """
@@ -191,12 +191,12 @@ def apply(
     batch: Batch,
     stored: Stored,
     actor: int,
-    stamp_first: int,
-    stamp_limit: int,
+    timestamp_first: int,
+    timestamp_limit: int,
     now_ms: int,
     value_bytes_max: int = 0xFFFFFFFF,
     asks: bool = False,
-    stamp_earliest: int = 0,
+    timestamp_earliest: int = 0,
     series_earliest: int = 0,
     run_context: Callable[[int, bytes | None], tuple[bytes, bytes] | None] | None = None,
 ) -> int:
@@ -207,10 +207,10 @@ def apply(
     ``versions.newest`` does. A SET is ``event(current, None, ...)`` with a string, and a DELETE the same with
     a tombstone.
 
-    The timestamp of write i is the smallest that is >= ``stamp_first`` + i, and greater than every timestamp
-    in its version set and than the flush timestamp. A SET uses the i of the last operation, unless the next
-    write to its address is a SET too. A write uses the actor ``versions.ephemeral(actor)`` if everything that
-    it replaces expires no later than the write does. A tombstone then gets an expiry too.
+    The timestamp of write i is the smallest that is >= ``timestamp_first`` + i, and greater than every
+    timestamp in its version set and than the flush timestamp. A SET uses the i of the last operation, unless
+    the next write to its address is a SET too. A write uses the actor ``versions.ephemeral(actor)`` if
+    everything that it replaces expires no later than the write does. A tombstone then gets an expiry too.
 
     Once an operation is refused (LIMIT takes precedence over CLOCK) or is AGAIN, all later operations on its
     key and that key's elements are AGAIN, which keeps them in order.
@@ -226,14 +226,14 @@ def apply(
     the actor's total.
 
     Args:
-        stamp_first: The first of ``batch.count`` timestamps reserved for this batch.
-        stamp_limit: The greatest timestamp that may be issued now. If a key or its flush timestamp is beyond
-            it already, writes to that key continue from there with the next timestamp.
+        timestamp_first: The first of ``batch.count`` timestamps reserved for this batch.
+        timestamp_limit: The greatest timestamp that may be issued now. If a key or its flush timestamp is
+            beyond it already, writes to that key continue from there with the next timestamp.
         asks: Other replicas may have data that this one lacks. A KEY that finds nothing and is followed by a
             MAKE then gets the place ASKING. So do the later operations on its key, and on the few keys with
             the same ``mark_of``, unless they are AGAIN.
-        stamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the smallest timestamp from
-            this one on that is above those in its version set, the flush timestamp, and the expiry of a
+        timestamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the smallest timestamp
+            from this one on that is above those in its version set, the flush timestamp, and the expiry of a
             counter or collection. This is also the ``dot_earliest`` of ``typed.increment`` for an ADD.
         series_earliest: The ``earliest`` of ``typed.increment`` for an ADD.
         run_context: Runs a CONTEXT_GET or CONTEXT_PUT, given its index and its key's set (None if that is
@@ -245,9 +245,13 @@ def apply(
         ValueError: ``stored`` does not fit, or a column does not hold what it should. Nothing was done.
     """
     stored_sets = _stored_sets(batch, stored)
-    for number, name in ((actor, "actor"), (stamp_first, "stamp_first"), (stamp_limit, "stamp_limit")):
+    for number, name in (
+        (actor, "actor"),
+        (timestamp_first, "timestamp_first"),
+        (timestamp_limit, "timestamp_limit"),
+    ):
         _check_uint64(number, name)
-    _check_uint64(stamp_earliest, "stamp_earliest")
+    _check_uint64(timestamp_earliest, "timestamp_earliest")
     _check_uint64(series_earliest, "series_earliest")
     if not 0 <= now_ms < _TIME_LIMIT:
         raise ValueError("now_ms must be Unix milliseconds")
@@ -259,7 +263,7 @@ def apply(
     # The offset of each write's value in `values`. Many reads of one large value share this copy.
     read_at: dict[int, int] = {}
     batch.values = bytearray()
-    stamp_last = appended = 0
+    timestamp_last = appended = 0
     key = _CollectionKey(columns.AGAIN, None, b"")
     # Two digest bytes of each key that has an operation to retry. Its later operations must be retried too.
     blocked: set[bytes] = set()
@@ -290,15 +294,20 @@ def apply(
             answers[i], sets[i] = outcome
             appended += grows * sum(map(len, outcome))
             if sets[i]:
-                writers[i], stamp_last = i, max(stamp_last, stamp_max(sets[i]))
+                writers[i], timestamp_last = i, max(timestamp_last, stamp_max(sets[i]))
                 put(batch.after, "Q", i, fingerprint(batch.digest(i), sets[i]))
                 put(batch.due, "q", i, due(sets[i], current or b"", now_ms))
                 batch.flags[i] = FLAG_DEAD if is_dead(sets[i]) else 0
             continue
         status, view = columns.AGAIN, None
-        place_of_stamp = len(stored_sets) - 1 if batch.kinds[i] == SET and i not in replaced else i
+        index_of_timestamp = len(stored_sets) - 1 if batch.kinds[i] == SET and i not in replaced else i
         clock = _Clock(
-            actor, stamp_first + place_of_stamp, stamp_limit, stamp_earliest, series_earliest, now_ms
+            actor,
+            timestamp_first + index_of_timestamp,
+            timestamp_limit,
+            timestamp_earliest,
+            series_earliest,
+            now_ms,
         )
         if current is not None and key_hash not in blocked:
             status, view = _view_for(batch, i, current, key, clock)
@@ -342,7 +351,7 @@ def apply(
             if sets[i]:
                 writers[i] = i
                 put(batch.after, "Q", i, fingerprint(batch.digest(i), sets[i]))
-                stamp_last = max(stamp_last, stamp_max(sets[i]))
+                timestamp_last = max(timestamp_last, stamp_max(sets[i]))
                 if batch.kinds[i] == APPEND:
                     appended += len(sets[i])
                     batch.answer(i, columns.OK, b"%d" % len(payload))
@@ -361,7 +370,7 @@ def apply(
     batch._keep_sets(sets)
     for i, answer in answers.items():
         batch.answer(i, columns.OK, answer)
-    return stamp_last
+    return timestamp_last
 
 
 class _CollectionKey(NamedTuple):
@@ -376,25 +385,25 @@ class _Clock(NamedTuple):
     """The actor, timestamps and time that one write may use. See the arguments of ``apply``."""
 
     actor: int
-    stamp_reserved: int
-    stamp_limit: int
-    stamp_earliest: int
+    timestamp_reserved: int
+    timestamp_limit: int
+    timestamp_earliest: int
     series_earliest: int
     now_ms: int
 
     def stamp(self, known: int) -> int:
-        """Choose a write's timestamp, above ``known``. Returns 0 if that would exceed ``stamp_limit``."""
-        stamp = max(self.stamp_reserved, known + 1)
-        if stamp >= 2**64:
+        """Choose a write's timestamp, above ``known``. Returns 0 if that would exceed ``timestamp_limit``."""
+        timestamp = max(self.timestamp_reserved, known + 1)
+        if timestamp >= 2**64:
             return 0
-        if stamp > self.stamp_limit:
+        if timestamp > self.timestamp_limit:
             # A clock that ran ahead has written this key. Continue from its timestamp, so that the key stays
             # writable.
-            return known + 1 if known > self.stamp_limit else 0
-        return stamp
+            return known + 1 if known > self.timestamp_limit else 0
+        return timestamp
 
 
-def _is_stamped_after(current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
+def _is_timestamped_after(current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
     """Whether a write's timestamp would lie after an expiry, so that the write would survive it."""
     return 0 <= expires_at_ms <= clock.stamp(max(stamp_max(current), view.bottom)) >> 16
 
@@ -403,7 +412,7 @@ def _meets_expiry(current: bytes, view: View, clock: _Clock) -> bool:
     """Whether an increment would restart an expired counter. Its handler must then read a quorum first."""
     if view.expires_at_ms < 0:
         return view.value is None and view.total is None and next_expiry(current, -1) >= 0
-    return _is_stamped_after(current, view, clock, view.expires_at_ms)
+    return _is_timestamped_after(current, view, clock, view.expires_at_ms)
 
 
 def _view_for(
@@ -439,7 +448,7 @@ def _view_for(
         return columns.AGAIN, None
     view = view_of(current, max(flushed_at, key.view.bottom), now_ms, element=True)
     adds = batch.kinds[i] in (SET, ADD, SCORE)
-    if adds and _is_stamped_after(current, view, clock, key.view.expires_at_ms):
+    if adds and _is_timestamped_after(current, view, clock, key.view.expires_at_ms):
         return columns.AGAIN, None
     if batch.kinds[i] == ADD and _meets_expiry(current, view, clock):
         return columns.AGAIN, None
@@ -475,11 +484,17 @@ def _add(
     (amount,) = numbers(payload, "q")
     if not -(2**63) <= int(text) + amount < 2**63:
         return columns.AGAIN, b""
-    stamp = clock.stamp(max(stamp_max(current), view.bottom))
-    if not stamp:
+    timestamp = clock.stamp(max(stamp_max(current), view.bottom))
+    if not timestamp:
         return columns.CLOCK, b""
     return columns.OK, increment(
-        current, view.bottom, clock.actor, stamp, amount * _UNIT, clock.series_earliest, clock.stamp_earliest
+        current,
+        view.bottom,
+        clock.actor,
+        timestamp,
+        amount * _UNIT,
+        clock.series_earliest,
+        clock.timestamp_earliest,
     )
 
 
@@ -494,11 +509,11 @@ def _score(
     (score,), total = struct.unpack("<d", base), view.total or 0
     if not (abs(total) < 2**50 * _UNIT and abs(score) < 2**51):
         return columns.AGAIN, b""
-    stamp = clock.stamp(max(stamp_max(current), view.bottom))
-    if not stamp:
+    timestamp = clock.stamp(max(stamp_max(current), view.bottom))
+    if not timestamp:
         return columns.CLOCK, b""
     batch.answer(i, columns.OK, score_text(score + (total + units) / _UNIT))
-    return columns.OK, increment(current, view.bottom, clock.actor, stamp, units)
+    return columns.OK, increment(current, view.bottom, clock.actor, timestamp, units)
 
 
 def _replace(
@@ -517,19 +532,19 @@ def _replace(
     writer = ephemeral(clock.actor) if 0 <= gone_at_ms <= expires_at_ms and not makes else clock.actor
     if len({writer, *(known for known, _ in context(current))}) > ENTRIES_MAX:
         return columns.LIMIT, b""
-    stamp = clock.stamp(max(stamp_max(current), view.bottom))
-    if not stamp:
+    timestamp = clock.stamp(max(stamp_max(current), view.bottom))
+    if not timestamp:
         return columns.CLOCK, b""
-    if clock.stamp_earliest and batch.kinds[i] & UPDATES:
+    if clock.timestamp_earliest and batch.kinds[i] & UPDATES:
         has_kinds = any(value.kind for value in decode(current)[1])
         lower_bound = view.bottom if has_kinds else item(batch.floors, "Q", i)
-        stamp = min(stamp, max(stamp_max(current) + 1, lower_bound + 1, clock.stamp_earliest))
+        timestamp = min(timestamp, max(stamp_max(current) + 1, lower_bound + 1, clock.timestamp_earliest))
     flags = 0
     if deletes:
         flags, payload, batch.flags[i] = TOMBSTONE, b"", FLAG_DEAD
     elif makes:
-        kind, payload = HEAD, struct.pack("<QQB", view.bottom, stamp, payload[0])
-    new_set = event(current, None, writer, stamp, flags, kind, expires_at_ms, metadata, payload)
+        kind, payload = HEAD, struct.pack("<QQB", view.bottom, timestamp, payload[0])
+    new_set = event(current, None, writer, timestamp, flags, kind, expires_at_ms, metadata, payload)
     put(batch.due, "q", i, due(new_set, current, clock.now_ms))
     return columns.OK, new_set
 
@@ -561,7 +576,7 @@ def _due_of(batch: Batch, i: int, new_set: bytes, base: bytes, now_ms: int) -> i
     return due(new_set, base, now_ms)
 
 
-def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tuple[int, int]:
+def merge(batch: Batch, stored: Stored, timestamp_limit: int, now_ms: int = 0) -> tuple[int, int]:
     """Merge the payloads of a batch, which are version sets from other nodes, with the stored ones, in order.
 
     Operations with the status MERGED get their result in ``sets``, for the caller to store. ``flags`` marks
@@ -572,12 +587,12 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
         unreadable and so were replaced by the incoming set.
     """
     stored_sets = _stored_sets(batch, stored)
-    _check_uint64(stamp_limit, "stamp_limit")
+    _check_uint64(timestamp_limit, "timestamp_limit")
     incoming, links = _payloads(batch, len(stored_sets)), numbers(batch.previous, "i")
     sets: list[bytes] = []
     # For each operation, the version set that later ones on its address see; None for the stored set.
     seen: list[bytes | None] = []
-    stamp_last = unreadable = 0
+    timestamp_last = unreadable = 0
     for i, received in enumerate(incoming):
         new_set = seen[links[i]] if links[i] >= 0 else None
         seen.append(new_set)
@@ -590,8 +605,8 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
             batch.status[i] = INVALID
             continue
         known = max(stamp_max(new_set or stored_sets[i] or b""), item(batch.floors, "Q", i))
-        if stamp_max(received) > stamp_limit and (
-            known <= stamp_limit or stamp_max(received) - known > _AHEAD_STEP
+        if stamp_max(received) > timestamp_limit and (
+            known <= timestamp_limit or stamp_max(received) - known > _AHEAD_STEP
         ):
             batch.status[i] = CLOCK
             continue
@@ -613,9 +628,9 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
         put(batch.after, "Q", i, fingerprint(batch.digest(i), result))
         put(batch.due, "q", i, _due_of(batch, i, result, base, now_ms))
         sets[i] = seen[i] = result
-        stamp_last = max(stamp_last, stamp_max(received))
+        timestamp_last = max(timestamp_last, stamp_max(received))
     batch._keep_sets(sets)
-    return stamp_last, unreadable
+    return timestamp_last, unreadable
 
 
 def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:

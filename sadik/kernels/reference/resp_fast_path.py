@@ -416,9 +416,11 @@ def siblings_reply(answer: bytes) -> bytes:
     size, count = struct.unpack_from("<HH", answer.ljust(4))
     at, siblings = 4 + size, list[bytes]()
     while len(siblings) < count and at + _SIBLING.size <= len(answer):
-        _, stamp, expiry, _, skipped, length = _SIBLING.unpack_from(answer, at)
+        _, timestamp, expiry, _, skipped, length = _SIBLING.unpack_from(answer, at)
         at += _SIBLING.size + skipped + length
-        siblings.append(array([bulk(answer[at - length : at]), int_reply(stamp >> 16), int_reply(expiry)]))
+        siblings.append(
+            array([bulk(answer[at - length : at]), int_reply(timestamp >> 16), int_reply(expiry)])
+        )
     if len(siblings) < count or at > len(answer):
         raise ValueError("a value lies outside of values")
     return array([bulk(answer[4 : 4 + size]), array(siblings)])

@@ -319,7 +319,13 @@ def created(data: bytes, kind: int) -> int:
 
 
 def increment(
-    data: Buffer, bottom: int, actor: int, stamp: int, delta: int, earliest: int = 0, dot_earliest: int = 0
+    data: Buffer,
+    bottom: int,
+    actor: int,
+    timestamp: int,
+    delta: int,
+    earliest: int = 0,
+    dot_earliest: int = 0,
 ) -> bytes:
     """Return ``data`` after an increment by ``delta`` units, which extends or begins the actor's series.
 
@@ -329,21 +335,21 @@ def increment(
         dot_earliest: If it is not 0, the increment's dot is backdated, but not below this timestamp or the
             start of its series. The next update ranks above the dot, and would otherwise hide that SET.
     Raises:
-        InvalidRequest: ``stamp`` is not greater than all that the set knows.
+        InvalidRequest: ``timestamp`` is not greater than all that the set knows.
         OverflowError: ``delta`` has more than 128 bits.
     """
     entries, values = decode(data)
     known = max([bottom, *(seen for _, seen in entries)])
-    if stamp <= known:
+    if timestamp <= known:
         raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
-    since = min(stamp, max(known, earliest) + _SERIES_GAP) if earliest else stamp
+    since = min(timestamp, max(known, earliest) + _SERIES_GAP) if earliest else timestamp
     for value in values:
         series = _series(value)
         if (
             series
             and series[0] > bottom
             and value.actor == mix(actor ^ series[0])
-            and stamp - value.stamp < _SERIES_IDLE_MAX
+            and timestamp - value.stamp < _SERIES_IDLE_MAX
         ):
             since = series[0]
             delta += series[1]
@@ -351,11 +357,12 @@ def increment(
             break
     values = [value for value in values if not (series := _series(value)) or series[0] > bottom]
     if dot_earliest:
-        stamp = min(stamp, max(known + 1, since, dot_earliest))
+        timestamp = min(timestamp, max(known + 1, since, dot_earliest))
     name = mix(actor ^ since)
     total = _TOTAL.pack(since, delta.to_bytes(16, "little", signed=True))
     return packed(
-        union(entries, [(name, stamp)]), sorted([*values, Value(name, stamp, 0, TOTAL, -1, b"", total)])
+        union(entries, [(name, timestamp)]),
+        sorted([*values, Value(name, timestamp, 0, TOTAL, -1, b"", total)]),
     )
 
 
@@ -371,5 +378,7 @@ def is_ahead(data: Buffer, known: Buffer, actor: int, since: int, reach: int = 0
         if (series := _series(value)) and value.actor == mix(actor ^ series[0]):
             least.setdefault(value.actor, since - reach)
     seen = dict(before)
-    unseen = {name: stamp for name, stamp in entries if stamp > seen.get(name, 0)}
-    return bool(unseen) and all(name in least and stamp >= least[name] for name, stamp in unseen.items())
+    unseen = {name: timestamp for name, timestamp in entries if timestamp > seen.get(name, 0)}
+    return bool(unseen) and all(
+        name in least and timestamp >= least[name] for name, timestamp in unseen.items()
+    )

@@ -252,9 +252,9 @@ class Bucket:
         """Whether a conversion holds back all writes."""
         return self.conversion is not None and self.conversion.stops_writes
 
-    def has_staged(self, stamp: int) -> bool:
+    def has_staged(self, timestamp: int) -> bool:
         """Return True if this node holds a staged copy for the conversion with this timestamp."""
-        return self.staged.stamp == stamp
+        return self.staged.stamp == timestamp
 
     @property
     def is_converting(self) -> bool:

@@ -48,7 +48,7 @@ def recover_lost_flushes(
             ]
             flushed = copy(known)
             flushed.space = space
-            flushed.floor = max([known.floor, *(stamp_greatest(engine, number) for number in older)])
+            flushed.floor = max([known.floor, *(timestamp_greatest(engine, number) for number in older)])
             yield flushed
 
 
@@ -63,7 +63,7 @@ def _bucket_name_of(engine: Engine, space: int) -> bytes:
     return b""
 
 
-def stamp_greatest(engine: Engine, space: int) -> int:
+def timestamp_greatest(engine: Engine, space: int) -> int:
     """Return the greatest timestamp of a space's keys and elements, or 0. This scans all of them."""
     greatest = 0
     for part in (space, space | ELEMENTS):

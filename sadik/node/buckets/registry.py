@@ -247,19 +247,20 @@ class BucketRegistry:
         self.by_name[name] = bucket
         return bucket
 
-    def truncate(self, name: bytes, stamp: int) -> int:
+    def truncate(self, name: bytes, timestamp: int) -> int:
         """Flush a bucket by raising its flush timestamp and giving it a new space. Returns the ticket.
 
         Its old keys are no longer counted, and compaction drops them.
 
         Args:
-            stamp: At least the greatest timestamp in the bucket. For any other timestamp use ``raise_floor``.
+            timestamp: At least the greatest timestamp in the bucket. For any other timestamp use
+                ``raise_floor``.
         """
         bucket = self.for_merge(name)
         if bucket.is_exact:
             raise InvalidRequest("the bucket has just become exact; flush it again")
         before = copy(bucket)
-        bucket.floor = max(bucket.floor, stamp)
+        bucket.floor = max(bucket.floor, timestamp)
         bucket.space = self.next_space()
         try:
             ticket = self.store(bucket)
@@ -280,7 +281,7 @@ class BucketRegistry:
             else:
                 self.retire(space, before.properties.n)
 
-    def raise_floor(self, name: bytes, stamp: int) -> int:
+    def raise_floor(self, name: bytes, timestamp: int) -> int:
         """Apply a flush timestamp that another node has chosen. Returns the ticket, or 0 if nothing changed.
 
         If no local value can be newer, this is ``truncate``. Otherwise the bucket keeps its space, because
@@ -288,12 +289,12 @@ class BucketRegistry:
         garbage collection has removed them.
         """
         bucket = self.get(name)
-        if stamp <= bucket.floor or bucket.is_exact:
+        if timestamp <= bucket.floor or bucket.is_exact:
             return 0
-        if not bucket.stored or stamp >= max(bucket.newest, self.newest()):
-            return self.truncate(name, stamp)
+        if not bucket.stored or timestamp >= max(bucket.newest, self.newest()):
+            return self.truncate(name, timestamp)
         previous = bucket.floor
-        bucket.floor = stamp
+        bucket.floor = timestamp
         try:
             ticket = self.store(bucket)
         except BaseException:
@@ -306,14 +307,15 @@ class BucketRegistry:
         self,
         name: bytes,
         properties: BucketProperties,
-        stamp: int = 0,
+        timestamp: int = 0,
         named: Collection[str] | None = None,
         **attributes: Any,
     ) -> int:
         """Change properties, and further ``attributes`` in the same write; returns the engine's ticket.
 
         Args:
-            stamp: The timestamp of the change. It is raised above that of the previous change if necessary.
+            timestamp: The timestamp of the change. It is raised above that of the previous change if
+                necessary.
             named: The properties to take from ``properties``; by default all.
         Raises:
             InvalidRequest: A property out of range.
@@ -328,9 +330,11 @@ class BucketRegistry:
         properties, overruled = merging.without_conflicts(
             merging.overlaid(bucket.properties, properties, fields)
         )
-        attributes["timestamps"] = bucket.timestamps.with_change(fields, stamp).with_overruled(overruled)
+        attributes["timestamps"] = bucket.timestamps.with_change(fields, timestamp).with_overruled(overruled)
         attributes["life"] = bucket.life + (bucket.is_exact and not properties.consistent)
-        return self.update(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), **attributes)
+        return self.update(
+            bucket, properties=properties, stamp=max(timestamp, bucket.stamp + 1), **attributes
+        )
 
     def completed(self, name: bytes, properties: BucketProperties) -> BucketProperties:
         """Fill in the properties that keep their values when a change leaves them unset.
@@ -357,16 +361,16 @@ class BucketRegistry:
             properties = merging.without_single_coordinator(properties)
         return properties
 
-    def remove(self, name: bytes, stamp: int, **facts: Any) -> int:
+    def remove(self, name: bytes, timestamp: int, **facts: Any) -> int:
         """Remove an empty, eventually consistent bucket: reset it, and unlist it until its next write.
 
         Its flush timestamp stays, because other nodes may still send old values.
         """
         bucket = self.for_merge(name)
-        stamp = max(stamp, bucket.stamp + 1)
-        facts["timestamps"] = FieldTimestamps.whole(stamp, begins_incarnation=True)
+        timestamp = max(timestamp, bucket.stamp + 1)
+        facts["timestamps"] = FieldTimestamps.whole(timestamp, begins_incarnation=True)
         return self.update(
-            bucket, properties=self.initial_properties(name), stamp=stamp, is_removed=True, **facts
+            bucket, properties=self.initial_properties(name), stamp=timestamp, is_removed=True, **facts
         )
 
     def convert(self, name: bytes, conversion: Conversion) -> int:

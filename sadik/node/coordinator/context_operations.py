@@ -120,11 +120,11 @@ def decode_siblings(answer: bytes) -> tuple[list[versions.Value], bytes]:
     context_bytes, count = _ANSWER.unpack_from(answer)
     end, siblings = 4 + context_bytes, []
     for _ in range(count):
-        actor, stamp, expires_at_ms, kind, metadata_bytes, value_bytes = _SIBLING.unpack_from(answer, end)
+        actor, timestamp, expires_at_ms, kind, metadata_bytes, value_bytes = _SIBLING.unpack_from(answer, end)
         start = end + _SIBLING.size + metadata_bytes
         end = start + value_bytes
         metadata, value = answer[start - metadata_bytes : start], answer[start:end]
-        siblings.append(versions.Value(actor, stamp, 0, kind, expires_at_ms, metadata, value))
+        siblings.append(versions.Value(actor, timestamp, 0, kind, expires_at_ms, metadata, value))
     return siblings, answer[4 : 4 + context_bytes]
 
 

@@ -78,7 +78,7 @@ class Contexts:
         if not bucket.is_exact and entries != (local := versions.context(record.stored)):
             local_clock = dict(local)
             if [
-                actor for actor, stamp in entries if stamp > local_clock.get(actor, 0)
+                actor for actor, timestamp in entries if timestamp > local_clock.get(actor, 0)
             ] and self._members.absent():
                 return marked_foreign(entries)
         return entries

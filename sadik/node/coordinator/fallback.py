@@ -65,9 +65,9 @@ class FallbackCoordinator(DotSource):
     def redraw_actor(self) -> None:
         self.actor = draw_actor(self._entropy)
 
-    def stamp_above(self, stamp: int) -> int:
-        """Return a new timestamp greater than ``stamp`` (``DotSource``)."""
-        return self._store.stamp_above(stamp)
+    def timestamp_above(self, timestamp: int) -> int:
+        """Return a new timestamp greater than ``timestamp`` (``DotSource``)."""
+        return self._store.timestamp_above(timestamp)
 
     def apply(self, flight: Flight, view: View) -> int:
         """Apply a batch to the hinted version sets, and return the ticket of the new hints.
@@ -83,16 +83,16 @@ class FallbackCoordinator(DotSource):
             leave(batch, stored.taken)
         first, limit, now_ms = self._store.hybrid.begin(batch.count)
         self.horizon, run = self._store.horizon, partial(self._store.run_context, self, batch, now_ms)
-        stamp_last = replica.apply(
+        timestamp_last = replica.apply(
             batch, stored, self.actor, first, limit, now_ms, asks=True, run_context=run
         )
         for i in range(batch.count) if columns.ASKING in batch.places else ():
             if batch.places[i] == columns.ASKING:
                 end(batch, i, None)
-        if not stamp_last:
+        if not timestamp_last:
             return 0
-        if stamp_last <= limit:
-            self._store.hybrid.advance(stamp_last)
+        if timestamp_last <= limit:
+            self._store.hybrid.advance(timestamp_last)
         ticket, previous_write = 0, memoryview(batch.previous).cast("i")
         for i in range(batch.count):
             if new_set := batch.set(i):

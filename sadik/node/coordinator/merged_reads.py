@@ -255,7 +255,7 @@ def _visible_set(flight: Flight, i: int) -> bytes:
         # The context must not cover the later writes, which its client does not see.
         earlier = dict(versions.context(own))
         clock = dict(entries) | {
-            actor: earlier.get(actor, 0) for actor, stamp in versions.context(last) if stamp > newest
+            actor: earlier.get(actor, 0) for actor, timestamp in versions.context(last) if timestamp > newest
         }
         values = [value for value in values if value.stamp <= clock[value.actor]]
         entries = [entry for entry in clock.items() if entry[1]]

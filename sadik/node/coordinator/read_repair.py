@@ -117,8 +117,8 @@ def merge_differences(
             if merged != known or (known and flight.bucket(i).floor > flushed_at[i]):
                 flight.merged[i] = merged
                 # Advance the hybrid clock, because a write that follows the read needs a higher timestamp.
-                if (stamp := versions.stamp_max(remote_set)) <= store.hybrid.limit():
-                    store.hybrid.advance(stamp)
+                if (timestamp := versions.stamp_max(remote_set)) <= store.hybrid.limit():
+                    store.hybrid.advance(timestamp)
         remote_sets[i] = remote_set if readable else None
         is_counted[position] = readable
     if not all(is_counted):
@@ -161,7 +161,7 @@ def _proves_stale(flight: Flight, i: int, late: bytes, known: bytes) -> bool:
     newest = versions.stamp_max(returned) if returned else 0
     entries, values = versions.decode(late)
     series = {value.actor for value in values if value.kind == typed.TOTAL}
-    if not any(newest < stamp < flight.applied_at for actor, stamp in entries if actor not in series):
+    if not any(newest < timestamp < flight.applied_at for actor, timestamp in entries if actor not in series):
         return False
     flight.shown[i] = None
     return True

@@ -9,7 +9,7 @@ from sadik.kernels.native.merkle cimport Forest
 from sadik.node.buckets.facts cimport Bucket
 from sadik.node.data.change_feed cimport ChangeFeed
 from sadik.node.data.records cimport Record, RecordOwner
-from sadik.node.data.stamps cimport Backdating, StampBound
+from sadik.node.data.stamps cimport Backdating, TimestampBound
 from sadik.node.data.observer cimport WriteObserver
 from sadik.node.data.memory cimport MemoryLimit
 from sadik.node.data.trees cimport Trees
@@ -35,7 +35,7 @@ cdef class BatchStore(RecordOwner):
     cdef readonly object clock
     cdef public ChangeFeed changes
     cdef public LossWatch _losses
-    cdef public StampBound bound
+    cdef public TimestampBound bound
     cdef public Backdating backdating
     cdef int64_t _offset_max_ms
     cdef public Trees trees
@@ -48,10 +48,10 @@ cdef class BatchStore(RecordOwner):
     cpdef _read(self, count, digests)
     cpdef check_losses(self)
     cpdef compare(self, count, digests, fingerprints)
-    cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
+    cpdef uint64_t timestamp_above(self, uint64_t timestamp) except? 0
     @cython.locals(record=Record, batch=Batch, items=list, base_sets=list, newest_only=bint)
     cpdef batch_of(self, records)
-    @cython.locals(record=Record, stamp_last=uint64_t)
+    @cython.locals(record=Record, timestamp_last=uint64_t)
     cpdef commit_batch(self, Batch batch, records)
     @cython.locals(span=BatchSpan)
     cpdef apply(self, Batch batch, stored, bint asks=*, bint has_asked=*)
@@ -59,8 +59,8 @@ cdef class BatchStore(RecordOwner):
     @cython.locals(done=Py_ssize_t, span=BatchSpan, now_ms=int64_t)
     cpdef _merge(self, Batch batch)
     @cython.locals(span=BatchSpan)
-    cpdef _store(self, Batch batch, stamp_last, stamp_limit)
+    cpdef _store(self, Batch batch, timestamp_last, timestamp_limit)
     @cython.locals(span=BatchSpan, forest=Forest)
     cdef _update_trees(self, Batch batch, Trees trees)
-    cdef _store_merged(self, Batch batch, stamp_last, stamp_limit, int64_t now_ms)
-    cpdef uint64_t stamp_limit(self) except? 0
+    cdef _store_merged(self, Batch batch, timestamp_last, timestamp_limit, int64_t now_ms)
+    cpdef uint64_t timestamp_limit(self) except? 0

@@ -34,7 +34,7 @@ from sadik.node.data.items import hash_names
 from sadik.node.data.memory import MemoryLimit, growing_sets
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.records import DotSource, Record, RecordOwner, draw_actor
-from sadik.node.data.stamps import GAP, StampBound
+from sadik.node.data.stamps import GAP, TimestampBound
 from sadik.node.data.trees import Trees
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
 from sadik.storage.log_engine import cold_reads_of
@@ -89,7 +89,7 @@ class BatchStore(RecordOwner):
         clock_offset_max_ms: int,
     ) -> None:
         self.engine, self.cold_reads = engine, cold_reads_of(engine)
-        self.bound = StampBound(engine, hybrid, clock_offset_max_ms)
+        self.bound = TimestampBound(engine, hybrid, clock_offset_max_ms)
         self.backdating = FencedBackdating(hybrid)
         self.buckets, self._by_name = buckets, buckets.by_name
         self.clock = clock
@@ -248,14 +248,14 @@ class BatchStore(RecordOwner):
 
     # Writing.
 
-    def stamp_above(self, stamp: int) -> int:
-        """Return a new timestamp above ``stamp`` and above all earlier ones of this node (``DotSource``).
+    def timestamp_above(self, timestamp: int) -> int:
+        """Return a new timestamp above ``timestamp`` and above all earlier ones of this node (``DotSource``).
 
         Raises ``ClockError`` if it would be too far ahead of the wall clock.
         """
-        return self.hybrid.mint(stamp)
+        return self.hybrid.mint(timestamp)
 
-    def stamp_limit(self) -> int:
+    def timestamp_limit(self) -> int:
         """``HybridClock.limit``, for compiled callers."""
         return limit_at(max(0, wall_ms(self.clock)), self._offset_max_ms)
 
@@ -279,10 +279,10 @@ class BatchStore(RecordOwner):
     def commit_batch(self, batch: columns.Batch, records: Sequence[Record]) -> int:
         """Store the result of ``batch_of``, and mark its records as unchanged. Raises like ``apply``."""
         # A key that was written by a fast clock has greater timestamps than this node's clock has issued.
-        stamp_last: int = self.hybrid.last
+        timestamp_last: int = self.hybrid.last
         for record in records:
-            stamp_last = max(stamp_last, versions.stamp_max(record.stored))
-        ticket = self._store(batch, stamp_last, self.stamp_limit())
+            timestamp_last = max(timestamp_last, versions.stamp_max(record.stored))
+        ticket = self._store(batch, timestamp_last, self.timestamp_limit())
         for record in records:
             record.base = record.stored
             record.changed = False
@@ -304,19 +304,19 @@ class BatchStore(RecordOwner):
             StorageError: Nothing was stored.
         """
         gap = GAP if batch.writes and (asks or has_asked) else 0
-        stamp_first, stamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
+        timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
         self.applied_at = now_ms << STAMP_LOGIC_BITS
-        stamp_first, earliest, series_earliest = stamp_first + gap, 0, 0
+        timestamp_first, earliest, series_earliest = timestamp_first + gap, 0, 0
         if has_asked or (gap and columns.ADD in batch.kinds):
             backdating, is_cache = self.backdating, True in [span.bucket.evicts for span in batch.spans]
-            series_earliest = backdating.series_earliest(stamp_first, is_cache)
+            series_earliest = backdating.series_earliest(timestamp_first, is_cache)
             earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.floor)
-        stamp_last = replica.apply(
+        timestamp_last = replica.apply(
             batch,
             stored,
             self.actor,
-            stamp_first,
-            stamp_limit,
+            timestamp_first,
+            timestamp_limit,
             now_ms,
             self._value_bytes_max,
             asks,
@@ -324,11 +324,11 @@ class BatchStore(RecordOwner):
             series_earliest,
             partial(self.run_context, self, batch, now_ms) if batch.has_contexts() else None,
         )
-        if not stamp_last:
+        if not timestamp_last:
             return 0
         if self.memory.is_full:
             self.memory.refuse_growth(batch)
-        return self._store(batch, stamp_last, stamp_limit)
+        return self._store(batch, timestamp_last, timestamp_limit)
 
     def merge(self, batch: columns.Batch) -> int:
         """Merge version sets of other nodes into the stored ones.
@@ -382,9 +382,9 @@ class BatchStore(RecordOwner):
             self._skip_misplaced_sets(batch)
         stored = self.read(batch)
         now_ms = max(0, wall_ms(self.clock))
-        stamp_limit = limit_at(now_ms, self._offset_max_ms)
-        stamp_last, unreadable = replica.merge(batch, stored, stamp_limit, now_ms)
-        ticket = self._store_merged(batch, stamp_last, stamp_limit, now_ms) if stamp_last else 0
+        timestamp_limit = limit_at(now_ms, self._offset_max_ms)
+        timestamp_last, unreadable = replica.merge(batch, stored, timestamp_limit, now_ms)
+        ticket = self._store_merged(batch, timestamp_last, timestamp_limit, now_ms) if timestamp_last else 0
         if unreadable:
             self._note_replaced(batch, stored)
         done = stored.taken
@@ -395,9 +395,9 @@ class BatchStore(RecordOwner):
             rest.link()
             self.lay_out(rest, True)
             stored = self.read(rest)
-            stamp_last, unreadable = replica.merge(rest, stored, stamp_limit, now_ms)
-            if stamp_last:
-                ticket = self._store_merged(rest, stamp_last, stamp_limit, now_ms)
+            timestamp_last, unreadable = replica.merge(rest, stored, timestamp_limit, now_ms)
+            if timestamp_last:
+                ticket = self._store_merged(rest, timestamp_last, timestamp_limit, now_ms)
             if unreadable:
                 self._note_replaced(rest, stored)
             batch.status[done : done + stored.taken] = rest.status[: stored.taken]
@@ -412,8 +412,10 @@ class BatchStore(RecordOwner):
             if stored.status[index] == ERROR and batch.status[index] == replica.MERGED:
                 self.note_unreadable(batch.digest(index))
 
-    def _store_merged(self, batch: columns.Batch, stamp_last: int, stamp_limit: int, now_ms: int) -> int:
-        self._store(batch, stamp_last, stamp_limit)
+    def _store_merged(
+        self, batch: columns.Batch, timestamp_last: int, timestamp_limit: int, now_ms: int
+    ) -> int:
+        self._store(batch, timestamp_last, timestamp_limit)
         if batch.has_due(0, 0) or batch.has_due(now_ms, now_ms):
             self.note_due(batch, now_ms)
         return self.ticket_last
@@ -421,26 +423,26 @@ class BatchStore(RecordOwner):
     def note_due(self, batch: columns.Batch, now_ms: int) -> None:
         """A hook after a merge that may have ended or revived a collection (``Batch.due`` is now, or 0)."""
 
-    def _store(self, batch: columns.Batch, stamp_last: int, stamp_limit: int) -> int:
+    def _store(self, batch: columns.Batch, timestamp_last: int, timestamp_limit: int) -> int:
         """Write a batch's version sets to the engine, update all derived state, and return the ticket.
 
         Args:
-            stamp_last: The greatest timestamp in the batch.
-            stamp_limit: The greatest timestamp that a correct clock can have issued by now.
+            timestamp_last: The greatest timestamp in the batch.
+            timestamp_limit: The greatest timestamp that a correct clock can have issued by now.
         """
         # A write that follows a read must also win by its timestamp, so the hybrid clock advances past all
         # stored timestamps. It ignores those that a wrong clock has put into the future.
-        if stamp_last <= stamp_limit:
-            self.hybrid.advance(stamp_last)
+        if timestamp_last <= timestamp_limit:
+            self.hybrid.advance(timestamp_last)
         has_listeners = self.changes.has_listeners
         if has_listeners:
             self.changes.prepare(batch)
         try:
-            if stamp_last >= self.bound.stamp:
-                self.bound.cover(stamp_last)
+            if timestamp_last >= self.bound.stamp:
+                self.bound.cover(timestamp_last)
             for span in batch.spans:
-                if span.writes and stamp_last > span.bucket.newest:
-                    span.bucket.newest = stamp_last
+                if span.writes and timestamp_last > span.bucket.newest:
+                    span.bucket.newest = timestamp_last
             ticket = self.engine.write_batch(
                 batch.count,
                 batch.digests,

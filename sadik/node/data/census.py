@@ -76,7 +76,7 @@ def marked_foreign(context: versions.Entries) -> versions.Entries:
 
     A tombstone that is written with it is kept until a proof by all members.
     """
-    return sorted({**dict(context), _FOREIGN: max(stamp for _, stamp in context)}.items())
+    return sorted({**dict(context), _FOREIGN: max(timestamp for _, timestamp in context)}.items())
 
 
 def _fingerprint(digest: bytes) -> bytes:

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from sadik.causality.clock import STAMP_MAX, HybridClock
+from sadik.causality.clock import TIMESTAMP_MAX, HybridClock
 from sadik.ids import stamp_at
 from sadik.kernels import versions
 from sadik.node.data.stamps import Backdating
@@ -47,7 +47,7 @@ class FencedBackdating(Backdating):
         super().__init__(0)
         self.fence = self.changes = self.floor = 0
         self._hybrid = hybrid
-        # The timestamp at which the last possible network partition ended; ``STAMP_MAX`` during one.
+        # The timestamp at which the last possible network partition ended; ``TIMESTAMP_MAX`` during one.
         self._partition_ended = 0
         # By digest, the timestamp to which a record has skipped. Each record skips once per fence, because
         # repeated skips could overtake a blind write.
@@ -58,14 +58,16 @@ class FencedBackdating(Backdating):
         hybrid, limit = self._hybrid, self._hybrid.limit()
         # Ignore timestamps beyond the limit, which come from a wrong clock.
         candidates = [self.fence, hybrid.last, hybrid.wall(), *map(stamp_at, peer_clocks_ms)]
-        fence = max(stamp for stamp in candidates if stamp <= limit) + STEP
+        fence = max(timestamp for timestamp in candidates if timestamp <= limit) + STEP
         self._set_fence(fence, 1 + (self.changes if self._is_recent(self.fence, fence) else 0))
 
     def merge_fence(self, fence: int, changes: int) -> None:
         """Merge another node's fence, unless it comes from a wrong clock."""
         if fence <= self._hybrid.limit():
             latest, fences = max(fence, self.fence), [(fence, changes), (self.fence, self.changes)]
-            self._set_fence(latest, max(count for stamp, count in fences if self._is_recent(stamp, latest)))
+            self._set_fence(
+                latest, max(count for timestamp, count in fences if self._is_recent(timestamp, latest))
+            )
 
     def _is_recent(self, earlier: int, fence: int) -> bool:
         return fence - earlier <= stamp_at(self.reach_ms)
@@ -83,8 +85,8 @@ class FencedBackdating(Backdating):
     def note_unreachable(self, count: int) -> None:
         """Record the number of unreachable nodes. Two may form a quorum that accepts writes of its own."""
         if count > 1:
-            self._partition_ended = STAMP_MAX
-        elif self._partition_ended == STAMP_MAX:
+            self._partition_ended = TIMESTAMP_MAX
+        elif self._partition_ended == TIMESTAMP_MAX:
             self._partition_ended = self._hybrid.wall()
 
     def series_earliest(self, fresh: int, is_cache: bool) -> int:
@@ -115,5 +117,5 @@ class FencedBackdating(Backdating):
                 return known + 1
         if len(self._skipped) >= _SKIPPED_MAX:
             self._skipped.clear()
-        stamp = self._skipped[digest] = max(self.floor, min(known + self.changes * STEP, self.fence))
-        return stamp
+        timestamp = self._skipped[digest] = max(self.floor, min(known + self.changes * STEP, self.fence))
+        return timestamp

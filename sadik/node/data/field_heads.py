@@ -26,7 +26,7 @@ _METADATA: Final = struct.Struct("<QQ?")
 """The metadata of a field's head, as described above."""
 
 
-def first_stamp(value: versions.Value) -> int | None:
+def first_timestamp(value: versions.Value) -> int | None:
     """Return the timestamp at which a field head's value or series began; None if it is not such a head."""
     if value.kind != typed.HEAD or len(value.metadata) < _METADATA.size:
         return None
@@ -35,7 +35,7 @@ def first_stamp(value: versions.Value) -> int | None:
 
 
 def with_expiry(
-    stored: bytes, view: typed.View, actor: int, stamp: int, expires_at_ms: int, forgotten: int
+    stored: bytes, view: typed.View, actor: int, timestamp: int, expires_at_ms: int, forgotten: int
 ) -> bytes:
     """Return the version set of a live field with a new head that holds another expiry.
 
@@ -50,11 +50,11 @@ def with_expiry(
         metadata, payload = _METADATA.pack(view.bottom, max(map(series_start, totals)), False), b""
     else:
         written, reach, _ = _METADATA.unpack_from(metadata_of(view.value, 0))
-        reach = max(reach, view.bottom, min(forgotten, stamp))
+        reach = max(reach, view.bottom, min(forgotten, timestamp))
         metadata, payload = _METADATA.pack(written, reach, True), view.value.payload
     if 0 <= versions.all_gone_at(stored) <= expires_at_ms:
         actor = versions.ephemeral(actor)
-    with_head = versions.replace(stored, actor, stamp, 0, typed.HEAD, expires_at_ms, metadata, payload)
+    with_head = versions.replace(stored, actor, timestamp, 0, typed.HEAD, expires_at_ms, metadata, payload)
     if not totals:
         return with_head
     entries, values = versions.decode(with_head)

@@ -106,7 +106,7 @@ def placed_in(bucket: Bucket, page: PackedScan) -> PackedScan:
     return page._replace(digests=digests)
 
 
-def as_replacements(batch: columns.Batch, space: int, stamp_limit: int) -> int:
+def as_replacements(batch: columns.Batch, space: int, timestamp_limit: int) -> int:
     """Turn decoded version sets into writes that overwrite the stored ones instead of merging with them.
 
     A version set that is invalid, or has a timestamp beyond the limit, gets a status other than
@@ -120,7 +120,7 @@ def as_replacements(batch: columns.Batch, space: int, stamp_limit: int) -> int:
     # A merge into nothing leaves each set as it is, and fills the columns that the engine needs.
     batch.previous[:] = b"\xff" * len(batch.previous)
     nothing = count, bytearray((ABSENT,)) * count, b"", bytearray(8 * (count + 1))
-    return replica.merge(batch, nothing, stamp_limit)[0]
+    return replica.merge(batch, nothing, timestamp_limit)[0]
 
 
 def shares(

@@ -161,11 +161,11 @@ def expired_head(
     others = [value for value in values if value.kind != typed.TOTAL]
     if len(others) != 1:
         return None
-    _, stamp, _, kind, expires_at_ms, _, _ = others[0]
-    if kind != typed.HEAD or stamp <= flushed_at or not 0 <= expires_at_ms <= now_ms:
+    _, timestamp, _, kind, expires_at_ms, _, _ = others[0]
+    if kind != typed.HEAD or timestamp <= flushed_at or not 0 <= expires_at_ms <= now_ms:
         return None
     visible_kind, _, bottom, _, _, _, has_total = typed.glance(stored, flushed_at, now_ms, False)
-    if visible_kind or has_total or bottom != max(stamp, expires_at_ms << 16):
+    if visible_kind or has_total or bottom != max(timestamp, expires_at_ms << 16):
         return None
     tombstone = _tombstone_of(others[0], others)
     return versions.encode(_without_entries_of(entries, values) if len(values) > 1 else entries, [tombstone])

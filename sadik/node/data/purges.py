@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from sadik.causality.clock import STAMP_MAX
+from sadik.causality.clock import TIMESTAMP_MAX
 from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import versions
 from sadik.members.proof_record import ProofRecord
@@ -55,7 +55,7 @@ class Purges:
             evicted: The greatest timestamp that a member reports for the bucket in ``evicted``.
         """
         # A cache purges within seconds, and the nodes that have done so may have left. So assume the worst.
-        evicted = STAMP_MAX if bucket.evicts else evicted
+        evicted = TIMESTAMP_MAX if bucket.evicts else evicted
         # The horizon of a single node lies in the future.
         return self._with_common_purges(
             bucket, max(self._proofs.purged_anywhere, evicted, self._store.horizon)

@@ -12,12 +12,14 @@ cdef object _UNIT
 cdef class DotSource:
     cdef public object actor, horizon
 
-    cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
+    cpdef uint64_t timestamp_above(self, uint64_t timestamp) except? 0
 
 
 cdef class RecordOwner(DotSource):
     cpdef bint has_elements(self, Record record) except -1
-    cpdef uint64_t stamp_of_write(self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat) except? 0
+    cpdef uint64_t timestamp_of_write(
+        self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat
+    ) except? 0
     cpdef uint64_t update_earliest(self) except? 0
     cpdef before_change(self, Record record, bint ends_key)
 
@@ -45,7 +47,7 @@ cdef class Record:
     cdef _shown(self)
     cdef bint _exists(self) except -1
     cpdef put(self, payload, expires_at_ms=*, metadata=*, covers=*)
-    @cython.locals(stamp=uint64_t)
+    @cython.locals(timestamp=uint64_t)
     cpdef add(self, units)
     cpdef open(self, int kind, expires_at_ms=*)
     cpdef forget_expiry(self)
@@ -55,18 +57,18 @@ cdef class Record:
     cdef bytes _metadata(self)
     cpdef expire(self, expires_at_ms)
     cpdef delete(self, covers=*)
-    @cython.locals(stamp=uint64_t, known=uint64_t, current=bytes)
+    @cython.locals(timestamp=uint64_t, known=uint64_t, current=bytes)
     cdef _write_head(
         self, int kind, uint64_t created, expires_at_ms, uint64_t clear_timestamp=*, bint may_lapse=*
     )
     cdef uint64_t _ttl_timestamp(self, uint64_t known) except? 0
     cpdef restore(self, bytes earlier)
     @cython.locals(
-        hidden_through=uint64_t, newest=uint64_t, covered=uint64_t, stamp=uint64_t, may_repeat=bint,
+        hidden_through=uint64_t, newest=uint64_t, covered=uint64_t, timestamp=uint64_t, may_repeat=bint,
         gone_at_ms=int64_t, current=bytes
     )
     cdef _write(self, covers, int flags, payload, expires_at_ms, metadata, bint is_backdated=*)
-    cdef uint64_t _stamp_above(self, uint64_t stored, uint64_t known=*) except? 0
+    cdef uint64_t _timestamp_above(self, uint64_t stored, uint64_t known=*) except? 0
     cdef _set_stored(self, bytes written, bint ends_key)
     cdef int64_t _all_gone_at(self, current, covers) except? -2
     cdef _require_readable(self)

@@ -59,8 +59,8 @@ class DotSource:
         self.actor = actor
         self.horizon = horizon
 
-    def stamp_above(self, stamp: int) -> int:
-        """Return a timestamp greater than ``stamp``, and than every timestamp issued before.
+    def timestamp_above(self, timestamp: int) -> int:
+        """Return a timestamp greater than ``timestamp``, and than every timestamp issued before.
 
         Raises:
             ClockError: It would lie further ahead of the wall clock than allowed.
@@ -99,7 +99,9 @@ class RecordOwner(DotSource):
         """Return True if the key ``record`` has elements of this kind, which its current kind hides."""
         return False
 
-    def stamp_of_write(self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool) -> int:
+    def timestamp_of_write(
+        self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool
+    ) -> int:
         """Return the timestamp that ranks a new value or tombstone among concurrent writes.
 
         Args:
@@ -110,9 +112,9 @@ class RecordOwner(DotSource):
         """
         return fresh
 
-    def fenced(self, record: Record, known: int, stamp: int, fresh: int) -> int:
+    def fenced(self, record: Record, known: int, timestamp: int, fresh: int) -> int:
         """Raise a backdated timestamp above earlier coordinators' failed updates, at most to ``fresh``."""
-        return stamp
+        return timestamp
 
     def series_earliest(self, record: Record, fresh: int) -> int:
         """The timestamp to which a new series of increments or a TTL may be backdated; 0 if it may not be."""
@@ -374,12 +376,12 @@ class Record:
             if resolved != self.stored[self._payload_at : self._value_stop]:
                 self._write(None, 0, resolved or b"", self._expires_at_ms, self._metadata())
         self._look()
-        stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))
+        timestamp = self._timestamp_above(max(versions.stamp_max(self.stored), self.bottom))
         earliest = dot_earliest = 0
-        if self.journal is not None and (earliest := self.journal.series_earliest(self, stamp)):
+        if self.journal is not None and (earliest := self.journal.series_earliest(self, timestamp)):
             dot_earliest = self.journal.update_earliest()
         actor = self.dot_source.actor
-        written = typed.increment(self.stored, self.bottom, actor, stamp, units, earliest, dot_earliest)
+        written = typed.increment(self.stored, self.bottom, actor, timestamp, units, earliest, dot_earliest)
         if len(written) > _FEW_TOTALS_BYTES:
             entries, values = versions.decode(written)
             if len(values) > SERIES_MAX:
@@ -389,16 +391,16 @@ class Record:
         self._set_stored(written, False)
         key = self if self.owner is None else self.owner
         if key._expires_at_ms != -1:
-            key.extend_expiry_over(stamp)
+            key.extend_expiry_over(timestamp)
 
-    def extend_expiry_over(self, stamp: int) -> None:
+    def extend_expiry_over(self, timestamp: int) -> None:
         """Make sure that the key's expiry also applies to a write with this timestamp. Raises as ``put``.
 
         A fast clock may give a write a timestamp after the expiry time. The head is then rewritten, because
         an expiry also hides everything with a lower timestamp than its head.
         """
         expires_at_ms, current = self.expires_at_ms, self.stored
-        if 0 <= expires_at_ms <= stamp >> STAMP_LOGIC_BITS:
+        if 0 <= expires_at_ms <= timestamp >> STAMP_LOGIC_BITS:
             kind = self.seen_kind
             self._write_head(kind, typed.created(current, kind), expires_at_ms, 0, typed.may_lapse(current))
 
@@ -417,7 +419,7 @@ class Record:
             raise WrongType
         # The key may have been created as two kinds concurrently. The losing elements must not reappear.
         ends_all = self.seen_kind and self.journal is not None and self.journal.has_hidden(self, kind)
-        self._write_head(kind, 0, expires_at_ms, self._stamp_above(self.bottom) if ends_all else 0)
+        self._write_head(kind, 0, expires_at_ms, self._timestamp_above(self.bottom) if ends_all else 0)
 
     def end_elements(self, cleared_through: int) -> None:
         """Hide all elements of a collection with timestamps up to ``cleared_through``. Raises as ``put``."""
@@ -458,14 +460,14 @@ class Record:
             proven: The timestamp below which the record's tombstones may be purged (``Store.proven_for``).
         """
         view, dot_source = self._whole_view(), self.dot_source
-        stamp = self._ttl_timestamp(max(versions.stamp_max(self.stored), self.bottom))
+        timestamp = self._ttl_timestamp(max(versions.stamp_max(self.stored), self.bottom))
         forgotten = max(proven, dot_source.horizon)
         written = field_heads.with_expiry(
-            self.stored, view, dot_source.actor, stamp, expires_at_ms, forgotten
+            self.stored, view, dot_source.actor, timestamp, expires_at_ms, forgotten
         )
         self._set_stored(versions.forget(written, dot_source.horizon), False)
         if self.owner is not None:
-            self.owner.extend_expiry_over(stamp)
+            self.owner.extend_expiry_over(timestamp)
 
     def expire(self, expires_at_ms: int) -> None:
         """Set the expiry of an existing key, or remove it with -1. Raises as ``put``.
@@ -495,12 +497,14 @@ class Record:
         clear_timestamp = max(clear_timestamp, self.bottom)
         # Skip the timestamp right above a delete, which ``features/collections/pruning.reopen`` uses.
         known = max(versions.stamp_max(current), clear_timestamp) + 1
-        stamp = self._stamp_above(known) if kind else self._ttl_timestamp(known)
+        timestamp = self._timestamp_above(known) if kind else self._ttl_timestamp(known)
         actor = self.dot_source.actor
         metadata = b"\1" if may_lapse else b""
         if not (self._value_stop or self._has_total):
-            payload = typed.head_payload(clear_timestamp, created or stamp, kind)
-            head = versions.replace(current, actor, stamp, 0, _KIND_HEAD, expires_at_ms, metadata, payload)
+            payload = typed.head_payload(clear_timestamp, created or timestamp, kind)
+            head = versions.replace(
+                current, actor, timestamp, 0, _KIND_HEAD, expires_at_ms, metadata, payload
+            )
             self._set_stored(head, False)
             return
         view = self._whole_view()
@@ -511,15 +515,15 @@ class Record:
             if value.kind == typed.TOTAL and amounts.series_start(value) > view.bottom
         ]
         starts = [amounts.series_start(total) for total in kept]
-        clock = dict(entries) | {actor: stamp}
+        clock = dict(entries) | {actor: timestamp}
         if view.value is not None:
             base_value = pruning.base_without_expiry(view.value)
             clock.setdefault(base_value.actor, base_value.stamp)
             kept.append(base_value)
             starts.append(base_value.stamp)
         # The creation time of a counter is the start of its oldest total or base value.
-        payload = typed.head_payload(clear_timestamp, (created or stamp) if kind else min(starts), kind)
-        kept.append(versions.Value(actor, stamp, 0, typed.HEAD, expires_at_ms, metadata, payload))
+        payload = typed.head_payload(clear_timestamp, (created or timestamp) if kind else min(starts), kind)
+        kept.append(versions.Value(actor, timestamp, 0, typed.HEAD, expires_at_ms, metadata, payload))
         self._set_stored(versions.encode(_newest_entries(sorted(clock.items()), kept), sorted(kept)), False)
 
     def _ttl_timestamp(self, known: int) -> int:
@@ -529,7 +533,7 @@ class Record:
         is backdated only as far as a series of increments, because its timestamp also decides between
         concurrent TTLs.
         """
-        fresh = self._stamp_above(known)
+        fresh = self._timestamp_above(known)
         earliest = 0 if self.journal is None else self.journal.series_earliest(self, fresh)
         return max(known, earliest) + 1 if 0 < earliest < fresh else fresh
 
@@ -580,29 +584,29 @@ class Record:
             hidden_through = max(hidden_through, self.owner.bottom)
         newest = max(versions.stamp_max(current), hidden_through) if current else hidden_through
         covered = max([seen for _, seen in covers]) if covers else 0
-        stamp = self._stamp_above(newest, covered)
+        timestamp = self._timestamp_above(newest, covered)
         actor = self.dot_source.actor
         gone_at_ms = self._all_gone_at(current, covers)
         if is_backdated:
-            early = max(newest + 1, stamp - min(stamp, _HOUR))
-            stamp = early if self.journal is None else self.journal.fenced(self, newest, early, stamp)
+            early = max(newest + 1, timestamp - min(timestamp, _HOUR))
+            timestamp = early if self.journal is None else self.journal.fenced(self, newest, early, timestamp)
         elif self.journal is not None:
             may_repeat = self.changed and covers is None and newest > hidden_through
-            stamp = self.journal.stamp_of_write(
-                self, max(newest, covered), stamp, flags == _TOMBSTONE, may_repeat
+            timestamp = self.journal.timestamp_of_write(
+                self, max(newest, covered), timestamp, flags == _TOMBSTONE, may_repeat
             )
-            if stamp == newest:
-                current = _reopen_timestamp(current, stamp)
+            if timestamp == newest:
+                current = _reopen_timestamp(current, timestamp)
         if flags & _TOMBSTONE and gone_at_ms > 0:
             # The tombstone may expire with the values that it replaces, since it then has nothing to hide.
             expires_at_ms = gone_at_ms
         if 0 <= gone_at_ms <= expires_at_ms:
             actor = versions.ephemeral(actor)
         if covers is None:
-            written = versions.replace(current, actor, stamp, flags, 0, expires_at_ms, metadata, payload)
+            written = versions.replace(current, actor, timestamp, flags, 0, expires_at_ms, metadata, payload)
         else:
             written = versions.event(
-                current, covers, actor, stamp, flags, 0, expires_at_ms, metadata, payload
+                current, covers, actor, timestamp, flags, 0, expires_at_ms, metadata, payload
             )
         # Each start of a node adds an actor. A single node may prune the entries of old actors at once. In a
         # cluster they stay until the horizon, because other replicas may still have the replaced values.
@@ -611,9 +615,9 @@ class Record:
             self.owner is None,
         )
         if self.owner is not None and not flags and self.owner._expires_at_ms != -1:
-            self.owner.extend_expiry_over(stamp)
+            self.owner.extend_expiry_over(timestamp)
 
-    def _stamp_above(self, stored: int, known: int = 0) -> int:
+    def _timestamp_above(self, stored: int, known: int = 0) -> int:
         """Return a new timestamp above those of the key and of the write's context.
 
         Args:
@@ -621,13 +625,13 @@ class Record:
             known: The greatest timestamp in the write's context.
         """
         try:
-            return self.dot_source.stamp_above(max(stored, known))
+            return self.dot_source.timestamp_above(max(stored, known))
         except ClockError:
             if stored < known or stored == _HIDDEN:
                 raise
             # The key was written by a clock that was ahead. Continue from its timestamp, unless this node's
             # own clock is wrong, in which case the next call raises.
-            self.dot_source.stamp_above(0)
+            self.dot_source.timestamp_above(0)
             return stored + 1
 
     def _set_stored(self, written: bytes, ends_key: bool) -> None:
@@ -660,9 +664,11 @@ def require_values(record: Record) -> None:
         raise WrongType
 
 
-def _reopen_timestamp(stored: bytes, stamp: int) -> bytes:
-    """Drop all values, and lower the clock below ``stamp``, so that a write can reuse that timestamp."""
-    return versions.encode([(actor, min(seen, stamp - 1)) for actor, seen in versions.context(stored)], [])
+def _reopen_timestamp(stored: bytes, timestamp: int) -> bytes:
+    """Drop all values, and lower the clock below ``timestamp``, so that a write can reuse that timestamp."""
+    return versions.encode(
+        [(actor, min(seen, timestamp - 1)) for actor, seen in versions.context(stored)], []
+    )
 
 
 def _newest_entries(entries: versions.Entries, values: Sequence[versions.Value]) -> list[tuple[int, int]]:

@@ -1,7 +1,7 @@
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
 
-cdef uint64_t _LOGIC_BITS, _STAMP_MAX
+cdef uint64_t _LOGIC_BITS, _TIMESTAMP_MAX
 
 
 cdef class Backdating:
@@ -12,6 +12,6 @@ cdef class Backdating:
     cpdef uint64_t earliest(self, int64_t now_ms, uint64_t horizon, bint is_cache) except? 0
 
 
-cdef class StampBound:
+cdef class TimestampBound:
     cdef public object at_start, stamp
     cdef object _engine, _hybrid, _ahead, _margin

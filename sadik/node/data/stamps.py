@@ -3,9 +3,9 @@
 ``Backdating``: an update (read-modify-write) gets a timestamp just above everything that it has read, instead
 of the current time. So a concurrent SET or HSET that the update has missed is newer, and wins.
 
-``StampBound``: FLUSHDB hides the values whose timestamps are not above its own. If the wall clock went back
-across a restart, its timestamp could lie below stored ones, and it would answer OK and hide nothing. So it
-takes a timestamp above this bound, or fails with the reason. The bound is stored in the engine's system
+``TimestampBound``: FLUSHDB hides the values whose timestamps are not above its own. If the wall clock went
+back across a restart, its timestamp could lie below stored ones, and it would answer OK and hide nothing. So
+it takes a timestamp above this bound, or fails with the reason. The bound is stored in the engine's system
 table. It is raised a little ahead, before the write that needs it, so the log has both in that order.
 
 This module is compiled (``stamps.pxd``).
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.causality.clock import STAMP_MAX, HybridClock
+from sadik.causality.clock import TIMESTAMP_MAX, HybridClock
 from sadik.ids import STAMP_LOGIC_BITS, stamp_ms
 from sadik.storage.engine import Engine
 
@@ -24,7 +24,7 @@ GAP: Final = 256
 _NAME = b"stamp-bound"
 # Module-level copies, which the compiled module reads without an attribute lookup.
 _LOGIC_BITS: Final = STAMP_LOGIC_BITS
-_STAMP_MAX: Final = STAMP_MAX
+_TIMESTAMP_MAX: Final = TIMESTAMP_MAX
 
 
 class Backdating:
@@ -46,17 +46,17 @@ class Backdating:
         """Return the lowest timestamp that an update may get if it runs now."""
         purged = max(horizon, self.evicted) if is_cache else horizon
         oldest_ms = max(0, now_ms - self.reach_ms)
-        return max(oldest_ms << _LOGIC_BITS, min(purged, _STAMP_MAX - 1) + 1)
+        return max(oldest_ms << _LOGIC_BITS, min(purged, _TIMESTAMP_MAX - 1) + 1)
 
-    def kept_until_ms(self, stamp: int) -> int:
+    def kept_until_ms(self, timestamp: int) -> int:
         """Return the wall clock time from which no update below this timestamp can still arrive.
 
         That takes twice ``reach_ms``, because a backdated update may itself be in flight.
         """
-        return stamp_ms(stamp) + 2 * self.reach_ms
+        return stamp_ms(timestamp) + 2 * self.reach_ms
 
 
-class StampBound:
+class TimestampBound:
     """Persists an upper bound of this node's timestamps, ahead of the writes.
 
     Attributes:
@@ -80,8 +80,8 @@ class StampBound:
         """A timestamp above all writes so far, which is tighter than the stored bound; 0 without writes."""
         return min(self.stamp, max(self.at_start, self._hybrid.last + 1))
 
-    def cover(self, stamp: int) -> None:
-        """Raise the stored bound above ``stamp`` if necessary.
+    def cover(self, timestamp: int) -> None:
+        """Raise the stored bound above ``timestamp`` if necessary.
 
         The bound stays below the greatest timestamp that may be issued now. Otherwise a sequence of restarts,
         each with a flush, would drive the timestamps away from the wall clock.
@@ -91,8 +91,8 @@ class StampBound:
         Raises:
             StorageError: The engine has rejected the bound, so the write must not happen either.
         """
-        if stamp < self.stamp:
+        if timestamp < self.stamp:
             return
-        bound = max(stamp + 1, min(stamp + self._ahead, self._hybrid.limit() - self._margin))
+        bound = max(timestamp + 1, min(timestamp + self._ahead, self._hybrid.limit() - self._margin))
         self._engine.system_put(_NAME, bound.to_bytes(8, "big"))
         self.stamp = bound

@@ -170,5 +170,7 @@ class PropertyChanges:
             yield
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
-        stamp = 0 if change.has_lowest_timestamp else self._store.stamp_above(0)
-        await self._sync.durable(self._buckets.set_properties(bucket, change.properties, stamp, change.named))
+        timestamp = 0 if change.has_lowest_timestamp else self._store.timestamp_above(0)
+        await self._sync.durable(
+            self._buckets.set_properties(bucket, change.properties, timestamp, change.named)
+        )

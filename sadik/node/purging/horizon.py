@@ -44,11 +44,11 @@ class Horizon:
 
     @property
     def rounded_up(self) -> int:
-        """``stamp`` rounded up to whole minutes, so that a node seldom has to store it."""
+        """``timestamp`` rounded up to whole minutes, so that a node seldom has to store it."""
         return -(-self.stamp // _STEP) * _STEP
 
     def look(self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
-        """Advance the horizon if all nodes have been up for long enough; returns ``stamp``.
+        """Advance the horizon if all nodes have been up for long enough; returns ``timestamp``.
 
         Args:
             up: Whether each node of the layout is up.

@@ -109,11 +109,11 @@ class ProofLeader(BackgroundWorker):
         await self._step(ProofStep.GIVE_BACK)
         drained = await self._drain()
         while True:
-            stamp = stamp_at(max(0, min(reply.wall_ms for reply in before.values()) - self._margin_ms))
+            timestamp = stamp_at(max(0, min(reply.wall_ms for reply in before.values()) - self._margin_ms))
             before = await self._compare(drained)
             # This is the second DRAIN of this proof, and the first one of the next.
             drained = await self._drain()
-            proof = Proof(1 + max(reply.recorded for reply in drained.values()), stamp)
+            proof = Proof(1 + max(reply.recorded for reply in drained.values()), timestamp)
             times = {node: drained[node].wall_ms for node in nodes}
             if is_partial:
                 await self._step(ProofStep.CENSUS, times)

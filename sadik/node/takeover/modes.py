@@ -24,7 +24,7 @@ class BucketModes:
         self.by_name: dict[bytes, RoutingMode] = {}
         self.digest = 0
         self._buckets = buckets
-        self._stamps: dict[bytes, int] = {}
+        self._timestamps: dict[bytes, int] = {}
         for name in buckets.by_name:
             self.update(name)
 
@@ -32,12 +32,12 @@ class BucketModes:
         """Read a bucket's properties again. Returns True if its mode may have changed."""
         bucket = self._buckets.get(name)
         mode = mode_of(bucket)
-        if mode == self.by_name.get(name) and (mode is None or bucket.stamp == self._stamps[name]):
+        if mode == self.by_name.get(name) and (mode is None or bucket.stamp == self._timestamps[name]):
             return False
         self.digest ^= self._digest_of(name)
         self.by_name = {other: known for other, known in self.by_name.items() if other != name}
         if mode is not None:
-            self.by_name[name], self._stamps[name] = mode, bucket.stamp
+            self.by_name[name], self._timestamps[name] = mode, bucket.stamp
         self.digest ^= self._digest_of(name)
         return True
 
@@ -47,5 +47,5 @@ class BucketModes:
         # Version 0.4.0 must compute the same digest, and knows only these two modes. The bucket's timestamp
         # covers any other difference.
         mode = "one" if self.by_name[name].updates == "one" else "anywhere"
-        packed = msgspec.msgpack.encode((name, mode, self._stamps[name]))
+        packed = msgspec.msgpack.encode((name, mode, self._timestamps[name]))
         return int.from_bytes(digest.digest(packed)[:7], "big")

@@ -169,7 +169,7 @@ def hidden_siblings_stay_hidden(oracle: Oracle) -> list[Violation]:
         living = [
             value for value in stored.values if not (value.tombstone or 0 <= value.expires_at_ms <= at_ms)
         ]
-        newest = max((stamp for _, stamp in stored.entries), default=0)
+        newest = max((timestamp for _, timestamp in stored.entries), default=0)
         if living and all(value.dot[1] != newest for value in stored.values):
             text = f"{where} holds living values, and not the newest event that it knows of"
             violations.append(Violation("T6", text, (), stored.key))

@@ -92,7 +92,8 @@ def _has_write(
         return False
     entries = dict(stored.entries)
     if any(
-        entries.get(actor, 0) >= stamp for actor, stamp in key_history.dots[key_history.bit[write.number]]
+        entries.get(actor, 0) >= timestamp
+        for actor, timestamp in key_history.dots[key_history.bit[write.number]]
     ):
         return True
     shown = key_history.explained(key_history.mask_of(stored), recovery.at_ms)

@@ -288,10 +288,10 @@ class KeyHistory:
             dots = self.dots[other]
             if not dots:
                 perhaps |= 1 << other
-            elif all(held.get(actor, 0) >= stamp for actor, stamp in dots):
+            elif all(held.get(actor, 0) >= timestamp for actor, timestamp in dots):
                 certain |= 1 << other
             elif (self.rewritten or len(dots) > self.writes[other].attempts) and any(
-                held.get(actor, 0) >= stamp for actor, stamp in dots
+                held.get(actor, 0) >= timestamp for actor, timestamp in dots
             ):
                 # The value has a second dot, from an EXPIRE or after a disk failure.
                 perhaps |= 1 << other

@@ -96,12 +96,14 @@ class Oracle:
         the highest flush timestamp of any node gives the second time.
         """
         end_ms, end = until(flush), self.history.end
-        stamp_skew_ms = 0 if self.all_connected(flush.start_ms, end_ms) else self.stamp_skew_ms
-        hidden_ms = FOREVER if end is None or end.flushed_ms == NEVER else end.flushed_ms + self.stamp_skew_ms
-        return flush.start_ms - stamp_skew_ms, min(end_ms + stamp_skew_ms, hidden_ms)
+        timestamp_skew_ms = 0 if self.all_connected(flush.start_ms, end_ms) else self.timestamp_skew_ms
+        hidden_ms = (
+            FOREVER if end is None or end.flushed_ms == NEVER else end.flushed_ms + self.timestamp_skew_ms
+        )
+        return flush.start_ms - timestamp_skew_ms, min(end_ms + timestamp_skew_ms, hidden_ms)
 
     @property
-    def stamp_skew_ms(self) -> float:
+    def timestamp_skew_ms(self) -> float:
         """The largest difference between simultaneous timestamps of two disconnected nodes."""
         return TICK_MS + 2 * self.setup.skew_ms
 

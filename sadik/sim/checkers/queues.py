@@ -92,7 +92,7 @@ def jobs_are_in_the_order_of_time(oracle: Oracle) -> list[Violation]:
         def is_older(job: bytes, other: bytes, pushes: dict[bytes, QueueRequest] = queue.pushes) -> bool:
             if not {job, other} <= pushes.keys():
                 return False
-            return until(pushes[job]) + oracle.stamp_skew_ms < pushes[other].start_ms
+            return until(pushes[job]) + oracle.timestamp_skew_ms < pushes[other].start_ms
 
         for read in queue.looks:
             for first, second in combinations(read.jobs, 2):

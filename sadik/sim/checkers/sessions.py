@@ -106,7 +106,7 @@ def _covered_by_context(key_history: KeyHistory, mask: int, write: Operation) ->
         if key_history.writes[index].attempts == 1:
             # A write that was sent once has one dot. Further dots come from EXPIRE.
             dots = dots[:1]
-        if dots and all(held.get(actor, 0) >= stamp for actor, stamp in dots):
+        if dots and all(held.get(actor, 0) >= timestamp for actor, timestamp in dots):
             covered |= 1 << index
     return covered
 

@@ -45,7 +45,7 @@ class _ElementHistory:
         cancelling = [
             reset
             for reset in self.resets
-            if until(add) + oracle.stamp_skew_ms < reset.start_ms and reset.found
+            if until(add) + oracle.timestamp_skew_ms < reset.start_ms and reset.found
         ]
         for remove in self.removes:
             if until(add) < remove.start_ms and oracle.all_connected(add.start_ms, remove.end_ms):
@@ -111,7 +111,7 @@ def removes_cancel_observed_adds(oracle: Oracle) -> list[Violation]:
             wrong = f"shows {name.decode()}, which is gone"
         else:
             writers = [add for add in element.adds if add.value == shown]
-            last_ms = max((until(writer) for writer in writers), default=-1) + oracle.stamp_skew_ms
+            last_ms = max((until(writer) for writer in writers), default=-1) + oracle.timestamp_skew_ms
             newer = [add for add in visible if last_ms < add.start_ms]
             if newer:
                 wrong = f"shows {name.decode()} with {shown.decode()}, older than {_describe(newer[-1])}"

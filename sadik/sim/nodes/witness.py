@@ -92,7 +92,7 @@ class Witness:
         self.copies: dict[bytes, list[StoredVersions]] = {}
         self._now_ms = now_ms
         # The newest timestamp by actor and key. Those of different keys are not always stored in order.
-        self._newest_stamps: dict[tuple[int, bytes], int] = {}
+        self._newest_timestamps: dict[tuple[int, bytes], int] = {}
 
     def look(
         self,
@@ -110,7 +110,7 @@ class Witness:
             held: Gives the node's previous version set of the key; None if unknown.
             asked: Whether the node may have fetched the key from other replicas.
         """
-        newest = self._newest_stamps.get((actor, key), 0)
+        newest = self._newest_timestamps.get((actor, key), 0)
         if dict(versions.context(encoded)).get(actor, 0) <= newest:
             # The usual case: other nodes wrote all that is new in this set.
             return
@@ -118,7 +118,7 @@ class Witness:
         mints = [value for value in values if value.actor == actor and value.stamp > newest]
         if not mints:
             return
-        self._newest_stamps[actor, key] = max(value.stamp for value in mints)
+        self._newest_timestamps[actor, key] = max(value.stamp for value in mints)
         known = self._replaced_versions(entries, mints, held, asked)
         for value in mints:
             minted = MintedDot(
@@ -129,8 +129,8 @@ class Witness:
                 bytes(value.payload),
                 bool(value.flags & versions.TOMBSTONE),
                 tuple(
-                    (writer, min(stamp, value.stamp - 1) if writer == actor else stamp)
-                    for writer, stamp in known
+                    (writer, min(timestamp, value.stamp - 1) if writer == actor else timestamp)
+                    for writer, timestamp in known
                 ),
                 len(values) - 1,
             )
@@ -176,7 +176,7 @@ class Witness:
                 if copy.seen is None:
                     copy.seen = dict(versions.context(copy.encoded))
                 seen = copy.seen
-                if any(seen.get(actor, 0) >= stamp for actor, stamp in dots):
+                if any(seen.get(actor, 0) >= timestamp for actor, timestamp in dots):
                     found[copy.node] = None
         return list(own), [node for node in hinting if node not in own]
 
@@ -202,7 +202,9 @@ class Witness:
         if asked or not base:
             # Other replicas may have supplied versions. So trust the clock, except for the node's own actor.
             own, here = {value.actor for value in mints}, dict(versions.decode(base)[0]) if base else {}
-            return [(writer, here.get(writer, 0) if writer in own else stamp) for writer, stamp in entries]
+            return [
+                (writer, here.get(writer, 0) if writer in own else timestamp) for writer, timestamp in entries
+            ]
         known: dict[int, int] = {}
         for value in versions.decode(base)[1]:
             known[value.actor] = max(known.get(value.actor, 0), value.stamp)
@@ -215,7 +217,7 @@ class Witness:
         That holds on a full disk, and if the engine had already failed (``in_vain``). After other errors the
         write may appear at the next start.
         """
-        count, newest = len(self.minted), dict(self._newest_stamps)
+        count, newest = len(self.minted), dict(self._newest_timestamps)
         try:
             yield
         except StorageError as error:
@@ -225,7 +227,7 @@ class Witness:
                 if not minted.tombstone:
                     self.by_value[minted.value].remove(minted)
             del self.minted[count:]
-            self._newest_stamps = newest
+            self._newest_timestamps = newest
             raise
 
 

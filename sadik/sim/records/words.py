@@ -85,7 +85,7 @@ class DisplayNames:
         self.hasher: Hasher | None = None
         self._actors: dict[int, str] = {}
         self._lives: Counter[str] = Counter()
-        self._stamps: dict[tuple[int, bytes], list[int]] = {}
+        self._timestamps: dict[tuple[int, bytes], list[int]] = {}
         self._keys: dict[bytes, bytes] = {}
 
     def node(self, node: str) -> str:
@@ -131,15 +131,15 @@ class DisplayNames:
             shown.append((self._format_dot(key, value.actor, value.stamp), word + dot))
         return f"{self.clock(key, entries)} {' | '.join(word for _, word in sorted(shown))}".rstrip()
 
-    def mint(self, key: bytes, actor: int, stamp: int) -> None:
+    def mint(self, key: bytes, actor: int, timestamp: int) -> None:
         """Remember a dot, so that it gets a number among its actor's writes of the key."""
-        stamps = self._stamps.setdefault((actor, key), [])
-        index = bisect_left(stamps, stamp)
-        if index == len(stamps) or stamps[index] != stamp:
-            insort(stamps, stamp)
+        stamps = self._timestamps.setdefault((actor, key), [])
+        index = bisect_left(stamps, timestamp)
+        if index == len(stamps) or stamps[index] != timestamp:
+            insort(stamps, timestamp)
 
-    def _format_dot(self, key: bytes, actor: int, stamp: int) -> str:
-        number = bisect_right(self._stamps.get((actor, key), ()), stamp)
+    def _format_dot(self, key: bytes, actor: int, timestamp: int) -> str:
+        number = bisect_right(self._timestamps.get((actor, key), ()), timestamp)
         return f"{self._actors.get(actor, '?')}:{number}"
 
 

@@ -76,11 +76,11 @@ def test_resp_shows_the_same():
             owner = found["exact"]["owner"].encode()
             ballot = {b"number": found["exact"]["ballot"]["number"], b"node": owner}
             assert reply[b"exact"] == {b"owner": owner, b"ballot": ballot, b"voters": [[b"n1", b"n2", b"n3"]]}
-            stamp = int(found["replicas"][0]["exact"]["position"]["stamp"], 16)
+            timestamp = int(found["replicas"][0]["exact"]["position"]["stamp"], 16)
             assert reply[b"replicas"][0][b"exact"] == {
                 b"role": b"owner",
                 b"promised": ballot,
-                b"position": {b"ballot": ballot, b"stamp": stamp},
+                b"position": {b"ballot": ballot, b"stamp": timestamp},
                 b"condition": b"sound",
                 b"is_voter": 1,
             }

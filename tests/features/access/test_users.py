@@ -141,8 +141,8 @@ def two_tables_with(account: Account) -> tuple[UserRegistry, UserRegistry]:
     return first, second
 
 
-def change(table: UserRegistry, stamp: int, **fields: object) -> None:
-    table.change(table.account("ann"), stamp, fields)
+def change(table: UserRegistry, timestamp: int, **fields: object) -> None:
+    table.change(table.account("ann"), timestamp, fields)
 
 
 def exchange(first: UserRegistry, second: UserRegistry) -> Account | None:

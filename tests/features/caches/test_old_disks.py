@@ -95,7 +95,7 @@ def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_ba
 
 
 @pytest.mark.parametrize(
-    ("nodes", "stamp", "reports", "drops"),
+    ("nodes", "timestamp", "reports", "drops"),
     [
         (3, 1, [("n2",)], True),
         (3, 1, [None], True),
@@ -106,7 +106,7 @@ def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_ba
         (5, 1, [("n2",), ("n3", "n4")], True),
     ],
 )
-def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(nodes, stamp, reports, drops):
+def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(nodes, timestamp, reports, drops):
     async def story():
         async with cache_on(nodes) as cache:
             one = cache.one
@@ -116,7 +116,7 @@ def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(node
             node.evictor.exclusions.drop_copies = dropped.extend
             for complete in reports * 2:
                 one.node("n2").evictor._replicas.tell(
-                    "n1", Past(node.buckets.export([]), stamp, None, complete)
+                    "n1", Past(node.buckets.export([]), timestamp, None, complete)
                 )
             await one.pass_s(0.01)
             assert dropped == [BUCKET] * drops

@@ -31,7 +31,7 @@ async def by_hand():
 
 async def bury(cache, *, forgets=True):
     one, node = cache.one, cache.one.node("n1")
-    dead = tombstone_of(one.holds("n1", b"k"), node.store.stamp_above(0), 0, 0)
+    dead = tombstone_of(one.holds("n1", b"k"), node.store.timestamp_above(0), 0, 0)
     await node.evictor._replicas.bury(
         node.buckets.get(BUCKET), [(one.digest(b"k"), NAME, dead)], forgets=forgets
     )
@@ -134,8 +134,8 @@ def test_the_settled_timestamp_only_rises_and_survives_a_power_cut():
     async def story():
         async with by_hand() as (cache, replicas):
             mark = cache.one.node("n1").members.view.layout.mark
-            for stamp in (5, 4):
-                await replicas._endpoint.call("n2", EvictRequest(Settle(mark, stamp)))
+            for timestamp in (5, 4):
+                await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp)))
             cache.one.crash("n2").power_cut(random.Random(1), "none")
             assert (await cache.one.restart("n2")).store.backdating.evicted == 5
 
@@ -146,15 +146,15 @@ def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_tim
     async def story():
         async with by_hand() as (cache, replicas):
             store, mark = cache.one.node("n2").store, cache.one.node("n1").members.view.layout.mark
-            stamp = store.hybrid.wall() + stamp_at(300)
-            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, stamp)))
+            timestamp = store.hybrid.wall() + stamp_at(300)
+            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp)))
             assert store.backdating.evicted == 0
-            assert store.stamp_above(0) > stamp
-            replicas.tell("n2", Forget([], stamp))
+            assert store.timestamp_above(0) > timestamp
+            replicas.tell("n2", Forget([], timestamp))
             await cache.one.pass_s(0.01)
-            assert store.backdating.evicted == stamp
-            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, stamp + stamp_at(60_000))))
-            assert store.stamp_above(0) < stamp + stamp_at(1000)
+            assert store.backdating.evicted == timestamp
+            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp + stamp_at(60_000))))
+            assert store.timestamp_above(0) < timestamp + stamp_at(1000)
 
     run(story())
 

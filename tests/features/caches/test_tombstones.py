@@ -124,6 +124,6 @@ def test_the_purge_timestamp_stays_strictly_above_each_purged_tombstone():
     cache = LocalCache()
     cache.put("k")
     ((_, _, dead),) = bury(cache)
-    stamp = cache.tombstones.forgotten[cache.bucket.name] = versions.stamp_max(dead)
+    timestamp = cache.tombstones.forgotten[cache.bucket.name] = versions.stamp_max(dead)
     cache.tombstones.forget("n1", 1)
-    assert cache.tombstones.forgotten[cache.bucket.name] > stamp
+    assert cache.tombstones.forgotten[cache.bucket.name] > timestamp

@@ -293,8 +293,8 @@ class Node:
     def send_round(self, changes, voters=None):
         term, state = self.role, self.state
         if changes or voters:
-            ballot, stamp, before = state.position
-            state.position = Position(ballot, stamp + 1, voters or before)
+            ballot, timestamp, before = state.position
+            state.position = Position(ballot, timestamp + 1, voters or before)
         if changes:
             self.store(changes)
             state.changed = state.position.stamp

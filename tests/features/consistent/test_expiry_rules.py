@@ -18,10 +18,10 @@ class Term(DotSource):
         super().__init__(7, 0)
         self.hard_state, self.entries = Replica(), []
 
-    def stamp_above(self, stamp):
-        return stamp + 1
+    def timestamp_above(self, timestamp):
+        return timestamp + 1
 
-    def write(self, batch, packet, removed, stamp=0):
+    def write(self, batch, packet, removed, timestamp=0):
         count = packets.decode_sets([packet])[0].count if packet else 0
         assert all(batch.set(index) and versions.is_dead(batch.set(index)) for index in range(count))
         self.entries.append((count, len(removed)))

@@ -124,7 +124,9 @@ def test_a_new_bucket_has_lost_nothing_if_its_first_elections_fail():
         async with cluster(3, engine="log") as one:
             one.delay = lambda: 0.02
             node = one.node("n1")
-            node.buckets.set_properties(BUCKET, BucketProperties(consistent=True), node.store.stamp_above(0))
+            node.buckets.set_properties(
+                BUCKET, BucketProperties(consistent=True), node.store.timestamp_above(0)
+            )
             hard_state = bucket_at(one, "n1").hard_state
             await one.wait_until(lambda: any(ballot.number for ballot in hard_state.promised))
             await one.pass_s(0.03)

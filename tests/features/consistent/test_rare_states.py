@@ -34,10 +34,10 @@ def test_an_owner_that_is_cut_off_answers_no_read():
 def test_old_and_new_voters_decide_together_in_between(monkeypatch):
     append, changes = HardState.append, []
 
-    def noted(self, stand, stamp, batch, removed, voters):
+    def noted(self, stand, timestamp, batch, removed, voters):
         if voters is not None:
             changes.append((stand.voters, voters))
-        append(self, stand, stamp, batch, removed, voters)
+        append(self, stand, timestamp, batch, removed, voters)
 
     async def story():
         async with exact_cluster(5, spares=2) as one:

@@ -79,7 +79,9 @@ def test_a_new_exact_bucket_names_the_member_that_it_waits_for():
         async with cluster(4, spares=1, engine="log") as one:
             one.crash("n4")
             node = one.node("n1")
-            node.buckets.set_properties(BUCKET, BucketProperties(consistent=True), node.store.stamp_above(0))
+            node.buckets.set_properties(
+                BUCKET, BucketProperties(consistent=True), node.store.timestamp_above(0)
+            )
             await one.pass_s(0.5)
             for words in ("SET k v", "RPUSH l v"):
                 assert b"no owner now, and n4 cannot be reached" in await call(one, "n2", *words.split())

@@ -30,22 +30,22 @@ def voters(*sets):
     return tuple(tuple(Voter(node, 1) for node in one) for one in sets)
 
 
-def copy(stamp, sets=("abc",), *, ballot=FIRST, condition=SOUND, life=1):
-    return Copy(life, NO_BALLOT, Position(ballot, stamp, voters(*sets)), condition, 0, "")
+def copy(timestamp, sets=("abc",), *, ballot=FIRST, condition=SOUND, life=1):
+    return Copy(life, NO_BALLOT, Position(ballot, timestamp, voters(*sets)), condition, 0, "")
 
 
 @pytest.mark.parametrize("nodes", ["a", "ab", "abc", "abcd"])
 def test_a_source_has_every_write_that_a_majority_had(nodes):
     """A replica that has lost its disk is at the start again, with another life."""
-    states = [(stamp, fate) for stamp in (1, 2, 3) for fate in (SOUND, MIXED, "wiped")]
+    states = [(timestamp, fate) for timestamp in (1, 2, 3) for fate in (SOUND, MIXED, "wiped")]
     found = 0
     for had in product(states, repeat=len(nodes)):
-        confirmed = sorted(stamp for stamp, _ in had)[(len(nodes) - 1) // 2]
+        confirmed = sorted(timestamp for timestamp, _ in had)[(len(nodes) - 1) // 2]
         copies = {
             node: Copy(2, NO_BALLOT, NOWHERE, INCOMPLETE, 0, "")
             if fate == "wiped"
-            else copy(stamp, [nodes], condition=fate)
-            for node, (stamp, fate) in zip(nodes, had, strict=True)
+            else copy(timestamp, [nodes], condition=fate)
+            for node, (timestamp, fate) in zip(nodes, had, strict=True)
         }
         for count in range(1, len(nodes) + 1):
             for answered in combinations(nodes, count):

@@ -53,10 +53,10 @@ class Replica:
             BUCKET, Conversion(STAMP, phase, 0, "n", False, msgspec.json.encode(target), 1)
         )
 
-    def ask(self, order, stamp=STAMP):
+    def ask(self, order, timestamp=STAMP):
         if isinstance(order, Action):
             order = Step(order, self.view.layout.mark, stamp=77)
-        return self.participant.endpoint.call(self.node, ConvertRequest(BUCKET, stamp, order))
+        return self.participant.endpoint.call(self.node, ConvertRequest(BUCKET, timestamp, order))
 
     def write(self, keys, value=b"v"):
         for key in keys:
@@ -107,8 +107,8 @@ class Replica:
     async def rest_before_reply(self):
         self.events.append("rest before reply")
 
-    def prepare(self, target, *, incarnation, stamp):
-        self.events.append(("exact", incarnation, stamp))
+    def prepare(self, target, *, incarnation, timestamp):
+        self.events.append(("exact", incarnation, timestamp))
 
     async def wait_until_current(self, name, partitions):
         return self.is_current

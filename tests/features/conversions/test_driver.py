@@ -200,7 +200,9 @@ async def test_a_rival_conversion_is_left_alone(event, skipped):
 async def test_a_flush_at_another_member_restarts_the_copy_up_to_four_times(flushes):
     members = Members()
     members.hooks["COPY"] = [fail] * flushes
-    members.hooks["over"] = [partial(members.buckets.truncate, BUCKET, 1 + stamp) for stamp in range(flushes)]
+    members.hooks["over"] = [
+        partial(members.buckets.truncate, BUCKET, 1 + timestamp) for timestamp in range(flushes)
+    ]
     with nullcontext() if flushes == 4 else pytest.raises(Unavailable, match="flushed during each attempt"):
         await members.convert()
     assert members.events.count("STAGE") == 5

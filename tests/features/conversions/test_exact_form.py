@@ -13,12 +13,12 @@ from sadik.node.data import pages
 KEY, NOW_MS = digest.address_name(b"0", b"k"), 1000
 
 
-def value(stamp, payload=b"", *, flags=0, kind=0, expires_at_ms=-1, metadata=b""):
-    return versions.Value(100 + 2 * stamp, stamp, flags, kind, expires_at_ms, metadata, payload)
+def value(timestamp, payload=b"", *, flags=0, kind=0, expires_at_ms=-1, metadata=b""):
+    return versions.Value(100 + 2 * timestamp, timestamp, flags, kind, expires_at_ms, metadata, payload)
 
 
-def sketch(stamp, *items):
-    return value(stamp, hyperloglog.union([], items)[0])
+def sketch(timestamp, *items):
+    return value(timestamp, hyperloglog.union([], items)[0])
 
 
 def item_of(values, name=KEY):

@@ -177,8 +177,10 @@ def test_keys_that_an_earlier_version_has_left_in_a_spare_bucket_come_back():
                 nodes.node("n1"),
                 msgspec.json.encode(BucketProperties(together=True, partition=3)),
             )
-            stamp = driver.store.stamp_above(0)
-            driver.buckets.convert(BUCKET, Conversion(stamp, ConversionPhase.FILLING, 0, "n1", True, target))
+            timestamp = driver.store.timestamp_above(0)
+            driver.buckets.convert(
+                BUCKET, Conversion(timestamp, ConversionPhase.FILLING, 0, "n1", True, target)
+            )
             await nodes.wait_until(lambda: driver.buckets.get(spare).is_removed)
             assert driver.buckets.properties(BUCKET).together
             assert await contents(nodes.caller("n2")) == before

@@ -25,8 +25,8 @@ def nodes(count=2):
     return [BucketRegistry(MemoryEngine()) for _ in range(count)]
 
 
-def change(node, stamp, facts=None, **values):
-    node.set_properties(NAME, replace(node.properties(NAME), **values), stamp, [*values], **facts or {})
+def change(node, timestamp, facts=None, **values):
+    node.set_properties(NAME, replace(node.properties(NAME), **values), timestamp, [*values], **facts or {})
 
 
 def exchange(*registries):
@@ -224,9 +224,9 @@ def test_the_greatest_timestamp_can_be_merged():
 @pytest.mark.parametrize("seed", range(30))
 def test_each_property_ends_with_its_latest_change(seed):
     rng, registries, latest = random.Random(seed), nodes(4), {}
-    for stamp in range(100, 4000, 100):
+    for timestamp in range(100, 4000, 100):
         name, value = rng.choice(("ttl_ms", "r", "pw")), rng.choice((None, 1, 2, 3))
-        change(rng.choice(registries), stamp, **{name: value})
+        change(rng.choice(registries), timestamp, **{name: value})
         latest[name] = value
         rng.choice(registries).merge(rng.choice(registries).export())
     assert exchange(*registries) == BucketProperties(**latest)

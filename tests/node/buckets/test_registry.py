@@ -34,9 +34,9 @@ def log_engine() -> Engine:
 ENGINES = pytest.mark.parametrize("open_engine", [MemoryEngine, log_engine], ids=["memory", "log"])
 
 
-def put(engine: Engine, key: bytes, *, space: int, stamp: int, bucket: bytes = b"0") -> None:
+def put(engine: Engine, key: bytes, *, space: int, timestamp: int, bucket: bytes = b"0") -> None:
     name = digest.address_name(bucket, key)
-    stored = versions.event(b"", None, 7, stamp, payload=key)
+    stored = versions.event(b"", None, 7, timestamp, payload=key)
     engine.put(digest.digest(name), name, stored, space)
 
 
@@ -47,12 +47,12 @@ def test_lost_truncation_is_done_again(open_engine: Callable[[], Engine]) -> Non
     engine = open_engine()
     first = BucketRegistry(engine)
     assert (first.for_write(b"0").space, first.for_write(b"1").space) == (1, 2)
-    put(engine, b"before", space=1, stamp=10)
-    put(engine, b"other", space=2, stamp=11, bucket=b"1")
+    put(engine, b"before", space=1, timestamp=10)
+    put(engine, b"other", space=2, timestamp=11, bucket=b"1")
     # FLUSHDB at stamp 20 took space 3, another one at 30 space 4; both records are lost.
-    put(engine, b"between", space=3, stamp=21)
-    put(engine, b"late", space=4, stamp=32)
-    put(engine, b"after", space=4, stamp=31)
+    put(engine, b"between", space=3, timestamp=21)
+    put(engine, b"late", space=4, timestamp=32)
+    put(engine, b"after", space=4, timestamp=31)
     assert engine.spaces() == [1, 2, 3, 4]
     again = BucketRegistry(engine)
     bucket = again.get(b"0")
@@ -69,7 +69,7 @@ def test_lost_truncation_is_done_again(open_engine: Callable[[], Engine]) -> Non
 def test_lost_first_write_of_a_bucket_gives_it_its_space_back(open_engine: Callable[[], Engine]) -> None:
     """A bucket whose record is gone and whose data is not would be in no listing."""
     engine = open_engine()
-    put(engine, b"k", space=1, stamp=10)
+    put(engine, b"k", space=1, timestamp=10)
     registry = BucketRegistry(engine)
     assert registry.names() == [b"0"]
     assert registry.get(b"0").space == 1
@@ -83,7 +83,7 @@ def test_lost_writes_of_a_bucket_are_no_truncation_for_others(open_engine: Calla
     which other nodes had acknowledged, and left a later one. The node took the latter for the first write
     after a FLUSHDB, and hid what was older, at all nodes by gossip."""
     engine = open_engine()
-    put(engine, b"late", space=1, stamp=20)
+    put(engine, b"late", space=1, timestamp=20)
     elsewhere = registry(("write", b"0", 0))
     elsewhere.merge(BucketRegistry(engine).export())
     assert elsewhere.get(b"0").floor == 0
@@ -96,9 +96,9 @@ def test_spaces_retired_in_order_stay_garbage(open_engine: Callable[[], Engine])
     first = BucketRegistry(engine)
     first.for_write(b"1")
     first.for_write(b"0")
-    put(engine, b"k", space=2, stamp=10)
+    put(engine, b"k", space=2, timestamp=10)
     first.truncate(b"0", 20)
-    put(engine, b"n", space=3, stamp=21)
+    put(engine, b"n", space=3, timestamp=21)
     again = BucketRegistry(engine)
     assert (again.get(b"0").space, again.get(b"0").floor) == (3, 20)
     assert engine.count(2) == 0
@@ -112,7 +112,7 @@ def test_without_room_nothing_is_dropped(caplog: pytest.LogCaptureFixture) -> No
             raise StorageFull("no room")
 
     engine = Full()
-    put(engine, b"k", space=1, stamp=10)
+    put(engine, b"k", space=1, timestamp=10)
     with caplog.at_level(logging.WARNING):
         registry = BucketRegistry(engine)
     assert "no room" in caplog.text
@@ -132,7 +132,7 @@ def registry(*acts: tuple[str, bytes, int]) -> BucketRegistry:
         elif act == "flush":
             made.truncate(name, number)
         else:
-            made.set_properties(name, BucketProperties(n=1 + number % 16), stamp=number)
+            made.set_properties(name, BucketProperties(n=1 + number % 16), timestamp=number)
     return made
 
 
@@ -164,10 +164,10 @@ def test_merge_is_a_join(one: list, other: list, third: list) -> None:
 def test_the_properties_set_last_win_everywhere() -> None:
     """Whoever sets them counts above all it has seen, whatever its own clock says."""
     one, other = registry(), registry()
-    one.set_properties(b"x", BucketProperties(n=2), stamp=100)
+    one.set_properties(b"x", BucketProperties(n=2), timestamp=100)
     other.merge(one.export())
     assert other.get(b"x").properties.n == 2
-    other.set_properties(b"x", BucketProperties(n=5), stamp=7)
+    other.set_properties(b"x", BucketProperties(n=5), timestamp=7)
     one.merge(other.export())
     assert one.get(b"x").properties.n == 5
     assert one.digest() == other.digest()
@@ -190,7 +190,7 @@ def test_a_greater_floor_from_elsewhere_truncates() -> None:
     engine = MemoryEngine()
     here = BucketRegistry(engine)
     space = here.for_write(b"0").space
-    put(engine, b"k", space=space, stamp=10)
+    put(engine, b"k", space=space, timestamp=10)
     here.newest = lambda: 20
     assert here.merge(registry(("flush", b"0", 20)).export())
     assert here.get(b"0").floor == 20
@@ -205,8 +205,8 @@ def test_a_floor_that_comes_late_takes_nothing_newer_with_it(known: bool) -> Non
     engine = MemoryEngine()
     here = BucketRegistry(engine)
     space = here.for_write(b"0").space
-    put(engine, b"old", space=space, stamp=10)
-    put(engine, b"new", space=space, stamp=30)
+    put(engine, b"old", space=space, timestamp=10)
+    put(engine, b"new", space=space, timestamp=30)
     if known:
         here.newest = lambda: 30
     assert here.merge(registry(("flush", b"0", 20)).export())
@@ -323,9 +323,9 @@ def test_a_start_after_a_truncation_looks_at_one_record_of_what_it_hid(
     for bucket in (b"0", b"1", b"2"):
         space = first.for_write(bucket).space
         for number in range(600):
-            put(engine, b"%d" % number, space=space, stamp=10, bucket=bucket)
+            put(engine, b"%d" % number, space=space, timestamp=10, bucket=bucket)
     engine.system_put(b"bucket:1", engine_value(engine, b"bucket:1").replace(b'"space":2', b'"space":4'))
-    put(engine, b"after", space=4, stamp=20, bucket=b"1")
+    put(engine, b"after", space=4, timestamp=20, bucket=b"1")
     looked_at = []
 
     def scan(*arguments: Any) -> list[Entry]:

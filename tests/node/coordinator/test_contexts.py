@@ -38,7 +38,7 @@ def test_unknown_versions_may_be_those_of_an_absent_member(consistent, absent, a
     node = Scripted(consistent=consistent)
     put(node.store, b"k", b"v")
     contexts, record = contexts_of(node, absent), record_of(node.store, b"k")
-    seen = [(actor, stamp + ahead) for actor, stamp in record.context()]
+    seen = [(actor, timestamp + ahead) for actor, timestamp in record.context()]
     assert list(contexts.decode(contexts.encode(record, seen), record)) == (
         marked_foreign(seen) if is_marked else seen
     )

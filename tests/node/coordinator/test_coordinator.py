@@ -111,8 +111,10 @@ def test_a_set_that_is_known_counts_as_durable_only_once_it_is() -> None:
             assert (await one.set("n1", b"k", b"v")).ok
             await one.pass_s(0.2)
             stored = one.holds("n1", b"k")
-            actor, stamp = versions.decode(stored)[0][0]
-            newer = versions.event(stored, [(actor, stamp)], actor, stamp + 1, 0, 0, -1, b"", b"newer")
+            actor, timestamp = versions.decode(stored)[0][0]
+            newer = versions.event(
+                stored, [(actor, timestamp)], actor, timestamp + 1, 0, 0, -1, b"", b"newer"
+            )
             item = (one.digest(b"k"), b"\x010\x00\x01k", newer)
             two = one.node("n2")
             one.lives["n2"].worker.delay_s = 0.5

@@ -24,8 +24,8 @@ def test_a_read_does_not_see_the_write_behind_it_when_the_node_has_a_new_actor()
             await one.pass_s(0.1)
             # The others have a sibling that n1 has missed.
             stored = one.holds("n1", b"k")
-            ((actor, stamp),) = versions.decode(stored)[0]
-            newer = versions.event(stored, [(actor, stamp)], 7, stamp + 1, 0, 0, -1, b"", b"newer")
+            ((actor, timestamp),) = versions.decode(stored)[0]
+            newer = versions.event(stored, [(actor, timestamp)], 7, timestamp + 1, 0, 0, -1, b"", b"newer")
             one.put("n2", b"k", newer)
             one.put("n3", b"k", newer)
             request = one.submit("n1", [(GET, b"k", b""), (SET_KIND, b"k", b"future")])

@@ -133,8 +133,8 @@ def test_a_read_is_stale_only_if_it_has_missed_a_write_of_an_earlier_millisecond
 ) -> None:
     async def story() -> None:
         async with cluster(3) as one:
-            stamp = (one.lives["n1"].clock.wall_ms() << 16) - earlier
-            one.put("n2", b"k", versions.event(b"", (), 7, stamp, payload=b"v"))
+            timestamp = (one.lives["n1"].clock.wall_ms() << 16) - earlier
+            one.put("n2", b"k", versions.event(b"", (), 7, timestamp, payload=b"v"))
             assert (await one.get("n1", b"k", r=1)).value is None
             await one.pass_s(0.01)
             assert one.node("n1").instruments.stale_reads.value == stale

@@ -71,7 +71,7 @@ def test_a_comparison_reads_on_while_its_answer_is_within_the_read_limit():
 
 def test_the_clock_follows_a_stamp_at_the_limit():
     side = Side()
-    limit = side.store.stamp_limit()
+    limit = side.store.timestamp_limit()
     side.put(1, one(1, limit - STAMP))
     assert side.store.hybrid.last == limit
 

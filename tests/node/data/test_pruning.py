@@ -16,7 +16,7 @@ from sadik.kernels import typed, versions
 from sadik.kernels.reference import typed as reference_typed
 from sadik.node.data.pruning import expired_head, prune_key
 from sadik.node.data.records import DotSource, Record, RecordOwner
-from tests.kernels.typed_cases import NOW, stamp, typed_sets
+from tests.kernels.typed_cases import NOW, timestamp, typed_sets
 
 DAY = 86_400_000
 
@@ -75,7 +75,7 @@ def test_the_expiry_of_an_older_head_stays_beside_a_concurrent_creation(later: i
     assert not versions.decode(reduced(left, horizon=NOW << 16))[1]
 
 
-@given(typed_sets(), st.integers(-4, 4).map(stamp))
+@given(typed_sets(), st.integers(-4, 4).map(timestamp))
 def test_a_reduced_element_reads_as_before(data: bytes, bottom: int) -> None:
     """Elements with a head or an expiry are pruned by ``prune_field``."""
     entries, values = versions.decode(data)
@@ -134,31 +134,31 @@ def test_ended_series_become_one_total_everywhere(seed: int) -> None:
 
 def test_an_expired_counter_stays_expired() -> None:
     """A node was cut off while the counter lived; what it has added comes after collection."""
-    counted = typed.increment(b"", 0, 1, stamp(0), 7)
-    payload = (0).to_bytes(8, "little") + stamp(1).to_bytes(8, "little") + b"\0"
+    counted = typed.increment(b"", 0, 1, timestamp(0), 7)
+    payload = (0).to_bytes(8, "little") + timestamp(1).to_bytes(8, "little") + b"\0"
     (total,) = versions.decode(counted)[1]
-    head = versions.Value(5, stamp(1), 0, typed.HEAD, NOW + 10, b"", payload)
+    head = versions.Value(5, timestamp(1), 0, typed.HEAD, NOW + 10, b"", payload)
     values = sorted([total, head])
     counted = versions.encode([(value.actor, value.stamp) for value in values], values)
-    late = typed.increment(counted, 0, 2, stamp(5), 1)
+    late = typed.increment(counted, 0, 2, timestamp(5), 1)
     left = reduced(counted, NOW + 11)
     assert versions.is_dead(left)
     assert typed.look(versions.merge(left, late), 0, NOW + 11).total is None
     # What is added after that counts.
-    again = typed.increment(left, typed.look(left, 0, NOW + 11).bottom, 2, stamp(12), 1)
+    again = typed.increment(left, typed.look(left, 0, NOW + 11).bottom, 2, timestamp(12), 1)
     assert typed.look(versions.merge(again, late), 0, NOW + 13).total == 1
 
 
 def test_a_delete_is_forgotten_once_it_is_older_than_the_horizon() -> None:
-    counted = typed.increment(b"", 0, 1, stamp(0), 7)
-    deleted = versions.event(counted, None, 1, stamp(5), flags=versions.TOMBSTONE)
+    counted = typed.increment(b"", 0, 1, timestamp(0), 7)
+    deleted = versions.event(counted, None, 1, timestamp(5), flags=versions.TOMBSTONE)
     assert versions.is_dead(deleted)
-    assert versions.decode(reduced(deleted, horizon=stamp(5)))[1]
-    assert not versions.decode(reduced(deleted, horizon=stamp(5) + 1))[1]
-    element = versions.event(b"", None, 1, stamp(5), flags=versions.TOMBSTONE)
-    for horizon, kept in ((stamp(5), 1), (stamp(5) + 1, 0)):
+    assert versions.decode(reduced(deleted, horizon=timestamp(5)))[1]
+    assert not versions.decode(reduced(deleted, horizon=timestamp(5) + 1))[1]
+    element = versions.event(b"", None, 1, timestamp(5), flags=versions.TOMBSTONE)
+    for horizon, kept in ((timestamp(5), 1), (timestamp(5) + 1, 0)):
         ages = {"tombstone_horizon": horizon, "entry_horizon": 0}
-        left = prune_element(element, *versions.decode(element), bottom=stamp(0), **ages)
+        left = prune_element(element, *versions.decode(element), bottom=timestamp(0), **ages)
         assert len(versions.decode(left)[1]) == kept
 
 
@@ -169,7 +169,7 @@ class Moment(DotSource):
         super().__init__(actor, 0)
         self.at = at
 
-    def stamp_above(self, stored: int) -> int:
+    def timestamp_above(self, stored: int) -> int:
         return max(self.at, stored + 1)
 
 
@@ -297,11 +297,11 @@ def test_the_tombstone_of_an_expiry_ends_as_much_beside_a_later_creation(twin, k
         )
         return versions.encode([value[:2]], [value])
 
-    expired, new = head(10, stamp(-1000), NOW - 100), head(11, stamp(-10), expiry_ms)
+    expired, new = head(10, timestamp(-1000), NOW - 100), head(11, timestamp(-10), expiry_ms)
     for old in (expired, reduced(expired)):
         merged = versions.merge(old, new)
         for data in (merged, reduced(merged)):
-            assert twin.look(data, 0, NOW).bottom >= stamp(-100)
+            assert twin.look(data, 0, NOW).bottom >= timestamp(-100)
             assert twin.look(data, 0, NOW).kind == kind
 
 
@@ -311,13 +311,13 @@ def test_the_tombstone_of_an_expiry_ends_as_much_beside_a_later_creation(twin, k
 @pytest.mark.parametrize("had_ttl", [False, True])
 def test_the_tombstone_of_a_counter_gives_way_to_a_concurrent_renewal(twin, is_deleted, base, had_ttl):
     """A delete before the tombstone's head still counts."""
-    first = key_of(b"", 0, stamp(-900))
+    first = key_of(b"", 0, timestamp(-900))
     if base:
         first.put(base)
     first.add(1)
     if had_ttl:
         first.expire(NOW + DAY)
-    early, late = key_of(first.stored, 1, stamp(-800)), key_of(first.stored, 2, stamp(-700))
+    early, late = key_of(first.stored, 1, timestamp(-800)), key_of(first.stored, 2, timestamp(-700))
     if is_deleted:
         early.delete()
         early.add(2)
@@ -337,18 +337,20 @@ def test_concurrent_expiries_read_alike_in_both_kernels_and_after_pruning(kind):
     for _ in range(3000):
         values = []
         for actor in range(10, 10 + rng.randint(2, 4)):
-            created = stamp(rng.randint(-12, 0))
-            payload = typed.head_payload(rng.choice((0, stamp(-13))), created, kind)
+            created = timestamp(rng.randint(-12, 0))
+            payload = typed.head_payload(rng.choice((0, timestamp(-13))), created, kind)
             written = created + rng.choice((0, actor, (2 << 16) + actor))
             expiry = rng.choice((-1, NOW + DAY, *((written >> 16) + ms for ms in (0, 1, 3))))
             values.append(versions.Value(actor, written, 0, typed.HEAD, expiry, b"", payload))
         if rng.random() < 0.5:
             at, dead = rng.randint(-14, -6), rng.choice(((0, 0), (versions.TOMBSTONE, typed.EXPIRED)))
             expiry = rng.choice((-1, NOW + at + 2, NOW + 2))
-            floor = rng.choice((b"", stamp(at - 3).to_bytes(8, "little"))) if dead[0] else b""
-            values.append(versions.Value(20, stamp(at) + 20, *dead, expiry, floor, b"" if dead[0] else b"5"))
+            floor = rng.choice((b"", timestamp(at - 3).to_bytes(8, "little"))) if dead[0] else b""
+            values.append(
+                versions.Value(20, timestamp(at) + 20, *dead, expiry, floor, b"" if dead[0] else b"5")
+            )
         for actor in range(30, 30 if kind else 33):
-            since = stamp(rng.randint(-13, 0)) + actor
+            since = timestamp(rng.randint(-13, 0)) + actor
             payload = since.to_bytes(8, "little") + (1 << actor).to_bytes(16, "little")
             values.append(versions.Value(actor, since, 0, typed.TOTAL, -1, b"", payload))
         data = versions.encode([value[:2] for value in values], values)

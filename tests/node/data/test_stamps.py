@@ -8,10 +8,10 @@ import pytest
 
 from sadik.causality.clock import HybridClock
 from sadik.errors import ClockError
-from sadik.features.keyspace.flushing import highest_stamps
+from sadik.features.keyspace.flushing import highest_timestamps
 from sadik.ids import stamp_at
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.data.stamps import StampBound
+from sadik.node.data.stamps import TimestampBound
 from sadik.node.data.store import Store
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage import LogEngine, MemoryEngine
@@ -42,7 +42,7 @@ def put(store: Store, payload: bytes) -> None:
 
 
 def greatest(store: Store) -> int:
-    return max(highest_stamps(store.engine, store.buckets.get(b"0")), default=0)
+    return max(highest_timestamps(store.engine, store.buckets.get(b"0")), default=0)
 
 
 def value(store: Store) -> bytes:
@@ -59,7 +59,7 @@ def test_a_flush_hides_what_an_earlier_run_wrote_though_the_clock_went_back(
     put(store, b"old")
     engine.close()
     engine, store = run(tmp_path, NOON - back_ms)
-    store.buckets.truncate(b"0", store.stamp_above(greatest(store)))
+    store.buckets.truncate(b"0", store.timestamp_above(greatest(store)))
     assert value(store) == b""
     put(store, b"new")
     assert value(store) == b"new"
@@ -73,7 +73,7 @@ def test_a_flush_that_could_hide_nothing_is_refused(tmp_path: Path) -> None:
     engine.close()
     engine, store = run(tmp_path, NOON - 3_600_000)
     with pytest.raises(ClockError, match="ahead of its wall clock"):
-        store.stamp_above(greatest(store))
+        store.timestamp_above(greatest(store))
     assert store.bound.at_start > store.hybrid.limit()
     assert value(store) == b"old"
     engine.close()
@@ -101,15 +101,15 @@ def test_the_bound_is_written_ahead_and_seldom() -> None:
     engine = MemoryEngine()
     wall = HandClock(NOON)
     hybrid = HybridClock(wall, node="a", clock_offset_max_ms=500)
-    bound = StampBound(engine, hybrid, 500)
+    bound = TimestampBound(engine, hybrid, 500)
     assert bound.at_start == 0
     bounds = set()
     for _ in range(1000):
         wall.now_ms += 1
-        stamp = hybrid.mint()
-        bound.cover(stamp)
-        found = StampBound(engine, hybrid, 500).at_start
-        assert stamp < found < hybrid.limit()
+        timestamp = hybrid.mint()
+        bound.cover(timestamp)
+        found = TimestampBound(engine, hybrid, 500).at_start
+        assert timestamp < found < hybrid.limit()
         bounds.add(found)
     assert len(bounds) == 3
 
@@ -119,7 +119,7 @@ def test_restarts_with_a_flush_each_do_not_run_away_from_the_wall_clock(tmp_path
     for number in range(30):
         engine, store = run(tmp_path, NOON + number)
         put(store, b"%d" % number)
-        stamp = store.stamp_above(greatest(store))
-        store.buckets.truncate(b"0", stamp)
+        timestamp = store.timestamp_above(greatest(store))
+        store.buckets.truncate(b"0", timestamp)
         assert value(store) == b""
         engine.close()

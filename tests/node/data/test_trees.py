@@ -62,12 +62,12 @@ class Store:
         self.buckets.on_resize = self.trees.rebuild
         self.scans = FullScans(self, Mock(is_first_scan=False))
 
-    def write(self, bucket: bytes, key: int, stamp: int, *, seen_only: bool = False) -> None:
+    def write(self, bucket: bytes, key: int, timestamp: int, *, seen_only: bool = False) -> None:
         """Store one value instead of what was there; with ``seen_only`` only the memory of it."""
         name = digest.address_name(bucket, b"%d" % key)
         address = digest.digest(name)
-        values = [] if seen_only else [versions.Value(7, stamp, 0, 0, -1, b"", b"x")]
-        new = versions.encode([(7, stamp)], values)
+        values = [] if seen_only else [versions.Value(7, timestamp, 0, 0, -1, b"", b"x")]
+        new = versions.encode([(7, timestamp)], values)
         before = versions.fingerprint(address, self.engine.get(address) or b"")
         space = self.buckets.for_write(bucket).space
         self.engine.put(address, name, new, space)
@@ -123,15 +123,15 @@ def test_incremental_root_equals_a_rebuilt_one(
     for key in range(30):
         store.write(b"three" if key % 2 else b"two", key, 1)
     store.step()
-    for stamp, (kind, bucket, key) in enumerate(story, start=2):
+    for timestamp, (kind, bucket, key) in enumerate(story, start=2):
         if kind == "write":
-            store.write(bucket, key, stamp, seen_only=stamp % 5 == 0)
+            store.write(bucket, key, timestamp, seen_only=timestamp % 5 == 0)
         elif kind == "remove":
             store.remove(bucket, key)
         elif kind == "step":
             store.step()
         elif kind == "flush":
-            store.buckets.truncate(bucket, stamp)
+            store.buckets.truncate(bucket, timestamp)
         elif kind == "resize":
             store.buckets.set_properties(bucket, BucketProperties(n=key))
         elif kind == "restart":

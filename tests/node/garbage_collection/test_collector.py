@@ -129,7 +129,7 @@ def test_deadlines_of_what_was_flushed_do_not_pile_up(monkeypatch: pytest.Monkey
     store = store_of(wall, horizon=0)
     collector = Collector(store, wall, HORIZON_MS)
     for _ in range(5):
-        store.buckets.truncate(b"0", store.stamp_above(0))
+        store.buckets.truncate(b"0", store.timestamp_above(0))
         for number in range(200):
             put(store, b"%d" % number, b"x", NOON + 1000)
         collect_garbage(collector)
@@ -280,7 +280,7 @@ def test_a_flushed_bucket_is_left_to_compaction_and_new_data_stays() -> None:
     wall = HandClock()
     store = store_of(wall, EVERYTHING)
     put(store, b"old", b"x")
-    store.buckets.truncate(b"0", store.stamp_above(0))
+    store.buckets.truncate(b"0", store.timestamp_above(0))
     put(store, b"new", b"y")
     collect_garbage(Collector(store, wall, HORIZON_MS))
     (record,) = store.records([(store.buckets.get(b"0"), b"new")]).values()
@@ -357,7 +357,7 @@ def test_a_round_counts_the_keys_with_siblings() -> None:
     wall.now_ms = NOON + 1000 + GRACE_MS
     collect_garbage(collector)
     assert (collector.sibling_keys, collector.siblings_max) == (1, 5)
-    store.buckets.truncate(b"0", store.stamp_above(0))
+    store.buckets.truncate(b"0", store.timestamp_above(0))
     collect_garbage(collector)
     collect_garbage(collector)
     assert (collector.sibling_keys, collector.siblings_max) == (0, 0)
@@ -391,7 +391,7 @@ def test_time_in_which_hints_wait_is_none_in_which_replicas_are_compared() -> No
     horizon = Horizon(HORIZON_MS, 60_000)
     assert not horizon.look([True, False], NOON)
     stamps = [look(horizon, minute, waiting=minute < 28) for minute in range(1, 60)]
-    assert next(minute for minute, stamp in enumerate(stamps, 1) if stamp) == 57
+    assert next(minute for minute, timestamp in enumerate(stamps, 1) if timestamp) == 57
 
 
 def test_who_has_slept_has_not_heard_of_what_came_meanwhile() -> None:

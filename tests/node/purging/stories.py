@@ -33,9 +33,9 @@ def collect(one):
 
 async def forget(one, *, repairs=False):
     """Wait for a proof of all that was written, and let all nodes collect."""
-    stamp = max(life.clock.wall_ms() + 1 for life in one.lives.values()) << 16
+    timestamp = max(life.clock.wall_ms() + 1 for life in one.lives.values()) << 16
     for _ in range(200):
-        if all(life.node.store.proven > stamp for life in one.lives.values()):
+        if all(life.node.store.proven > timestamp for life in one.lives.values()):
             collect(one)
             return
         if repairs:

@@ -30,9 +30,11 @@ LIVES = [
 
 async def purge(one):
     """Wait until a partial proof has covered all that was written."""
-    stamp = max(life.clock.wall_ms() + 100 for life in one.lives.values()) << 16
+    timestamp = max(life.clock.wall_ms() + 100 for life in one.lives.values()) << 16
     stores = [life.node.store for life in one.lives.values()]
-    await one.wait_until(lambda: all(it.census and it.census.proven > stamp for it in stores), within_s=60)
+    await one.wait_until(
+        lambda: all(it.census and it.census.proven > timestamp for it in stores), within_s=60
+    )
     await one.pass_s(2)
 
 

@@ -98,33 +98,35 @@ def with_old_record():
 @pytest.mark.parametrize("later", [0, 1])
 @pytest.mark.parametrize("purge", ["proof", "horizon", "eviction", "conversion"])
 def test_a_record_is_outdated_if_its_tombstone_may_have_been_purged(purge, later):
-    member, stamp, is_outdated = with_old_record()
-    buckets, stamp = member.store.buckets, stamp + later
-    buckets.set_properties(BUCKET, BucketProperties(ttl_ms=1), stamp + 1)
+    member, timestamp, is_outdated = with_old_record()
+    buckets, timestamp = member.store.buckets, timestamp + later
+    buckets.set_properties(BUCKET, BucketProperties(ttl_ms=1), timestamp + 1)
     assert not is_outdated()
-    member.proofs.forgotten = Proof(1, stamp) if purge == "proof" else NO_PROOF
-    member.store.horizon = stamp if purge == "horizon" else 0
-    member.participant.purges.retentions.append(lambda: {BUCKET if purge == "eviction" else b"other": stamp})
+    member.proofs.forgotten = Proof(1, timestamp) if purge == "proof" else NO_PROOF
+    member.store.horizon = timestamp if purge == "horizon" else 0
+    member.participant.purges.retentions.append(
+        lambda: {BUCKET if purge == "eviction" else b"other": timestamp}
+    )
     for consistent in (True, False) if purge == "conversion" else ():
         buckets.set_properties(
-            BUCKET, BucketProperties(consistent=consistent), stamp - consistent, ["consistent"]
+            BUCKET, BucketProperties(consistent=consistent), timestamp - consistent, ["consistent"]
         )
     assert is_outdated() == bool(later)
 
 
 def test_records_of_caches_are_always_outdated_and_strongly_consistent_ones_never():
-    member, stamp, is_outdated = with_old_record()
+    member, timestamp, is_outdated = with_old_record()
     member.store.buckets.get(BUCKET).properties = BucketProperties(evict=True)
     assert is_outdated()
     member.store.buckets.set_properties(BUCKET, BucketProperties(consistent=True))
-    member.proofs.forgotten = Proof(1, stamp + 1)
+    member.proofs.forgotten = Proof(1, timestamp + 1)
     assert not is_outdated()
 
 
 @pytest.mark.parametrize(("peer_lost_ms", "unsure"), [(0, []), (NOON - 1, []), (NOON, ["n1", "n2"])])
 def test_an_old_record_is_restored_if_all_replicas_have_lost_data_since(peer_lost_ms, unsure):
-    member, stamp, is_outdated = with_old_record()
-    member.proofs.forgotten, member.peer_lost_ms = Proof(1, stamp + 1), peer_lost_ms
+    member, timestamp, is_outdated = with_old_record()
+    member.proofs.forgotten, member.peer_lost_ms = Proof(1, timestamp + 1), peer_lost_ms
     member.participant.note_loss()
     assert is_outdated() == (not unsure)
     assert run(member.participant.unsure_since(NOON)) == unsure

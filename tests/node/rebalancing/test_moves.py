@@ -138,8 +138,8 @@ def test_a_move_is_over_only_when_no_late_request_can_come(monkeypatch: pytest.M
             assert not one.node("n1").moves.is_over()
             key = b"late"
             old = one.preference(key)[3]
-            stamp = one.lives[old].clock.wall_ms() << 16
-            late = versions.event(b"", (), 7, stamp, payload=b"v")
+            timestamp = one.lives[old].clock.wall_ms() << 16
+            late = versions.event(b"", (), 7, timestamp, payload=b"v")
             one.node(old).store.merge_items([(one.digest(key), digest.address_name(BUCKET, key), late)])
             await one.wait_until(one.node("n1").moves.is_over, within_s=3)
             await one.wait_until(lambda: not one.holds(old, key), within_s=1)

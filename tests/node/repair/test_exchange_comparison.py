@@ -49,8 +49,8 @@ events = st.tuples(
 def test_two_stores_with_differences_converge_in_one_exchange(story: list[tuple[Any, ...]]) -> None:
     """Whatever each of them missed: values, deletes, siblings, and the memory of what was collected."""
     left, right = Side(1), Side(2)
-    for stamp, (where, bucket, key, actor, make) in enumerate(story, start=1):
-        stored = make(actor, stamp)
+    for timestamp, (where, bucket, key, actor, make) in enumerate(story, start=1):
+        stored = make(actor, timestamp)
         for side in (left, right) if where == "both" else (left,) if where == "left" else (right,):
             side.put(key, stored, bucket)
     before = [

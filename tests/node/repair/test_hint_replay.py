@@ -162,7 +162,7 @@ def test_a_key_is_delivered_as_the_set_of_now():
     """Whatever the owner missed is in it, and whatever came after the hint too."""
     store = store_on(MemoryEngine(), HandClock())
     add_keys(store, B, [1])
-    later = versions.merge(set_of(1), set_of(1, actor=2, stamp=2))
+    later = versions.merge(set_of(1), set_of(1, actor=2, timestamp=2))
     assert sets_to_send(take_all(store, B), lambda digests, bytes_max: [later], 1 << 20) == [later]
 
 
@@ -171,7 +171,7 @@ def test_a_hint_that_is_both_is_sent_as_the_merge():
     store = store_on(MemoryEngine(), HandClock())
     add_keys(store, B, [1])
     store.add_sets(B, [item_of(1)])
-    mine = set_of(1, actor=2, stamp=2)
+    mine = set_of(1, actor=2, timestamp=2)
     sets = sets_to_send(take_all(store, B), lambda digests, bytes_max: [mine], 1 << 20)
     assert sets == [versions.merge(set_of(1), mine)]
 
@@ -370,10 +370,10 @@ def test_a_hint_added_during_its_delivery_is_delivered_again():
             cluster.store.add_sets(B, [item_of(1)])
             cluster.replay.on_view(sight(A, B))
             await until(lambda: cluster.under_way > 0)
-            cluster.store.add_sets(B, [item_of(1, actor=2, stamp=2)])
+            cluster.store.add_sets(B, [item_of(1, actor=2, timestamp=2)])
             cluster.gate.set()
             await until(lambda: not cluster.store.owners())
-            merged = versions.merge(set_of(1), set_of(1, actor=2, stamp=2))
+            merged = versions.merge(set_of(1), set_of(1, actor=2, timestamp=2))
             assert cluster.taken[B] == {name_of(1): merged}
 
     asyncio.run(story())

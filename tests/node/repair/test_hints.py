@@ -121,7 +121,7 @@ def test_hints_are_the_owners_own(store):
 
 def test_sets_for_one_key_are_merged(store):
     """A fallback that is written to twice keeps both: what it tells and delivers is their merge."""
-    first, second = item_of(1, actor=1), item_of(1, actor=2, stamp=2)
+    first, second = item_of(1, actor=1), item_of(1, actor=2, timestamp=2)
     store.add_sets(B, [first])
     store.add_sets(B, [second, first])
     merged = versions.merge(first[2], second[2])
@@ -132,7 +132,7 @@ def test_sets_for_one_key_are_merged(store):
 
 def test_sets_are_told_merged_over_all_owners(store):
     """A fallback stands in for whoever is down: a read must see all it has taken."""
-    one, other = item_of(1, actor=1), item_of(1, actor=2, stamp=2)
+    one, other = item_of(1, actor=1), item_of(1, actor=2, timestamp=2)
     store.add_sets(B, [one])
     store.add_sets(C, [other, item_of(2)])
     assert store.sets_for([key_of(1), key_of(2)]) == [versions.merge(one[2], other[2]), set_of(2)]
@@ -276,11 +276,11 @@ def test_a_delivery_that_is_told_twice_counts_once(store):
 def test_a_hint_added_during_its_delivery_stays(store, kind):
     """The newer write was refused by the owner too: the set under way does not have it."""
 
-    def add(stamp: int) -> None:
+    def add(timestamp: int) -> None:
         if kind == "key":
             add_keys(store, B, [1, 2])
         else:
-            store.add_sets(B, [item_of(1, actor=stamp, stamp=stamp), item_of(2)])
+            store.add_sets(B, [item_of(1, actor=timestamp, timestamp=timestamp), item_of(2)])
 
     add(1)
     hints = take_all(store, B)
@@ -288,7 +288,7 @@ def test_a_hint_added_during_its_delivery_stays(store, kind):
     if kind == "key":
         add_keys(store, B, [1])
     else:
-        store.add_sets(B, [item_of(1, actor=2, stamp=2)])
+        store.add_sets(B, [item_of(1, actor=2, timestamp=2)])
     assert store.delivered(hints) == len(other) == 1
     assert [hint.name for hint in take_all(store, B)] == [name_of(1)]
 
@@ -361,15 +361,15 @@ def test_what_replaces_an_old_hint_has_an_age_of_its_own(store, wall):
     """With all primaries down it is the only copy of a write that was just acknowledged, also where an older
     value stays beside it.
     """
-    old, blind = set_of(1, stamp=5), versions.event(set_of(2, stamp=5), (), 9, 6, payload=b"beside")
+    old, blind = set_of(1, timestamp=5), versions.event(set_of(2, timestamp=5), (), 9, 6, payload=b"beside")
     new = versions.event(old, None, 9, 6, payload=b"new")
-    store.add_sets(B, [(key_of(1), name_of(1), old), (key_of(2), name_of(2), set_of(2, stamp=5))])
+    store.add_sets(B, [(key_of(1), name_of(1), old), (key_of(2), name_of(2), set_of(2, timestamp=5))])
     wall.now_ms += AGE_MS - 1
     store.add_sets(B, [(key_of(1), name_of(1), new), (key_of(2), name_of(2), blind)])
     wall.now_ms += 1
     while store.expire():
         pass
-    assert store.sets_for([key_of(1), key_of(2)]) == [new, versions.merge(set_of(2, stamp=5), blind)]
+    assert store.sets_for([key_of(1), key_of(2)]) == [new, versions.merge(set_of(2, timestamp=5), blind)]
     wall.now_ms += AGE_MS - 1
     assert take_all(store, B) == []
     assert (store.statistics().expired, balance(store)) == (2, 0)

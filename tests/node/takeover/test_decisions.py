@@ -26,8 +26,8 @@ from tests.network import pass_ms
 from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, in_virtual_time, now_ns, view_of
 
 
-def bucket(updates, stamp=1):
-    return SimpleNamespace(is_exact=False, properties=BucketProperties(updates=updates), stamp=stamp)
+def bucket(updates, timestamp=1):
+    return SimpleNamespace(is_exact=False, properties=BucketProperties(updates=updates), stamp=timestamp)
 
 
 class Scripted:

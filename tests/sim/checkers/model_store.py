@@ -52,7 +52,7 @@ class ModelStore:
         self.history = History(setup or Setup(nodes=NODES, detect_within_ms=1000))
         self.sets: dict[bytes, VersionSet] = {}
         self.now_ms = float(WALL_MS)
-        self._stamp = WALL_MS << 16
+        self._timestamp = WALL_MS << 16
         self._seqs: dict[int, int] = {}
 
     def read(self, key: bytes = KEY, **fields: Any) -> Operation:
@@ -161,7 +161,7 @@ class ModelStore:
     def _write(self, key: bytes, kind: Any, after: Operation | None, fields: dict[str, Any]) -> Operation:
         operation = self._operation(key, kind, fields)
         one = self.sets.get(key, VersionSet())
-        self._stamp = max(self._stamp + 1, int(operation.start_ms) << 16)
+        self._timestamp = max(self._timestamp + 1, int(operation.start_ms) << 16)
         number = operation.number % len(self.nodes) + 1
         covers: Any = ()
         if operation.blind:
@@ -183,13 +183,13 @@ class ModelStore:
             operation.value = operation.base + operation.value
         made = self.sets[key] = one.event(
             actor=number,
-            stamp=self._stamp,
+            stamp=self._timestamp,
             payload=operation.value or b"",
             covers=covers,
             deleted=operation.deletes,
             expires_at_ms=expires_at_ms,
         )
-        operation.dots = ((number, self._stamp),)
+        operation.dots = ((number, self._timestamp),)
         operation.primaries = self.nodes[:2]
         operation.told_ms = operation.end_ms
         live = made.siblings(int(operation.start_ms))

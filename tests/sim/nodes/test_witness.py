@@ -16,15 +16,17 @@ from sadik.storage.engine import ABSENT, DIGEST_BYTES, ERROR, ReadBatch
 ACTOR = 7
 
 
-def look(witness: Witness, value: bytes, stamp: int, key: bytes = b"k") -> None:
-    one = versions.Value(ACTOR, stamp, 0, 0, -1, b"", value)
-    encoded = versions.encode([(ACTOR, stamp)], [one])
+def look(witness: Witness, value: bytes, timestamp: int, key: bytes = b"k") -> None:
+    one = versions.Value(ACTOR, timestamp, 0, 0, -1, b"", value)
+    encoded = versions.encode([(ACTOR, timestamp)], [one])
     witness.look("n1", ACTOR, key, encoded, lambda: None)
 
 
-def refused(witness: Witness, value: bytes, stamp: int, error: Exception, *, in_vain: bool = False) -> None:
+def refused(
+    witness: Witness, value: bytes, timestamp: int, error: Exception, *, in_vain: bool = False
+) -> None:
     with witness.attempt(in_vain=in_vain):
-        look(witness, value, stamp)
+        look(witness, value, timestamp)
         raise error
 
 

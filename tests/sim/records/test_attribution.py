@@ -11,8 +11,8 @@ from sadik.sim.nodes.witness import MintedDot, Witness
 from sadik.sim.records.attribution import fill_in_dots
 
 
-def minted(witness: Witness, stamp: int, value: bytes) -> None:
-    one = MintedDot(1.0, "n1", b"k", (7, stamp), value, False, (), 0)
+def minted(witness: Witness, timestamp: int, value: bytes) -> None:
+    one = MintedDot(1.0, "n1", b"k", (7, timestamp), value, False, (), 0)
     witness.minted.append(one)
     witness.by_value.setdefault(value, []).append(one)
 

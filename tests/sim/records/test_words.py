@@ -31,8 +31,8 @@ def names() -> DisplayNames:
 def test_a_clock_counts_the_writes_of_its_key_for_each_life_of_a_node() -> None:
     """Whatever their stamps are; a dot that is met late takes its place among the others."""
     one = names()
-    for actor, stamp in ((1, 500), (1, 900), (2, 700), (3, 950)):
-        one.mint(KEY, actor, stamp)
+    for actor, timestamp in ((1, 500), (1, 900), (2, 700), (3, 950)):
+        one.mint(KEY, actor, timestamp)
     one.mint(b"other", 1, 100)
     assert one.clock(KEY, [(2, 700), (1, 900), (3, 950)]) == "[Sx':1 Sx:2 Sy:1]"
     one.mint(KEY, 1, 600)
