@@ -203,7 +203,7 @@ def common_commands(effort: Effort) -> Section:
     return Section(table(head, [*rows, means]))
 
 
-def exact_buckets(effort: Effort) -> Section:
+def strong_buckets(effort: Effort) -> Section:
     with (
         TemporaryDirectory() as directory,
         sadik(f"{directory}/plain") as (plain_ports, _),
@@ -316,7 +316,7 @@ SECTIONS = {
     "get-and-set": get_and_set,
     "commands": common_commands,
     "one-by-one": one_by_one,
-    "strongly-consistent-buckets": exact_buckets,
+    "strongly-consistent-buckets": strong_buckets,
     "overload": overloads,
     "tls": tls,
     "the-four-hot-paths": hot_paths,

@@ -41,7 +41,7 @@ def export_cluster(registry: Registry, node: FullNode) -> None:
         _trees,
         _exchange,
         _flights,
-        _exact,
+        _strong,
         _garbage_collection,
         _staleness,
         _last_hour,
@@ -318,7 +318,7 @@ def _flights(node: FullNode) -> MetricTable:
     }
 
 
-def _exact(node: FullNode) -> MetricTable:
+def _strong(node: FullNode) -> MetricTable:
     strong = node.exact
     role_summaries = [summarize_roles(bucket) for bucket in strong.buckets.values()]
     return {

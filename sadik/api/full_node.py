@@ -17,11 +17,11 @@ from sadik.features.collections.preloading import Preloader
 from sadik.features.collections.reading import CollectionReader
 from sadik.features.collections.revival import Reviver
 from sadik.features.collections.watches import Watches
-from sadik.features.consistent.batches import ExactBatches
+from sadik.features.consistent.batches import StrongBatches
 from sadik.features.consistent.protocol import LeaderProtocol
-from sadik.features.consistent.records import ExactRecords
-from sadik.features.consistent.replication import ExactReplication
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.records import StrongRecords
+from sadik.features.consistent.replication import StrongReplication
+from sadik.features.consistent.service import StrongService
 from sadik.features.conversions.driver import Conversions
 from sadik.features.conversions.late_writes import save_late_writes
 from sadik.features.conversions.participant import ConversionParticipant
@@ -29,7 +29,7 @@ from sadik.features.events.endings import Endings
 from sadik.features.events.events import KeyEvents
 from sadik.features.events.expiry_checks import ExpiryChecks
 from sadik.features.events.notices import ChangeNotices
-from sadik.features.keyspace.exact_listing import ExactLister
+from sadik.features.keyspace.exact_listing import StrongLister
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.one_coordinator import OneCoordinator
 from sadik.features.keyspace.requests import BucketRequests
@@ -77,7 +77,7 @@ class FullNode(Node):
         self.add_features(self._reviver)
 
     def replication_of(self, bucket: bytes) -> Replication:
-        return self._exact_replication if bucket in self.exact.buckets else self._quorum_replication
+        return self._strong_replication if bucket in self.exact.buckets else self._quorum_replication
 
     def _make_collector(self, delivery: RecordDelivery) -> CollectionCollector:
         self.expiry_confirmer = ExpiryConfirmer(self.batches, self.store)
@@ -89,7 +89,7 @@ class FullNode(Node):
             self._reviver,
             skew_ms=self.config.limits.clock_offset_max_ms,
             confirmer=self.expiry_confirmer,
-            collect_exact=self._collect_exact,
+            collect_strong=self._collect_strong,
         )
 
     def _add_users(self) -> None:
@@ -126,7 +126,7 @@ class FullNode(Node):
 
     def _add_strong_consistency(self) -> None:
         batches, store, limits, storage = self.batches, self.store, self.config.limits, self.config.storage
-        self.exact = strong = ExactService(
+        self.exact = strong = StrongService(
             self.id,
             store=store,
             sync=self.sync,
@@ -138,7 +138,7 @@ class FullNode(Node):
             has_lost=storage.accept_loss,
             always_syncs=not storage.exact_without_sync,
         )
-        self.exact_records = records = ExactRecords(
+        self.strong_records = records = StrongRecords(
             strong,
             store,
             self.peers,
@@ -147,15 +147,15 @@ class FullNode(Node):
             batches.deadline_ns,
             self.waking.is_stale,
         )
-        self._exact_replication = ExactReplication(
+        self._strong_replication = StrongReplication(
             strong, records, store, self.collections, limits, self.instruments
         )
         answer = batches.take_local_answers
-        fast_path = ExactBatches(strong, store, self.instruments, answer, limits.value_bytes_max)
+        fast_path = StrongBatches(strong, store, self.instruments, answer, limits.value_bytes_max)
         batches.set_protocol(LeaderProtocol(strong, records, fast_path))
         self.takeover.on_health.subscribe(strong.on_health)
         self.trees.on_unreadable.subscribe(strong.on_unreadable)
-        self.add_features(strong, self._exact_replication)
+        self.add_features(strong, self._strong_replication)
 
     def _add_events(self) -> None:
         self.settings = ClusterSettings(self)
@@ -167,8 +167,8 @@ class FullNode(Node):
 
     def _add_keyspace(self) -> None:
         batches, store, sync, members, peers = self.batches, self.store, self.sync, self.members, self.peers
-        strong, records, timeout_ms = self.exact, self.exact_records, self._timeout_ms
-        self.listing = ExactLister(
+        strong, records, timeout_ms = self.exact, self.strong_records, self._timeout_ms
+        self.listing = StrongLister(
             batches, store, strong, peers, lambda: self.exchange.is_complete, timeout_ms
         )
         self.keyspace = BucketRequests(

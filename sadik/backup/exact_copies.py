@@ -60,7 +60,7 @@ class _LogPartition(NamedTuple):
     space: int
 
 
-class ExactCopies:
+class StrongCopies:
     """The copies of all strongly consistent partitions in some logs.
 
     Attributes:
@@ -83,7 +83,7 @@ class ExactCopies:
             buckets: The log's own buckets, before any merge with those of other logs.
             has_lost: The log lacks records whose keys are unknown.
         """
-        exact = [bucket for bucket in buckets.by_name.values() if bucket.is_exact]
+        exact = [bucket for bucket in buckets.by_name.values() if bucket.is_strong]
         stored = dict(engine.system_items()) if exact else {}
         unattributed = _unreadable_without_bucket(engine) if exact else []
         for bucket in exact:

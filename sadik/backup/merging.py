@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from sadik.backup.exact_copies import ExactCopies, Reader, packets_of, pieces_in
+from sadik.backup.exact_copies import Reader, StrongCopies, packets_of, pieces_in
 from sadik.errors import CorruptRecord
-from sadik.features.conversions.exact_form import above, in_exact_form
+from sadik.features.conversions.exact_form import above, in_strong_form
 from sadik.kernels import packets, versions
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 from sadik.node.data.items import Item, encode_items
@@ -41,7 +41,7 @@ class Merged:
     engines: Sequence[Engine]
     position: float = 0.0
     unreadable: set[bytes] = field(default_factory=set)
-    exact: ExactCopies = field(default_factory=ExactCopies)
+    exact: StrongCopies = field(default_factory=StrongCopies)
 
     def __post_init__(self) -> None:
         """Merge the bucket tables of all logs. Raises CorruptRecord if one cannot be read."""
@@ -60,13 +60,15 @@ class Merged:
             {
                 bucket.space | part
                 for bucket in registry.by_name.values()
-                if bucket.is_exact
+                if bucket.is_strong
                 for part in (0, ELEMENTS)
             }
             | {*registry.staged_spaces()}
             for registry in self._registries
         ]
-        self._exact_prefixes = {bucket.prefix for bucket in self.buckets.by_name.values() if bucket.is_exact}
+        self._strong_prefixes = {
+            bucket.prefix for bucket in self.buckets.by_name.values() if bucket.is_strong
+        }
         # The flush timestamp of each bucket. A node may still hold older records.
         self._flush_timestamps = {
             bucket.prefix: bucket.floor
@@ -93,7 +95,7 @@ class Merged:
             after = last
             self.position = (int.from_bytes(last[:4], "big") + 1) / (1 << 32)
 
-    def as_exact(self, name: bytes, now_ms: int) -> Iterator[tuple[int, bytes]]:
+    def as_strong(self, name: bytes, now_ms: int) -> Iterator[tuple[int, bytes]]:
         """Pack a bucket that has become strongly consistent since the backup. ``packets`` then skips it."""
         for skipped, registry in zip(self._skipped_spaces, self._registries, strict=True):
             skipped |= {registry.get(name).space | part for part in (0, ELEMENTS)}
@@ -102,12 +104,12 @@ class Merged:
             partial(self.buckets.resolvers.resolve_or_none, self.buckets.get(name)),
         )
 
-        def read_exact(after: bytes, stop: bytes, part: int) -> Iterator[Item]:
+        def read_strong(after: bytes, stop: bytes, part: int) -> Iterator[Item]:
             for item in read(after, stop, part):
-                if stored := in_exact_form(item, 0, now_ms, resolve):
+                if stored := in_strong_form(item, 0, now_ms, resolve):
                     yield *item[:2], stored
 
-        return packets_of(pieces_in(read_exact, b"", _LAST_DIGEST))
+        return packets_of(pieces_in(read_strong, b"", _LAST_DIGEST))
 
     def reader(self, name: bytes, extra_logs: Sequence[tuple[Engine, int]] = ()) -> Reader:
         """Return a reader for an eventually consistent bucket's merged records, without flushed values.
@@ -165,7 +167,7 @@ class Merged:
 
     def visible(self, name: bytes, stored: bytes) -> bytes:
         """Drop the flushed values from a version set, because the target cluster may not know the flush."""
-        if name[: 1 + name[0]] in self._exact_prefixes:
+        if name[: 1 + name[0]] in self._strong_prefixes:
             # This is a hint from before the bucket became strongly consistent, and the bucket then began
             # empty.
             return b""

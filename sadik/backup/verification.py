@@ -10,7 +10,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from sadik.backup.directory import FILE_NAME, LOGS, BackupRecord, check_manifest, copies_in, read_record
-from sadik.backup.exact_copies import ExactCopies, MissingPartitions
+from sadik.backup.exact_copies import MissingPartitions, StrongCopies
 from sadik.backup.merging import Merged
 from sadik.backup.originals import opened
 from sadik.env.files import Files
@@ -88,7 +88,7 @@ def verify(
                 if reason := check_manifest(files, directory, copy, log):
                     path = f"{directory}/{copy.directory}/{log}/{MANIFEST_FILE}"
                     report.findings.append(Finding(path, reason))
-    exact = ExactCopies()
+    exact = StrongCopies()
     for process_directory in copies:
         for log in LOGS:
             progress(f"{process_directory}/{log}")
@@ -109,7 +109,7 @@ def verify(
     return report
 
 
-def _verify_log(log: str, report: VerificationReport, exact: ExactCopies) -> bool:
+def _verify_log(log: str, report: VerificationReport, exact: StrongCopies) -> bool:
     """Read a log, and add its findings to the report. Returns False if it cannot be opened."""
     is_data = os.path.basename(log) == LOGS[0]
     try:

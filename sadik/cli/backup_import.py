@@ -35,7 +35,7 @@ from sadik.commands.replies import texts_of
 from sadik.commands.session import CommandError
 from sadik.env.clock import SystemClock
 from sadik.errors import InvalidRequest
-from sadik.features.conversions.exact_form import in_exact_form
+from sadik.features.conversions.exact_form import in_strong_form
 from sadik.kernels import typed, versions
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data.items import has_value
@@ -115,7 +115,7 @@ class _BackupImport:
         self._session, self._contents, self._bucket = session, contents, bucket
         self._target, self._matchers = target, matchers
         properties = session.remote.get(bucket_path(target))
-        self._is_exact, self._has_ttl = bool(properties.get("consistent")), bool(properties.get("ttl_ms"))
+        self._is_strong, self._has_ttl = bool(properties.get("consistent")), bool(properties.get("ttl_ms"))
         self._position = 0.0
         self.writer = KeyWriter(session, lambda: self._position)
 
@@ -182,10 +182,10 @@ class _BackupImport:
             lines = _collection_lines(head | expiry, view.kind, backed_up.elements(view, now_ms))
             return None if (first := next(lines, None)) is None else chain([first], lines)
         values = backed_up.values(view, now_ms)
-        if len(values) > 1 and self._is_exact:
+        if len(values) > 1 and self._is_strong:
             self.writer.siblings_dropped += len(values) - 1
             resolve = partial(self._contents.merged.buckets.resolvers.resolve_or_none, self._bucket)
-            values = versions.siblings(in_exact_form(backed_up.item, 0, now_ms, resolve), 0, now_ms)
+            values = versions.siblings(in_strong_form(backed_up.item, 0, now_ms, resolve), 0, now_ms)
         if not values:
             return None
         if len(values) > 1 or values[0].metadata or not has_value(view):

@@ -103,7 +103,7 @@ class RestoreRun:
         warnings += [
             _deletes_come_back(name)
             for name in buckets.listed()
-            if buckets.get(name).is_exact and not is_first
+            if buckets.get(name).is_strong and not is_first
         ]
         return list(dict.fromkeys(warnings))
 
@@ -230,7 +230,7 @@ def restore(
             session.note(warning, "yellow")
         set_buckets(session, merged.buckets)
         converted, strong = converted_since(session, merged.buckets, cluster_id), merged.exact
-        for name in [bucket for bucket in converted if not merged.buckets.get(bucket).is_exact]:
+        for name in [bucket for bucket in converted if not merged.buckets.get(bucket).is_strong]:
             warnings.append(_deletes_come_back(name))
             session.note(warnings[-1], "yellow")
         packets, hinted, pieces = packets_for(merged, hints, converted)
@@ -280,13 +280,13 @@ def packets_for(merged: Merged, hints: list[Engine], converted: list[bytes]) -> 
     converted to the other form.
     """
     now_eventual, now_ms = (
-        [name for name in converted if merged.buckets.get(name).is_exact],
+        [name for name in converted if merged.buckets.get(name).is_strong],
         SystemClock().wall_ms(),
     )
-    now_exact = [merged.as_exact(name, now_ms) for name in converted if name not in now_eventual]
+    now_strong = [merged.as_strong(name, now_ms) for name in converted if name not in now_eventual]
     hinted = [hinted_packets(engine, merged) for engine in hints]
     eventual = chain(merged.packets(), *map(merged.exact.plain_packets, now_eventual))
-    return eventual, chain(*hinted), chain(merged.exact.packets(now_eventual), *now_exact)
+    return eventual, chain(*hinted), chain(merged.exact.packets(now_eventual), *now_strong)
 
 
 def converted_since(session: CliSession, buckets: BucketRegistry, cluster_id: str) -> list[bytes]:
@@ -297,7 +297,7 @@ def converted_since(session: CliSession, buckets: BucketRegistry, cluster_id: st
     return [
         name
         for name, properties in known.items()
-        if bool(properties.get("consistent")) != buckets.get(name).is_exact
+        if bool(properties.get("consistent")) != buckets.get(name).is_strong
     ]
 
 
@@ -321,7 +321,7 @@ def set_buckets(session: CliSession, buckets: BucketRegistry) -> None:
     for name in buckets.listed():
         # A removed bucket stays removed, unless it was strongly consistent: its deleted keys are restored.
         set_bucket(
-            session, buckets.get(name), creates=buckets.is_exact(name) and escape(name) not in existing
+            session, buckets.get(name), creates=buckets.is_strong(name) and escape(name) not in existing
         )
 
 

@@ -379,7 +379,7 @@ def shrunk(before: Plan, after: Plan, result: Result, command: str) -> list[Rend
     parts: list[RenderableType] = [sizes, Text()]
     parts += [*_fault_tables(after), Text(), _steps(after), Text()]
     if after.exact_steps:
-        parts += [_exact_steps(after), Text()]
+        parts += [_strong_steps(after), Text()]
     parts += [_violation(violation) for violation in result.violations]
     return [*parts, Text(), Text("It again, and what was said:"), Text(f"  {command}")]
 
@@ -397,7 +397,7 @@ def _steps(run_plan: Plan) -> RenderableType:
     return rows
 
 
-def _exact_steps(run_plan: Plan) -> RenderableType:
+def _strong_steps(run_plan: Plan) -> RenderableType:
     rows = table("exact client", "asks", "way", "commands")
     rows.add_column("at s", justify="right")
     for step in run_plan.exact_steps[:_STEPS_SHOWN]:

@@ -140,7 +140,7 @@ class Client(Session):
         except TypeError as error:
             raise InvalidRequest(f"properties are values of JSON: {error}") from None
         properties = await self._ask_bucket([b"SET", document], writes=True)
-        self._cluster.is_exact = bool(properties.get("consistent"))
+        self._cluster.is_strong = bool(properties.get("consistent"))
         self._cluster.has_resolver |= bool(properties.get("resolver"))
         # The change may place the keys in another way.
         self._cluster.refresh_soon()

@@ -118,7 +118,7 @@ class Cluster:
 
     Attributes:
         stale: The number of stale reads, which the sessions count.
-        is_exact: The bucket is strongly consistent, according to the latest layout.
+        is_strong: The bucket is strongly consistent, according to the latest layout.
         ttl_ms_min: The shortest default TTL that the bucket has had in any layout; 0 if it has had none.
         has_resolver: A node has said that the bucket has a resolver. Reads ask for its result from then on.
     Args:
@@ -146,7 +146,7 @@ class Cluster:
         self._routes: Routes | None = None
         # The pool of each node of the layout, unless it is down or demoted.
         self._usable: list[Pool | None] = []
-        self.is_exact = self.has_resolver = False
+        self.is_strong = self.has_resolver = False
         self.ttl_ms_min = 0
         self._refresh_requested = asyncio.Event()
         self._requests = self._retries = self._unknown = self.stale = 0
@@ -320,7 +320,7 @@ class Cluster:
         # Reads and writes never come in one call.
         writes, options = group[0].writes, group[0].options
         # A strongly consistent bucket runs the writes of a connection one after another.
-        pipelined = options is not None and not options and not (writes and self.is_exact)
+        pipelined = options is not None and not options and not (writes and self.is_strong)
         try:
             requests = [operation.request for operation in group]
             replies = await pool.exchange(requests, until=until, writes=writes, pipelined=pipelined)
@@ -377,7 +377,7 @@ class Cluster:
             tried.clear()
         is_local = routes is not None and (routes.is_local or b"local" in (operation.options or ()))
         if routes is not None:
-            is_for_leader = self.is_exact and not operation.may_be_stale
+            is_for_leader = self.is_strong and not operation.may_be_stale
             best, least = None, math.inf
             for number in routes.preferred_for(self._greeting.bucket, operation.key, operation.digest):
                 pool = self._usable[number]
@@ -523,7 +523,7 @@ class Cluster:
         if self._routes is not None and routes.version < self._routes.version:
             return
         # A conversion keeps the layout's version, so the last answer with the newest version decides.
-        self._routes, self.is_exact = routes, routes.is_exact
+        self._routes, self.is_strong = routes, routes.is_strong
         addresses = {node.address for node in routes.places if node.address is not None}
         for address in sorted(addresses - self._pools.keys()):
             self._pools[address] = self._pool(address)

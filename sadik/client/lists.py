@@ -100,7 +100,7 @@ class Queue(Handle):
         try:
             reply = await self._ask(b"BLPOP", [b"%.3f" % (_WAIT_MS / 1000)], writes=True)
         except Unavailable as error:
-            if error.maybe_applied and self._cluster.is_exact:
+            if error.maybe_applied and self._cluster.is_strong:
                 raise
             # An eventually consistent queue stays available. The failed pop may have taken a job.
             await asyncio.sleep(_PAUSE_S)

@@ -79,7 +79,7 @@ class Routes:
         places: The nodes, indexed by node number. A multi-process node has one entry per process.
         node_count: The number of distinct nodes.
         partitions: The number of partitions (Dynamo's Q), a power of two.
-        is_exact: The client's bucket is strongly consistent.
+        is_strong: The client's bucket is strongly consistent.
         has_resolver: The client's bucket has a resolver other than the default.
         preferred: The nodes to ask for each partition, in the cluster's order; empty before version 0.6.0.
         site: The site of the node that sent the layout; empty if there is only one.
@@ -99,8 +99,8 @@ class Routes:
         "_width",
         "cluster",
         "has_resolver",
-        "is_exact",
         "is_local",
+        "is_strong",
         "node_count",
         "partitions",
         "places",
@@ -121,7 +121,7 @@ class Routes:
         cluster: str = "",
         placement: str = "digests",
         *,
-        is_exact: bool = False,
+        is_strong: bool = False,
         partition: int | None = None,
         has_resolver: bool = False,
         hash_label: str = DEFAULT_LABEL,
@@ -144,7 +144,7 @@ class Routes:
                 _warn_once(str(error))
         self._placement, self._partition = placement, partition
         self.cluster = cluster
-        self.is_exact = is_exact
+        self.is_strong = is_strong
         self.has_resolver = has_resolver
         self.version = version
         self.partitions = partitions
@@ -201,7 +201,7 @@ class Routes:
             assignment,
             layout.cluster_id,
             layout.placement,
-            is_exact=layout.consistent,
+            is_strong=layout.consistent,
             partition=None if layout.partition is None else layout.partition % partitions,
             has_resolver=bool(layout.resolver),
             hash_label=layout.hash,

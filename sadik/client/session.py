@@ -127,7 +127,7 @@ class Session:
             if not left:
                 break
             loop = asyncio.get_running_loop()
-            if self._cluster.is_exact and (
+            if self._cluster.is_strong and (
                 weak_reads := [position for position in left if operations[position].may_be_stale]
             ):
                 for number in weak_reads:
@@ -167,8 +167,8 @@ class Session:
 
     def _checks_staleness(self, operation: Operation) -> bool:
         """Whether the reply to an operation must be checked for monotonicity."""
-        is_exact = self._cluster.is_exact and not operation.may_be_stale
-        return self._monotonic and not self._cluster.alone and not is_exact
+        is_strong = self._cluster.is_strong and not operation.may_be_stale
+        return self._monotonic and not self._cluster.alone and not is_strong
 
     def _read_result(self, operation: Operation, seen: Seen) -> tuple[Reply | SadikError, float]:
         """Return the reply or the error of a read, and the nodes' time until which the reply is stale."""

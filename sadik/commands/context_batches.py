@@ -41,7 +41,11 @@ class ContextBatches:
         needs_handlers = (
             pipeline.is_ordered or session.from_node or session.tracker is not None or node.events.of_commands
         )
-        if needs_handlers or node.buckets.is_exact(pipeline.bucket) or not all(job.operation for job in jobs):
+        if (
+            needs_handlers
+            or node.buckets.is_strong(pipeline.bucket)
+            or not all(job.operation for job in jobs)
+        ):
             for job in jobs:
                 job.operation = None
             return False

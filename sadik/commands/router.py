@@ -206,7 +206,7 @@ async def _wait_for_coordinator(
     until_ns = services.batches.now_ns() + TICK_MS * 1_000_000
     if until_ns >= pipeline.deadline_ns:
         raise cause
-    if services.buckets.is_exact(pipeline.bucket):
+    if services.buckets.is_strong(pipeline.bucket):
         # The command may now be forwarded again, through any replica that knows the leader.
         pipeline.is_sent = False
     await services.takeover.next_routes(routes, until_ns)

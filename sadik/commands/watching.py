@@ -125,7 +125,7 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
         len(job.keys) > 1
         or session.queue is not None
         or len(session.watched) + len(pipeline.jobs) > KEYS_MAX
-        or services.buckets.is_exact(session.bucket)
+        or services.buckets.is_strong(session.bucket)
     ):
         job.is_awaited = pipeline.is_closed = True
     else:
@@ -136,7 +136,7 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
 def read_at_coordinator(server: Services, session: Session, job: Job) -> None:
     """Route a read to the coordinator of its first watched key. Other replicas may lack the marked state."""
     watched = [key for key in job.keys if (session.bucket, key) in session.watched]
-    if watched and not server.node.buckets.is_exact(session.bucket):
+    if watched and not server.node.buckets.is_strong(session.bucket):
         job.written, job.need = watched[:1], COORDINATOR
 
 

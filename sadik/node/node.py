@@ -477,13 +477,13 @@ class Node:
 
     def _make_collector(self, delivery: RecordDelivery) -> Collector:
         """Build the garbage collector. Storage, membership and the request path exist by now."""
-        return Collector(self.store, self.clock, self.config.limits.horizon_ms, self._collect_exact)
+        return Collector(self.store, self.clock, self.config.limits.horizon_ms, self._collect_strong)
 
     def _level_needed(self) -> int:
         """Return the feature level that a node needs to read the properties of all buckets."""
         return levels.HOMES if any(properties.home for properties in self.buckets.kinds()) else levels.OLDEST
 
-    def _collect_exact(self, entries: Sequence[Entry], now_ms: int) -> int:
+    def _collect_strong(self, entries: Sequence[Entry], now_ms: int) -> int:
         return self.batches.protocol.collect(entries, now_ms)
 
     def _is_void(self, owner: NodeId, name: bytes) -> bool:
@@ -616,7 +616,7 @@ class Node:
             feature.on_view(view)
 
     def _on_bucket(self, name: bytes) -> None:
-        if self.buckets.leaving and self.buckets.get(name).is_exact:
+        if self.buckets.leaving and self.buckets.get(name).is_strong:
             # A strongly consistent bucket has no flush timestamp that would hide its flushed records.
             self.trees.drop_leaving(self.engine)
         self.members.local_change()

@@ -86,16 +86,16 @@ def _why_idle(setting: Setting, policy: object, base: type) -> str:
 
 
 def _why_never_decided(setting: Setting, method: str) -> str:
-    is_undisturbed, is_exact = _is_undisturbed(setting), setting.bucket == "exact"
+    is_undisturbed, is_strong = _is_undisturbed(setting), setting.bucket == "exact"
     match method:
-        case "rank" | "select" | "repairs" if is_exact:
+        case "rank" | "select" | "repairs" if is_strong:
             return "with bucket=exact, whose leaders answer all reads; set bucket=plain"
         case "select" | "repairs" if setting.n == 1:
             return "with n=1, because no other replica needs repair; set n=3"
         case "resolves" if isinstance(setting.workload, str):
             return "because only client.read resolves siblings; call it in a workload that is a function"
         # With several sites, a node that holds the key still hedges its reads of remote replicas.
-        case "hedge_ms" if is_exact or setting.site_count > 1:
+        case "hedge_ms" if is_strong or setting.site_count > 1:
             return ""
         case "rank" | "hedge_ms" if is_undisturbed and setting.bucket != "home":
             if setting.through == "layout" and setting.site_count == 1:

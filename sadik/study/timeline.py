@@ -23,7 +23,7 @@ from sadik.study.histories.reads import Lag, lags, unwritten
 _UNWRITTEN_NOTE: Final = (
     "No write that counts has begun to write this value. A write that was refused does not count."
 )
-_EXACT_NOTE: Final = (
+_STRONG_NOTE: Final = (
     "This key is in an exact bucket. The page has only its requests, and labels none of them."
 )
 
@@ -93,7 +93,7 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
     remarks = {
         key: f"Stale reads may lack their label: {gap.cause}." for gap in found.gaps for key in gap.keys
     }
-    exact_keys = {key_in(EXACT, key.encode()) for request in run.exact for key in exact.keys_of(request)}
+    strong_keys = {key_in(EXACT, key.encode()) for request in run.exact for key in exact.keys_of(request)}
     pages: list[dict[str, Any]] = []
     for key in keys or requests_by_key:
         own = accesses.get(key, [])
@@ -123,7 +123,7 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
             {
                 "key": text(key),
                 "stale": len(marks),
-                "remark": remarks.get(key, _EXACT_NOTE if key in exact_keys else ""),
+                "remark": remarks.get(key, _STRONG_NOTE if key in strong_keys else ""),
                 "requests": requests,
                 "messages": sent.get(text(key), []),
                 "holdings": holdings,

@@ -102,7 +102,7 @@ class FakeCoordinator:
         stop = min(cursor + count, len(keys))
         return BucketPage(keys[cursor:stop], 0 if stop == len(keys) else stop)
 
-    def is_exact(self, bucket: bytes) -> bool:
+    def is_strong(self, bucket: bytes) -> bool:
         return False
 
     def properties(self, bucket: bytes) -> BucketProperties:

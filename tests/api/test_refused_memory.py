@@ -167,7 +167,7 @@ WRITES = {
 
 async def prepare(nodes):
     """Give four nodes a list and a value. One node is no replica of these keys, and forwards the requests."""
-    if nodes.is_exact:
+    if nodes.is_strong:
         await set_bucket(nodes, consistent=True)
         await at_rest(nodes)
     await done(nodes.caller("n1"), [["RPUSH", "{k}list", "a"], ["SET", "{k}value", "v"]])

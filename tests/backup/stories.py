@@ -56,7 +56,7 @@ def restoring_at(one: Cluster, name: str) -> RestoreService:
         peers=node.peers,
         sync=node.sync,
         pace=Pace(node.admission),
-        exact=node.exact_records,
+        exact=node.strong_records,
         proofs=node.proofs,
         newer=Mock(count=AsyncMock(return_value=0)),
         cluster_id=node.identity.cluster_id,
@@ -68,7 +68,7 @@ async def restore_exact(one: Cluster, packets: Iterable[bytes], name: str = "n1"
     """The sums of the numbers that a node answers."""
     sums: Counter[str] = Counter()
     for packet in packets:
-        told = await restoring_at(one, name).write_exact(packet)
+        told = await restoring_at(one, name).write_strong(packet)
         sums.update({field: told[field] for field in ("keys", "kept", "refused")})
     return sums
 

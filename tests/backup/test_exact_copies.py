@@ -142,7 +142,7 @@ def test_records_and_hints_from_before_the_bucket_was_exact_do_not_come() -> Non
     behind.put(*item, BucketRegistry(behind).for_write(BUCKET).space)
     HintStore(kept, SystemClock(), bytes_max=1 << 20, age_ms=1 << 40).add_sets(NodeId("n9"), [item])
     merged = Merged([behind, LogEngine.open(f"{DIRECTORY}/log", files=disks[0], reserve_bytes=0)])
-    assert merged.buckets.get(BUCKET).is_exact
+    assert merged.buckets.get(BUCKET).is_strong
     assert (values_of(merged), list(merged.packets()), list(hinted_packets(kept, merged))) == (NEW, [], [])
 
 

@@ -141,7 +141,7 @@ async def story(seed: int) -> None:
             told = await restoring_at(other, rng.choice(other.names)).merge(packet)
             assert told["refused"] == 0, told
         for packet in exact:
-            told = await restoring_at(other, rng.choice(other.names)).write_exact(packet)
+            told = await restoring_at(other, rng.choice(other.names)).write_strong(packet)
             assert (told["refused"], told["kept"]) == (0, 0), told
         for name in other.names:
             after = await answers(other, name)

@@ -126,7 +126,7 @@ def test_bucket_with_keys_gets_all_properties_but_slots() -> None:
 
 
 @pytest.mark.parametrize(
-    ("known", "n", "has_keys", "is_exact", "note"),
+    ("known", "n", "has_keys", "is_strong", "note"),
     [
         (BucketProperties(n=2), 5, False, True, "keeps the properties that it has here"),
         (BucketProperties(), "elsewhere=1", False, True, "keeps the default properties"),
@@ -134,14 +134,14 @@ def test_bucket_with_keys_gets_all_properties_but_slots() -> None:
     ],
 )
 def test_bucket_becomes_exact_without_its_other_properties_unless_it_has_keys(
-    known: BucketProperties, n: int | str, has_keys: bool, is_exact: bool, note: str
+    known: BucketProperties, n: int | str, has_keys: bool, is_strong: bool, note: str
 ) -> None:
     buckets = BucketRegistry(MemoryEngine())
     buckets.set_properties(b"carts", BucketProperties(n=n, consistent=True), 1)
     cluster = Cluster(known)
     cluster.has_keys = has_keys
     set_buckets(cluster, buckets)
-    assert (cluster.properties.n, bool(cluster.properties.consistent)) == (known.n, is_exact)
+    assert (cluster.properties.n, bool(cluster.properties.consistent)) == (known.n, is_strong)
     assert cluster.notes[-1].startswith(f"bucket carts {note}")
 
 

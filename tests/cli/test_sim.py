@@ -17,7 +17,7 @@ from sadik.cli.sim import replay_command
 from sadik.cli.sim import sim as sim_group
 from sadik.members.placements import Placement
 from sadik.sim.checkers import Violation
-from sadik.sim.exact.steps import ExactStep, Way
+from sadik.sim.exact.steps import StrongStep, Way
 from sadik.sim.history import FaultKind
 from sadik.sim.profiles import sweep as campaign
 from sadik.sim.profiles.catalogue import PROFILES, draw_plan
@@ -218,7 +218,7 @@ def test_a_plan_with_every_kind_of_fault_change_and_step_is_told():
         disturbances=tuple(Disturbance(kind, 1, 1, (0,), (1,)) for kind in kinds(FaultKind)),
         rearrangements=tuple(Rearrangement(1, action, 0, 1) for action in kinds(Rearranging)),
         steps=tuple(Step(0, 0, verb, (0,)) for verb in kinds(Verb)),
-        exact_steps=tuple(ExactStep(0, 0, 0, way, ("GET {0}a",)) for way in kinds(Way)),
+        exact_steps=tuple(StrongStep(0, 0, 0, way, ("GET {0}a",)) for way in kinds(Way)),
     )
     tables = [
         one

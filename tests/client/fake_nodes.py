@@ -163,7 +163,7 @@ def lay_out(
     version: int = 1,
     down: Sequence[int] = (),
     tell: Sequence[FakeNode] | None = None,
-    is_exact: bool = False,
+    is_strong: bool = False,
 ) -> None:
     """Have ``tell``, or all of the nodes, answer with this layout: ``n0``, ``n1`` ... and a row of node
     numbers for each partition; by default one partition that all keep.
@@ -182,7 +182,7 @@ def lay_out(
         "assignment": base64.b64encode(
             b"".join(number.to_bytes(2, "little") for row in rows for number in row)
         ).decode(),
-        **({"consistent": True} if is_exact else {}),
+        **({"consistent": True} if is_strong else {}),
     }
     for node in nodes if tell is None else tell:
         node.layout = bulk(json.dumps(document).encode())

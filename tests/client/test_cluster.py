@@ -204,20 +204,20 @@ def test_older_layout_is_not_taken():
     asyncio.run(story())
 
 
-@pytest.mark.parametrize("is_exact", [False, True])
+@pytest.mark.parametrize("is_strong", [False, True])
 @pytest.mark.parametrize("version", [4, 5])
-def test_only_a_current_layout_changes_the_consistency_mode(version, is_exact):
+def test_only_a_current_layout_changes_the_consistency_mode(version, is_strong):
     """A conversion keeps the layout's version, and a node with an older version may not know of it."""
 
     async def story() -> None:
         node = FakeNode(nothing)
         async with fakes(node):
-            lay_out([node], version=5, is_exact=is_exact)
+            lay_out([node], version=5, is_strong=is_strong)
             async with client(node, limits=Limits(refresh_interval_ms=1)) as session:
-                lay_out([node], version=version, is_exact=not is_exact)
+                lay_out([node], version=version, is_strong=not is_strong)
                 before = node.asked
                 await until(lambda: node.asked > before + 1)
-                assert session._cluster.is_exact == (is_exact if version == 4 else not is_exact)
+                assert session._cluster.is_strong == (is_strong if version == 4 else not is_strong)
 
     asyncio.run(story())
 

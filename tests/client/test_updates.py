@@ -13,7 +13,7 @@ OLD, NEW = context_of(KEY, (1, 5)), context_of(KEY, (1, 6))
 CHANGED = b"-CONDITION the value has changed; nothing was done\r\n"
 
 
-def run(story, *answers, is_exact=True):
+def run(story, *answers, is_strong=True):
     """Run a story against two nodes that give these answers, the last one for ever. Returns the commands."""
     left, commands = list(answers), []
 
@@ -25,7 +25,7 @@ def run(story, *answers, is_exact=True):
     async def whole():
         nodes = FakeNode(script), FakeNode(script)
         async with fakes(*nodes):
-            lay_out(nodes, is_exact=is_exact)
+            lay_out(nodes, is_strong=is_strong)
             async with client(*nodes) as opened:
                 await story(opened, nodes)
 
@@ -126,12 +126,12 @@ def test_key_that_has_left_no_context_is_no_stale_read(knows):
     """The client may have opened before the bucket became exact."""
 
     async def story(opened, nodes):
-        lay_out(nodes, is_exact=True)
+        lay_out(nodes, is_strong=True)
         await opened.get(KEY)
         assert (await opened.get(KEY, timeout_ms=5000)).value is None
         assert (opened.statistics().stale == 0) == knows
 
-    run(story, values(OLD, b"a"), values(b""), is_exact=knows)
+    run(story, values(OLD, b"a"), values(b""), is_strong=knows)
 
 
 def test_fast_read_that_shows_less_is_repeated_as_an_exact_one():

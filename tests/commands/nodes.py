@@ -185,7 +185,7 @@ class Nodes(Cluster):
 
     def __init__(self, count: int, bucket: str, seed: int = 1, **options: Any) -> None:
         super().__init__(count, engine="log", seed=seed, slots=True, **options)
-        self.is_exact = bucket == "exact"
+        self.is_strong = bucket == "exact"
         peers = ClusterConfig(exchange_interval_ms=0)
         self.configs = {
             name: replace(config, resp=RespConfig(), limits=LimitsConfig(), peers=peers)
@@ -224,7 +224,7 @@ class Nodes(Cluster):
         await self._take_over()
 
     async def _take_over(self) -> None:
-        if self.is_exact:
+        if self.is_strong:
             await self.pass_s(_TAKEOVER_S)
 
     async def heal_behind(self, name: str) -> None:
@@ -232,7 +232,7 @@ class Nodes(Cluster):
 
         In a plain bucket its hints are lost. An exact bucket has none, and the node is still catching up.
         """
-        if self.is_exact:
+        if self.is_strong:
             await self.heal()
             return
         listen = self.deafen(name)
@@ -247,7 +247,7 @@ class Nodes(Cluster):
                 await self.restart(name, agreed=False)
         await self.heal()
         await self.wait_until(self.no_hints, "all hints are delivered", within_s=60)
-        if self.is_exact:
+        if self.is_strong:
             await at_rest(self)
 
 
@@ -255,7 +255,7 @@ class Nodes(Cluster):
 async def serving(count: int, bucket: str, seed: int = 1) -> AsyncIterator[Nodes]:
     """Nodes whose database 0 is one of the ``BUCKETS``."""
     async with Nodes(count, bucket, seed) as nodes:
-        if nodes.is_exact:
+        if nodes.is_strong:
             reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", '{"consistent": true}')
             assert not isinstance(reply, Error), reply
         await nodes.rest()

@@ -145,7 +145,7 @@ def test_groups_travel_with_their_stream(way):
                 assert await call.pipeline([["RENAME", *keys] for keys in ("sa", "ab", "bs")]) == [OK] * 3
             elif way == "conversion":
                 await call("SADIK.BUCKET", "SET", '{"consistent": true}')
-                await nodes.wait_until(lambda: nodes.node("n1").buckets.is_exact(b"0"))
+                await nodes.wait_until(lambda: nodes.node("n1").buckets.is_strong(b"0"))
                 await nodes.pass_s(2)
             else:
                 items = stream_items(state_of(await stream_of(nodes, nodes.preference(b"s")[0])), 0)

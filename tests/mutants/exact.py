@@ -10,11 +10,11 @@ import msgspec
 from sadik.commands import transactions
 from sadik.features.collections.marks import WatchMarks
 from sadik.features.consistent import bucket, copying, expiry, following, hard_state, term, voting
-from sadik.features.consistent.bucket import ExactBucket
+from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.copying import CopyReceiver
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Confirm
-from sadik.features.consistent.replication import ExactReplication
+from sadik.features.consistent.replication import StrongReplication
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import MIXED, SOUND, Voter
 from sadik.ids import stamp_at
@@ -29,7 +29,7 @@ _ANY = ("A1", "A2", "A3", "A4")
 @mutant("A1", caught_by=_ANY, profiles=_EXACT)
 def a_follower_breaks_its_promise() -> Iterator[None]:
     """A replica follows any owner that invites it. So a deposed owner gets a majority again."""
-    follow = ExactBucket._follow
+    follow = StrongBucket._follow
 
     def forgetful(self: Any, talk: Any, join: Any) -> None:
         for origin in join.origins:
@@ -37,7 +37,7 @@ def a_follower_breaks_its_promise() -> Iterator[None]:
             promised[origin.partition] = min(promised[origin.partition], join.position.ballot)
         follow(self, talk, join)
 
-    with replaced(ExactBucket, "_follow", forgetful):
+    with replaced(StrongBucket, "_follow", forgetful):
         yield
 
 
@@ -72,9 +72,9 @@ def reads_need_no_round() -> Iterator[None]:
 @mutant("A1", caught_by=("A1",), profiles=_EXACT)
 def handlers_reply_without_a_majority() -> Iterator[None]:
     """Only the fast path waits for its round. Other commands tell of writes that only the owner has."""
-    commit, confirm = ExactReplication.commit, Term.confirm
+    commit, confirm = StrongReplication.commit, Term.confirm
 
-    def at_once(self: ExactReplication, *arguments: Any) -> Any:
+    def at_once(self: StrongReplication, *arguments: Any) -> Any:
         waiting: list[Any] = []
         with replaced(Term, "confirm", lambda *given: waiting.append(given)):
             refused = commit(self, *arguments)
@@ -83,7 +83,7 @@ def handlers_reply_without_a_majority() -> Iterator[None]:
             done(None)
         return refused
 
-    with replaced(ExactReplication, "commit", at_once):
+    with replaced(StrongReplication, "commit", at_once):
         yield
 
 

@@ -558,7 +558,7 @@ class Cluster:
         for kind, key, value in operations:
             assert batch.append(kind, digest.address_name(bucket, key), value if kind == SET else b"")
         ends = [batch.count] if stops is None else list(stops)
-        if options is None and self.node(name).buckets.is_exact(bucket):
+        if options is None and self.node(name).buckets.is_strong(bucket):
             # The operations are no pipeline, which would be left to the handlers.
             options = ANY_ORDER
         self.node(name).batches.submit(

@@ -229,8 +229,8 @@ class Application:
                 raise problems.loading()
         if request.method not in ("GET", "HEAD"):
             is_value = route is Route.VALUE
-            is_exact = is_value and self._buckets.is_exact(target.bucket)
-            preconditions.check_write(request, is_value=is_value, is_exact=is_exact)
+            is_strong = is_value and self._buckets.is_strong(target.bucket)
+            preconditions.check_write(request, is_value=is_value, is_strong=is_strong)
         if route not in (*_ROUTES_IGNORING_QUERY, *_ROUTES_PARSING_QUERY, *_KEY_ROUTES) and target.query:
             raise InvalidRequest(f"{route.template} takes no query parameters")
 
@@ -433,11 +433,11 @@ class Application:
         return overriding_method(self, "_value", noted)
 
     async def _read(self, request: web.BaseRequest, target: Target, options: RequestOptions) -> web.Response:
-        is_exact = self._buckets.is_exact(target.bucket)
+        is_strong = self._buckets.is_strong(target.bucket)
         result = await self._values.read(target.bucket, target.key, options)
         siblings, context = result.siblings, result.context
         headers = {"Vary": "Accept", "Cache-Control": "no-cache"}
-        if is_exact:
+        if is_strong:
             headers[bodies.READ_HEADER] = "may-be-old" if options.r == 1 else "exact"
         if context:
             headers[bodies.CONTEXT_HEADER] = context.decode("ascii")
@@ -445,7 +445,7 @@ class Application:
             members = {"context": context.decode("ascii"), "siblings": []}
             raise ProblemError(404, "NOTFOUND", "the key has no value", members=members, headers=headers)
         form = "json" if _wants_json(request) else "one" if len(siblings) == 1 else "multipart"
-        headers["ETag"] = preconditions.tag_of(result, form, is_exact=is_exact)
+        headers["ETag"] = preconditions.tag_of(result, form, is_strong=is_strong)
         # Conditions only apply to answers that would be 200 (RFC 9110, 13.2.1), so siblings are always sent.
         if len(siblings) == 1 and preconditions.is_unchanged(request, headers):
             return web.Response(status=304, headers=headers)

@@ -138,7 +138,7 @@ async def _checkpoint(backups: Backups, target: Target, body: bytes) -> bytes:
 async def _restore(backups: Backups, target: Target, body: bytes) -> web.Response:
     given = dict(parse_query(target.query))
     if given == {"exact": "1"}:
-        return _document(await backups.restoring.write_exact(body))
+        return _document(await backups.restoring.write_strong(body))
     process = "" if body else given.pop("process", "")
     if given.keys() - {"cluster_id", "made_ms"}:
         raise InvalidRequest(f"{target.route.template} takes exact=1, or cluster_id and made_ms")

@@ -440,7 +440,7 @@ class OverviewLayout(TypedDict):
     step: Step
 
 
-class ExactBucket(TypedDict):
+class StrongBucket(TypedDict):
     """An exact bucket.
 
     Attributes:
@@ -542,7 +542,7 @@ class Overview(TypedDict):
     nodes: list[OverviewNode]
     sites: list[Site]
     events: list[Event]
-    exact: NotRequired[list[ExactBucket]]
+    exact: NotRequired[list[StrongBucket]]
     together: NotRequired[list[TogetherBucket]]
     buckets: list[BucketSize]
     queues: list[QueueSize]

@@ -242,7 +242,7 @@ class _Import:
         if not values:
             self._counts["expired"] += 1
             return
-        if len(values) > 1 and self._importer.buckets.is_exact(self._bucket):
+        if len(values) > 1 and self._importer.buckets.is_strong(self._bucket):
             self._counts["siblings_dropped"] = self._counts.get("siblings_dropped", 0) + len(values) - 1
         self._batch.pages[number] = key, Dump(values, step=ImportStep())
 

@@ -25,9 +25,9 @@ def version_tag(version: bytes, form: str = "one") -> str:
     return f'"{version.hex()}{"-json" if form == "json" else ""}"'
 
 
-def tag_of(outcome: ReadOutcome, form: str, *, is_exact: bool) -> str:
+def tag_of(outcome: ReadOutcome, form: str, *, is_strong: bool) -> str:
     """The entity tag of the values that a read has found."""
-    if is_exact:
+    if is_strong:
         return version_tag(outcome.version, form)
     return entity_tag(outcome.siblings, form, outcome.version + (outcome.context if form == "json" else b""))
 
@@ -48,13 +48,13 @@ def is_unchanged(request: web.BaseRequest, headers: Mapping[str, str]) -> bool:
     return bool({"*", tag, f"W/{tag}"} & _tags(request, "If-None-Match"))
 
 
-def check_write(request: web.BaseRequest, *, is_value: bool, is_exact: bool) -> None:
+def check_write(request: web.BaseRequest, *, is_value: bool, is_strong: bool) -> None:
     """Raise ``InvalidRequest`` if a write has a precondition that cannot be guaranteed."""
     for name in (*_TAG_HEADERS, *_TIME_HEADERS):
-        if name not in request.headers or (is_exact and name in _TAG_HEADERS):
+        if name not in request.headers or (is_strong and name in _TAG_HEADERS):
             continue
         instead = f"; hand back {CONTEXT_HEADER} instead" if is_value else ""
-        if is_exact:
+        if is_strong:
             instead = "; send If-Match instead"
         elif is_value and name in _TAG_HEADERS:
             instead += ", or use an exact bucket"

@@ -33,7 +33,7 @@ from sadik.api.overview.recent import CounterSampler
 from sadik.api.overview.refusals import cluster_refusals, node_refusals
 from sadik.api.overview.report import NodeReport, report
 from sadik.api.overview.sites import site_findings, sites_of
-from sadik.api.overview.summary import Predictions, exact_buckets, report_document, total
+from sadik.api.overview.summary import Predictions, report_document, strong_buckets, total
 from sadik.api.overview.troubles import HealthLimits, troubles
 from sadik.api.overview.usage import bucket_documents, queue_documents
 from sadik.api.overview.whole_reports import whole_entries
@@ -178,7 +178,7 @@ class OverviewService:
         events = events_of(
             {name: (ahead_ms, node_report.events) for name, (ahead_ms, node_report) in received.items()}
         )
-        strong = exact_buckets(reports, layout.partitions)
+        strong = strong_buckets(reports, layout.partitions)
         by_name = {name: node_report for name, (_, node_report) in received.items()}
         together, links = together_of(by_name), self._node.config.slow_links
         zones = view.layout.zones

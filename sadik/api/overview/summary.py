@@ -20,7 +20,7 @@ from sadik.metrics.instruments import SECONDS
 from sadik.node.instruments import REPLICA_SECONDS
 from sadik.node.quorums.staleness import OPERATIONS, TimeHistogram, predict
 
-EXACT_SUMS: Final = ("owned", "ownerless", "behind")
+STRONG_SUMS: Final = ("owned", "ownerless", "behind")
 """The fields of ``RoleSummary`` that a report shows, summed over all strongly consistent buckets."""
 _PREDICTION_AGE_NS: Final = 60_000_000_000
 """A prediction is cached for this time. It takes milliseconds to compute, and changes slowly."""
@@ -66,7 +66,7 @@ def report_document(ahead_ms: int, report: NodeReport) -> dict[str, Any]:
         "hints": report.hints,
         "repair": report.repair,
         **({"processes_wait": report.processes_wait} if report.processes_wait else {}),
-        **({"exact": _exact(report)} if report.exact else {}),
+        **({"exact": _strong(report)} if report.exact else {}),
     }
 
 
@@ -77,11 +77,11 @@ def errors_of(counts: Iterable[Mapping[str, int]]) -> list[dict[str, Any]]:
     return [{"code": code, "cause": cause_of(code), "count": sums[code]} for code in codes]
 
 
-def _exact(report: NodeReport) -> dict[str, int]:
-    return {name: sum(getattr(roles, name) for roles in report.exact) for name in EXACT_SUMS}
+def _strong(report: NodeReport) -> dict[str, int]:
+    return {name: sum(getattr(roles, name) for roles in report.exact) for name in STRONG_SUMS}
 
 
-def exact_buckets(reports: Sequence[NodeReport], partitions: int) -> list[dict[str, Any]]:
+def strong_buckets(reports: Sequence[NodeReport], partitions: int) -> list[dict[str, Any]]:
     """List each strongly consistent bucket, with its partitions that have no leader or have lost data."""
     lacking = without_majority((roles for report in reports for roles in report.exact), partitions)
     documents: dict[bytes, dict[str, Any]] = {

@@ -125,7 +125,7 @@ def _bucket_document(node: FullNode, name: bytes, parts: Mapping[NodeId, BucketU
 
     return {
         "bucket": quote(name, safe=""),
-        "kind": "exact" if bucket.is_exact else "cache" if properties.evict else "plain",
+        "kind": "exact" if bucket.is_strong else "cache" if properties.evict else "plain",
         "together": bool(properties.together),
         "policy": policy_of(properties),
         "keys": whole("keys"),

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from sadik.api.overview.report import NodeReport
-from sadik.api.overview.summary import EXACT_SUMS, errors_of, percentiles
+from sadik.api.overview.summary import STRONG_SUMS, errors_of, percentiles
 from sadik.features.processes import whole_nodes
 from sadik.features.processes.whole_nodes import Document, Parts, sums
 from sadik.ids import NodeId
@@ -74,5 +74,5 @@ def _report(parts: Parts, latencies: Sequence[Sequence[int]]) -> Document:
         "status": whole_nodes.status(all_of("status")),
         "hints": whole_nodes.hints(all_of("hints")),
         "repair": whole_nodes.repair(all_of("repair")),
-        **({"exact": sums(strong, EXACT_SUMS)} if strong else {}),
+        **({"exact": sums(strong, STRONG_SUMS)} if strong else {}),
     }

@@ -28,7 +28,7 @@ from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Identity, LinkStatistics
 from sadik.env.clock import Clock
 from sadik.errors import InvalidRequest
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.service import StrongService
 from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
@@ -78,13 +78,13 @@ class ClusterPort:
         is_local: Only clients on this machine reach the address.
     """
 
-    def __init__(self, batches: Batches, buckets: BucketRegistry, exact: ExactService, clock: Clock) -> None:
+    def __init__(self, batches: Batches, buckets: BucketRegistry, exact: StrongService, clock: Clock) -> None:
         self.address: Address | None = None
         self.is_local = False
         self._machine = ""
         self._batches = batches
         self._buckets = buckets
-        self._exact = exact
+        self._strong = exact
         self._clock = clock
         self._cluster_id = ""
         self._endpoint: Endpoint[_PortRequest, bytes] | None = None
@@ -123,7 +123,7 @@ class ClusterPort:
         properties, rule = known.properties, routes.choice.rule(known)
         targets, ranks = rule.targets, np.array(rule.ranks)
         partition = (properties.partition or 0) if properties.together else None
-        strong_bucket = self._exact.buckets.get(bucket)
+        strong_bucket = self._strong.buckets.get(bucket)
         order = None if strong_bucket is None else strong_bucket.leader_order
         cache_key = (
             rule._replace(leader=None),

@@ -30,7 +30,7 @@ from sadik.comms.peers import Peers
 from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError, Unavailable
 from sadik.features.backups.live_keys import completes_live_key, live_keys
 from sadik.features.backups.newer_keys import BackedUpKeys, NewerKeys
-from sadik.features.consistent.records import ExactRecords
+from sadik.features.consistent.records import StrongRecords
 from sadik.features.consistent.restoring import Piece, pieces_of
 from sadik.features.conversions.exact_form import above
 from sadik.ids import NodeId
@@ -84,7 +84,7 @@ class RestoreService:
         peers: Peers,
         sync: SyncService,
         pace: Pace,
-        exact: ExactRecords,
+        exact: StrongRecords,
         proofs: ProofParticipant,
         newer: NewerKeys,
         cluster_id: str,
@@ -97,7 +97,7 @@ class RestoreService:
         self._peers = peers
         self._sync = sync
         self._pace = pace
-        self._exact = exact
+        self._strong = exact
         self._proofs = proofs
         self._newer = newer
         self._cluster_id = cluster_id
@@ -174,7 +174,7 @@ class RestoreService:
         shares: dict[NodeId, array[int]] = {}
         for name, numbers in buckets.items():
             bucket = self._store.buckets.get(name)
-            if bucket.is_exact:
+            if bucket.is_strong:
                 mismatched += len(numbers)
                 reasons.append(f"{_format_bucket(name)} is exact here, and plain in the backup")
                 continue
@@ -226,7 +226,7 @@ class RestoreService:
         await self._sync.durable(self._store.ticket_last)
         return bytes(batch.status)
 
-    async def write_exact(self, packet: bytes) -> dict[str, Any]:
+    async def write_strong(self, packet: bytes) -> dict[str, Any]:
         """Have the leaders write a packet of strongly consistent keys (``backup/exact_copies.py``).
 
         Returns:
@@ -239,9 +239,9 @@ class RestoreService:
         began_ns = self._store.clock.monotonic_ns()
         batch, buckets = self._decode(packet)
         with self._writing(buckets):
-            return await self._write_exact(batch, buckets, began_ns, len(packet))
+            return await self._write_strong(batch, buckets, began_ns, len(packet))
 
-    async def _write_exact(
+    async def _write_strong(
         self, batch: columns.Batch, buckets: ByBucket, began_ns: int, size: int
     ) -> dict[str, Any]:
         view = self._view()
@@ -250,7 +250,7 @@ class RestoreService:
         reasons: list[str] = []
         shares: dict[tuple[bytes, int], list[Piece]] = {}
         for name, numbers in buckets.items():
-            if not self._store.buckets.get(name).is_exact:
+            if not self._store.buckets.get(name).is_strong:
                 refused += len(numbers)
                 reasons.append(f"{_format_bucket(name)} is plain here, and exact in the backup")
                 continue
@@ -261,7 +261,7 @@ class RestoreService:
         partitions = list(shares)
         for first in range(0, len(partitions), _CONCURRENT_PARTITIONS):
             restores = [
-                self._exact.restore(*partition, shares[partition])
+                self._strong.restore(*partition, shares[partition])
                 for partition in partitions[first : first + _CONCURRENT_PARTITIONS]
             ]
             kept += sum(await wait_all(restores))

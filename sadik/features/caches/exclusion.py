@@ -116,7 +116,7 @@ class Exclusions:
     def drop_copies(self, names: list[bytes]) -> None:
         """Drop this node's records and hints of some buckets, so that the other replicas refill them."""
         core = self._core
-        if not (names := [name for name in names if not core.buckets.get(name).is_exact]):
+        if not (names := [name for name in names if not core.buckets.get(name).is_strong]):
             return
         core.takeover.before_drop(names)
         core.exchange.is_empty = True

@@ -138,7 +138,7 @@ class EvictionTombstones:
         """Purge the keys of a lot that have nothing newer than their tombstone. Raises ``StorageError``."""
         lot = self._lots.get((node, number))
         self.give_up(node, number)
-        if lot is None or lot.bucket.is_exact:
+        if lot is None or lot.bucket.is_strong:
             return
         bucket, sent = lot.bucket, {digest: tombstone for digest, _, tombstone in lot.items}
         self._note_forgotten(bucket, max(map(versions.stamp_max, sent.values()), default=0))

@@ -25,7 +25,7 @@ from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import digest_in, has_value, key_bytes
 from sadik.node.data.store import Store
-from sadik.node.garbage_collection.collector import GRACE_MS, Changes, CollectExact, Collector, Decoded
+from sadik.node.garbage_collection.collector import GRACE_MS, Changes, Collector, CollectStrong, Decoded
 from sadik.storage.engine import Entry, by_space
 
 _ENDED_MAX = 256
@@ -65,9 +65,9 @@ class CollectionCollector(Collector):
         *,
         skew_ms: int = 0,
         confirmer: ExpiryConfirmer | None = None,
-        collect_exact: CollectExact = lambda *_: 0,
+        collect_strong: CollectStrong = lambda *_: 0,
     ) -> None:
-        super().__init__(store, store.clock, horizon_ms, collect_exact)
+        super().__init__(store, store.clock, horizon_ms, collect_strong)
         self._reviver, self._confirmer = reviver, confirmer
         self._hidden = HiddenElements(store, self._to_leaders, reviver, skew_ms)
         self._tombstones: CollectionSweeper = CollectionSweeper(store, self._hidden, self._to_leaders)
@@ -135,7 +135,7 @@ class CollectionCollector(Collector):
 
     def _has_replicas(self, bucket: Bucket) -> bool:
         """Return True if other replicas may know a later expiry. A leader needs no confirmation."""
-        return self._confirmer is not None and self._confirmer.is_needed and not bucket.is_exact
+        return self._confirmer is not None and self._confirmer.is_needed and not bucket.is_strong
 
     def _ask(self, keys: Sequence[Entry], since_ms: int, now_ms: int) -> None:
         """Have the other replicas confirm some expired keys."""

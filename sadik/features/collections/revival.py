@@ -95,7 +95,7 @@ class Reviver(Feature):
         store, (name, after) = self._store, next(iter(self._flushed.items()))
         bucket, now_ms = store.buckets.get(name), store.clock.wall_ms()
         page = store.engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space | ELEMENTS)
-        if bucket.is_exact or not page:
+        if bucket.is_strong or not page:
             del self._flushed[name]
             return True
         kinds = {

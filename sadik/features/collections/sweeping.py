@@ -121,7 +121,7 @@ class HiddenElements:
                 break
             bucket = self._store.buckets.of(ended.name)
             stored, at_ms = head or b"", now_ms
-            if not bucket.is_exact and is_unconfirmed(stored, bucket.floor, now_ms):
+            if not bucket.is_strong and is_unconfirmed(stored, bucket.floor, now_ms):
                 at_ms = min(now_ms, ended.confirmed_ms)
             if not (bottom := self._bottom_of(digest, stored, bucket, at_ms)):
                 reached.append((digest, b""))
@@ -138,10 +138,10 @@ class HiddenElements:
                 break
             count, size = count - page.taken, size - len(page.values)
             reached.append((digest, b"" if page.last == last else page.last))
-            if not bucket.is_exact:
+            if not bucket.is_strong:
                 bottom = self._settle_newer(digest, ended, stored, bottom, page, at_ms)
             digests, fingerprints = versions.hidden_elements(*page[1:6], ended.name, bottom)
-            if digests and bucket.is_exact:
+            if digests and bucket.is_strong:
                 self._to_leaders(
                     [entry for entry in engine.entries(b"".join(digests)) if entry.value], now_ms
                 )

@@ -1,7 +1,7 @@
 """Fast-path operations in strongly consistent buckets. ``protocol.py`` calls this module.
 
 The routing kernel forwards each operation to the leader of its partition, like any forwarded operation. The
-operations that it forwards to no other node arrive at ``ExactBatches.run``. There, the operations of each
+operations that it forwards to no other node arrive at ``StrongBatches.run``. There, the operations of each
 open term (``term.py``) run as a sub-batch, and their results are held until a majority of the term has
 confirmed them. All other operations are retried or rejected.
 """
@@ -16,10 +16,10 @@ from typing import Final
 
 from sadik.errors import Misrouted, QuorumMissed, SadikError, StorageError, Unavailable
 from sadik.features.consistent import expiry, voting
-from sadik.features.consistent.bucket import ExactBucket
+from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
 from sadik.features.consistent.places import PartitionRoute
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
 from sadik.features.consistent.voting import INCOMPLETE, SOUND
 from sadik.kernels import batch as columns
@@ -44,7 +44,7 @@ _TIMES_LEFT: Final = frozenset(1 << 8 | resp.FAST_PATH.index(name) for name in (
 """The values that stand for TTL and PTTL in a batch's ``commands`` column."""
 
 
-def _missing_majority_error(bucket: ExactBucket, partition: int) -> QuorumMissed | None:
+def _missing_majority_error(bucket: StrongBucket, partition: int) -> QuorumMissed | None:
     """Return a quorum error if too few replicas are reachable to elect a leader, or else None."""
     cursor = bucket.hard_state.cursors[partition]
     is_voter = (
@@ -70,7 +70,7 @@ def _missing_majority_error(bucket: ExactBucket, partition: int) -> QuorumMissed
     return None
 
 
-def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
+def no_owner(bucket: StrongBucket, partition: int) -> Unavailable:
     """Return the error for a request on a partition that currently has no reachable leader."""
     if (shortage := _missing_majority_error(bucket, partition)) is not None:
         return shortage
@@ -106,18 +106,18 @@ def leave_to_handlers(flight: Flight, span: BatchSpan) -> None:
             refusals.end(batch, i, None)
 
 
-class ExactBatches:
+class StrongBatches:
     """Routes and runs the fast-path operations of strongly consistent buckets."""
 
     def __init__(
         self,
-        exact: ExactService,
+        exact: StrongService,
         store: Store,
         instruments: CoordinatorInstruments,
         answer: Answer,
         value_bytes_max: int,
     ) -> None:
-        self._exact = exact
+        self._strong = exact
         self._store = store
         self._instruments = instruments
         self._answer = answer
@@ -130,7 +130,7 @@ class ExactBatches:
         The number after the view's last node means that ``run`` handles the operation on this node.
         ``is_passed`` is true if another node forwarded the operations.
         """
-        routes = self._exact.buckets[name].places(is_passed=is_passed)
+        routes = self._strong.buckets[name].places(is_passed=is_passed)
         cached = self._tables.get((name, is_passed))
         if cached is None or cached[0] is not routes or cached[1] is not view:
             here = len(view.nodes)
@@ -146,7 +146,7 @@ class ExactBatches:
         partitions = view.partitions_of(batch.count, batch.digests).tolist()
         shares: dict[Term, array[int]] = {}
         for span in batch.spans:
-            if (bucket := self._exact.buckets.get(span.bucket.name)) is None:
+            if (bucket := self._strong.buckets.get(span.bucket.name)) is None:
                 continue
             routes = bucket.places()
             own = chosen if len(batch.spans) == 1 else [i for i in chosen if span.first <= i < span.stop]

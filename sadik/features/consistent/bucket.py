@@ -63,7 +63,7 @@ class ElectionCounts:
     failed_elections: int = 0
 
 
-class ExactBucket:
+class StrongBucket:
     """This node's roles in the partitions of one bucket, and the transitions between them.
 
     Args:

@@ -45,7 +45,7 @@ Answers = dict[int, dict[NodeId, Copy]]
 
 
 class Candidate(Protocol):
-    """The part of ``ExactBucket`` that an election uses."""
+    """The part of ``StrongBucket`` that an election uses."""
 
     me: NodeId
     name: bytes

@@ -30,7 +30,7 @@ _CUT_OFF: Final = -1
 
 
 class ElectionHost(Protocol):
-    """The part of ``ExactBucket`` that ``ElectionSchedule`` uses."""
+    """The part of ``StrongBucket`` that ``ElectionSchedule`` uses."""
 
     me: NodeId
     hard_state: HardState

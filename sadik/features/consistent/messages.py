@@ -22,11 +22,11 @@ from sadik.features.consistent.voting import Ballot, Copy, Position, Voters
 from sadik.node.data.items import Item
 
 
-class _ExactMessage(msgspec.Struct, array_like=True, frozen=True):
+class _StrongMessage(msgspec.Struct, array_like=True, frozen=True):
     """A MessagePack array that begins with the tag of its class."""
 
 
-class Ask(_ExactMessage, tag=1, frozen=True):
+class Ask(_StrongMessage, tag=1, frozen=True):
     """Requests a replica's state of some partitions. With a ballot, the replica first promises it.
 
     Attributes:
@@ -39,7 +39,7 @@ class Ask(_ExactMessage, tag=1, frozen=True):
     opened: bytes = b""
 
 
-class Copies(_ExactMessage, tag=2, frozen=True):
+class Copies(_StrongMessage, tag=2, frozen=True):
     """The answer to ``Ask``, in the order of the partitions, with the sender's ``HardState.opened``."""
 
     copies: list[Copy]
@@ -54,7 +54,7 @@ class Origin(NamedTuple):
     changed: int
 
 
-class Join(_ExactMessage, tag=3, frozen=True):
+class Join(_StrongMessage, tag=3, frozen=True):
     """A leader's invitation to follow its term. It counts as round number ``round`` of that term."""
 
     bucket: bytes
@@ -78,14 +78,14 @@ class Entry(NamedTuple):
     voters: Voters | None
 
 
-class Round(_ExactMessage, tag=4, frozen=True):
+class Round(_StrongMessage, tag=4, frozen=True):
     """The leader's next entries. A round without entries confirms the leadership for reads."""
 
     number: int
     entries: list[Entry]
 
 
-class Confirm(_ExactMessage, tag=5, frozen=True):
+class Confirm(_StrongMessage, tag=5, frozen=True):
     """A follower's acknowledgement of all rounds up to ``round``.
 
     It counts towards a majority only if ``is_whole``, which means that the follower's state transfer is
@@ -108,7 +108,7 @@ class Range(NamedTuple):
     fingerprints: bytes
 
 
-class Compare(_ExactMessage, tag=6, frozen=True):
+class Compare(_StrongMessage, tag=6, frozen=True):
     """Requests the records that differ from the sender's, as one page of a state transfer.
 
     Attributes:
@@ -133,13 +133,13 @@ class Difference(NamedTuple):
     removed: list[bytes]
 
 
-class Differences(_ExactMessage, tag=7, frozen=True):
+class Differences(_StrongMessage, tag=7, frozen=True):
     """The reply to ``Compare``, for a prefix of its ranges. Only the last range may be incomplete."""
 
     ranges: list[Difference]
 
 
-class End(_ExactMessage, tag=8, frozen=True):
+class End(_StrongMessage, tag=8, frozen=True):
     """Closes a session, or rejects a request.
 
     Attributes:
@@ -150,7 +150,7 @@ class End(_ExactMessage, tag=8, frozen=True):
     is_outbid: bool = False
 
 
-class NoOwner(_ExactMessage, tag=9, frozen=True):
+class NoOwner(_StrongMessage, tag=9, frozen=True):
     """Tells a non-replica that the sender reaches no leader, so that it tries another replica."""
 
     bucket: bytes

@@ -22,7 +22,7 @@ PartitionRoute = Term | NodeId | None
 
 
 class PartitionRoutesHost(Protocol):
-    """The part of ``ExactBucket`` that ``PartitionRoutes`` uses."""
+    """The part of ``StrongBucket`` that ``PartitionRoutes`` uses."""
 
     me: NodeId
     wanted: list[tuple[NodeId, ...]]

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from sadik.env.awaiting import until
-from sadik.features.consistent.batches import ExactBatches, leave_to_handlers
-from sadik.features.consistent.records import ExactRecords
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.batches import StrongBatches, leave_to_handlers
+from sadik.features.consistent.records import StrongRecords
+from sadik.features.consistent.service import StrongService
 from sadik.ids import NodeId
 from sadik.kernels import quorum
 from sadik.members.view import View
@@ -24,8 +24,8 @@ from sadik.storage.engine import Entry
 class LeaderProtocol(BucketProtocol):
     """Sends each operation to the leader of its partition."""
 
-    def __init__(self, exact: ExactService, records: ExactRecords, batches: ExactBatches) -> None:
-        self._exact, self._records, self._batches = exact, records, batches
+    def __init__(self, exact: StrongService, records: StrongRecords, batches: StrongBatches) -> None:
+        self._strong, self._records, self._batches = exact, records, batches
 
     def route(self, flight: Flight, span: BatchSpan, source: int, view: View) -> None:
         if source == quorum.CLIENT and not flight.is_part:
@@ -44,16 +44,16 @@ class LeaderProtocol(BucketProtocol):
         return self._records.owner(bucket, key)
 
     def collect(self, entries: Sequence[Entry], now_ms: int) -> int:
-        return self._exact.collect(entries, now_ms)
+        return self._strong.collect(entries, now_ms)
 
     def rebalancing_blocker(self) -> str:
-        return self._exact.lacks()
+        return self._strong.lacks()
 
     async def resign(self, timeout_ms: int, election_ms: int) -> None:
-        self._exact.resign()
-        await until(lambda: not self._exact.has_terms, timeout_ms)
+        self._strong.resign()
+        await until(lambda: not self._strong.has_terms, timeout_ms)
         # Stay until the elections end: they keep the other nodes busy, so quorums need this node most now.
-        await until(lambda: self._exact.has_other_leaders, election_ms)
+        await until(lambda: self._strong.has_other_leaders, election_ms)
 
     async def close(self) -> None:
-        await self._exact.close()
+        await self._strong.close()

@@ -32,7 +32,7 @@ from sadik.errors import (
 from sadik.features.collections.local import LocalCollections
 from sadik.features.consistent import expiry, restoring
 from sadik.features.consistent.batches import no_owner
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
@@ -41,7 +41,7 @@ from sadik.node.background import wait_all
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.coordinator.batches import TICK_MS
 from sadik.node.data.items import BucketName, HashedKey, Item
-from sadik.node.data.records import EXACT_ACTOR, DotSource, Record
+from sadik.node.data.records import STRONG_ACTOR, DotSource, Record
 from sadik.node.data.store import Address, BucketAddress, Store
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.ranges import digest_range, range_of
@@ -63,7 +63,7 @@ class _CopyDotSource(DotSource):
         return timestamp + 1
 
 
-COPIED: Final = _CopyDotSource(EXACT_ACTOR, 0)
+COPIED: Final = _CopyDotSource(STRONG_ACTOR, 0)
 
 
 class _OwnerRequest(Packed, array_like=True, frozen=True):
@@ -118,7 +118,7 @@ class OwnerReply(Packed, array_like=True, frozen=True):
     exist: Sequence[bool] = ()
 
 
-class ExactRecords:
+class StrongRecords:
     """Sends requests to the leaders of partitions, and serves them for this node's terms.
 
     Args:
@@ -129,7 +129,7 @@ class ExactRecords:
 
     def __init__(
         self,
-        exact: ExactService,
+        exact: StrongService,
         store: Store,
         peers: Peers,
         local: LocalCollections,

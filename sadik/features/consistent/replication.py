@@ -27,9 +27,9 @@ from sadik.features.collections.remote_copies import (
 )
 from sadik.features.consistent import expiry
 from sadik.features.consistent.batches import no_owner
-from sadik.features.consistent.bucket import ExactBucket
-from sadik.features.consistent.records import COPIED, ExactRecords, Mark, ReadCollection, ReadSets
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.bucket import StrongBucket
+from sadik.features.consistent.records import COPIED, Mark, ReadCollection, ReadSets, StrongRecords
+from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
 from sadik.features.consistent.voting import SOUND
 from sadik.features.transactions.interface import LIST_READER, THIS_NODE, CommitOutcome
@@ -61,15 +61,15 @@ class HomePartitionOptions(RequestOptions):
     partition: int = -1
 
 
-class ExactReplication(Feature):
+class StrongReplication(Feature):
     """The ``Replication`` of strongly consistent buckets."""
 
     is_linearizable = True
 
     def __init__(
         self,
-        exact: ExactService,
-        records: ExactRecords,
+        exact: StrongService,
+        records: StrongRecords,
         store: Store,
         local: LocalCollections,
         limits: LimitsConfig,
@@ -158,7 +158,7 @@ class ExactReplication(Feature):
         )
 
     def _prepare(
-        self, strong_bucket: ExactBucket, options: RequestOptions, transaction: Transaction, record: Record
+        self, strong_bucket: StrongBucket, options: RequestOptions, transaction: Transaction, record: Record
     ) -> None:
         """Attach a record to its partition's term, or mark it as a copy. Raises ``Misrouted``."""
         if record.owner is not None:
@@ -354,7 +354,7 @@ def _partitions_of(term: Term, *records: list[Record]) -> list[int]:
     return [term.hard_state.partition_of(record.digest) for group in records for record in group]
 
 
-def _allows_stale_read(strong_bucket: ExactBucket, partition: int, options: RequestOptions) -> bool:
+def _allows_stale_read(strong_bucket: StrongBucket, partition: int, options: RequestOptions) -> bool:
     """Whether a request may read this replica's possibly stale copy without asking the leader."""
     return (
         options.r == 1

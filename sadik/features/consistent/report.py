@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Literal, NamedTuple
 
-from sadik.features.consistent.bucket import ExactBucket
+from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import SalvagedPartitions as SalvagedPartitions
 from sadik.features.consistent.term import Term
@@ -64,7 +64,7 @@ class RoleSummary(NamedTuple):
     behind: int
 
 
-def state_of(bucket: ExactBucket, partition: int) -> ReplicaState:
+def state_of(bucket: StrongBucket, partition: int) -> ReplicaState:
     hard_state, role = bucket.hard_state, bucket.roles[partition]
     name: Role = "none" if role is None else "follower" if isinstance(role, Following) else "candidate"
     return ReplicaState(
@@ -76,7 +76,7 @@ def state_of(bucket: ExactBucket, partition: int) -> ReplicaState:
     )
 
 
-def _is_voter(bucket: ExactBucket, partition: int) -> bool:
+def _is_voter(bucket: StrongBucket, partition: int) -> bool:
     me = Voter(bucket.me, bucket.hard_state.incarnation)
     return any(me in voters for voters in bucket.hard_state.cursors[partition].voters)
 
@@ -92,7 +92,7 @@ def ownership_of(states: Mapping[str, ReplicaState]) -> PartitionOwnership:
     return PartitionOwnership(ballot.node if has_leader else "", ballot, voters)
 
 
-def summarize_roles(bucket: ExactBucket) -> RoleSummary:
+def summarize_roles(bucket: StrongBucket) -> RoleSummary:
     """Summarize this node's roles in a bucket. Cost: 0.4 ms for 1024 partitions."""
     served = owned = leaderless = behind = 0
     conditions = bucket.hard_state.conditions
@@ -111,7 +111,7 @@ def summarize_roles(bucket: ExactBucket) -> RoleSummary:
     return RoleSummary(bucket.name, bits, owned, leaderless, behind)
 
 
-def losses_of(buckets: Iterable[ExactBucket]) -> list[SalvagedPartitions]:
+def losses_of(buckets: Iterable[StrongBucket]) -> list[SalvagedPartitions]:
     return [loss for bucket in buckets for loss in bucket.hard_state.recent_losses()]
 
 

@@ -1,6 +1,6 @@
 """The service that runs all strongly consistent buckets of one node.
 
-It opens and closes an ``ExactBucket`` as bucket properties change, and passes on the node's events and
+It opens and closes an ``StrongBucket`` as bucket properties change, and passes on the node's events and
 messages. It also limits concurrent elections, and gives the replicas a new incarnation (``voting.Voter``)
 when the disk may have lost data.
 """
@@ -17,7 +17,7 @@ from sadik.env.awaiting import until
 from sadik.env.entropy import Entropy
 from sadik.errors import StorageError, Unavailable
 from sadik.features.consistent import expiry
-from sadik.features.consistent.bucket import ElectionCounts, ExactBucket
+from sadik.features.consistent.bucket import ElectionCounts, StrongBucket
 from sadik.features.consistent.election import Answers, poll_replicas
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Ask, Compare, Join, Message, NoOwner
@@ -40,7 +40,7 @@ _ELECTIONS_MAX: Final = 4
 """The most elections that a node holds at once. More would make links and answers time out."""
 
 
-class ExactService(Feature):
+class StrongService(Feature):
     """Opens each strongly consistent bucket, and dispatches messages, views and ticks to it.
 
     Args:
@@ -69,7 +69,7 @@ class ExactService(Feature):
         has_lost: bool,
         always_syncs: bool,
     ) -> None:
-        self.buckets: dict[bytes, ExactBucket] = {}
+        self.buckets: dict[bytes, StrongBucket] = {}
         self._members, self._on_routes_changed = members, on_routes_changed
         self.counts = ElectionCounts()
         self._spaces: dict[bytes, int] = {}
@@ -107,7 +107,7 @@ class ExactService(Feature):
             return
         if name not in self.buckets:
             self._spaces[name] = current.space
-            self.buckets[name] = ExactBucket(
+            self.buckets[name] = StrongBucket(
                 self._hard_state_of(current),
                 self._me,
                 sessions=self._sessions,
@@ -311,7 +311,7 @@ class ExactService(Feature):
         for bucket in self.buckets.values():
             bucket.renew_incarnation()
         for name, converted in self._store.buckets.converted.items():
-            if converted.staged.is_prepared and (staged := self._store.buckets.staged_form(name)).is_exact:
+            if converted.staged.is_prepared and (staged := self._store.buckets.staged_form(name)).is_strong:
                 hard_state = self._hard_state_of(staged)
                 hard_state.renew_incarnation()
                 with suppress(StorageError):

@@ -49,7 +49,7 @@ from sadik.ids import NodeId, stamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
 from sadik.node.data.items import KEY_DIGEST_BYTES
-from sadik.node.data.records import EXACT_ACTOR, DotSource
+from sadik.node.data.records import STRONG_ACTOR, DotSource
 
 log = logging.getLogger("sadik.exact")
 
@@ -75,7 +75,7 @@ _ROUND_BYTES: Final = 1 << 20
 
 
 class TermHost(Protocol):
-    """The part of ``ExactBucket`` that a term uses."""
+    """The part of ``StrongBucket`` that a term uses."""
 
     me: NodeId
     hard_state: HardState
@@ -156,7 +156,7 @@ class Term(DotSource):
         is_salvaged: bool,
         patience: int = WAIT_PAGES,
     ) -> None:
-        super().__init__(EXACT_ACTOR, 0)
+        super().__init__(STRONG_ACTOR, 0)
         self.partitions = sorted(bases)
         self.wanted = wanted
         self.is_salvaged = is_salvaged

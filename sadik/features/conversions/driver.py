@@ -35,7 +35,7 @@ from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, LimitReached, SadikError, StorageError, Unavailable
 from sadik.features.capacity import bucket_shortages
-from sadik.features.consistent.records import ExactRecords
+from sadik.features.consistent.records import StrongRecords
 from sadik.features.conversions.messages import Action, ConvertReply, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant, source_of
 from sadik.features.keyspace.flushing import BucketFlusher
@@ -110,7 +110,7 @@ class Conversions(Feature):
         pauses: WritePauses,
         participant: ConversionParticipant,
         flusher: BucketFlusher,
-        exact: ExactRecords,
+        exact: StrongRecords,
         peers: Peers,
     ) -> None:
         self.waits: dict[bytes, str] = {}
@@ -121,7 +121,7 @@ class Conversions(Feature):
         self._participant = participant
         self._now_ns = store.clock.monotonic_ns
         self._flusher = flusher
-        self._exact = exact
+        self._strong = exact
         self._is_up, self._limits = peers.is_up, peers.limits
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
         self._unfinished = {name: None for name, bucket in self._buckets.by_name.items() if bucket.conversion}
@@ -477,9 +477,9 @@ class Conversions(Feature):
         elif conversion.phase == ConversionPhase.FILLING:
             await self._change_empty(name, conversion)
         await self._end(name, conversion)
-        if self._buckets.get(name).is_exact:
+        if self._buckets.get(name).is_strong:
             open_ms = _OPEN_MS + self._limits.extra_ms(_OPEN_ROUND_TRIPS)
-            await self._exact.wait_until_open(name, RequestOptions(timeout_ms=open_ms))
+            await self._strong.wait_until_open(name, RequestOptions(timeout_ms=open_ms))
 
     async def _change_empty(self, name: bytes, conversion: Conversion) -> None:
         """Give a bucket without records its new properties, or empty and remove a bucket."""
@@ -490,7 +490,7 @@ class Conversions(Feature):
                 metadata["floor"] = 0
             buckets.set_properties(name, target, timestamp(), conversion.named or None, **metadata)
         else:
-            if buckets.get(name).is_exact:
+            if buckets.get(name).is_strong:
                 # All replicas must drop their records before any replica starts afresh.
                 buckets.set_properties(
                     name, replace(buckets.get(name).properties, consistent=False), timestamp()

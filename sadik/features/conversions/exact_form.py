@@ -26,7 +26,7 @@ _VALUE_COUNT_AT: Final = 4
 """The offset of the number of values, a uint16, in the header of a version set."""
 
 
-def page_in_exact_form(page: PackedScan, flushed_at: int, now_ms: int, resolve: Resolve) -> PackedScan:
+def page_in_strong_form(page: PackedScan, flushed_at: int, now_ms: int, resolve: Resolve) -> PackedScan:
     """Rewrite a page for a strongly consistent bucket, and drop the records with no value left."""
     data, at = np.frombuffer(page.values, np.uint8), pages.offsets(page.value_lengths)[:-1] + _VALUE_COUNT_AT
     are_single = (data[at] == 1) & (data[at + 1] == 0)
@@ -34,11 +34,11 @@ def page_in_exact_form(page: PackedScan, flushed_at: int, now_ms: int, resolve: 
         return page
     items = pages.items_of(page)
     for number in range(page.taken) if flushed_at else np.flatnonzero(~are_single).tolist():
-        items[number] = *items[number][:2], in_exact_form(items[number], flushed_at, now_ms, resolve)
+        items[number] = *items[number][:2], in_strong_form(items[number], flushed_at, now_ms, resolve)
     return pages.page_of([item for item in items if item[2]], page.last)
 
 
-def in_exact_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) -> bytes:
+def in_strong_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) -> bytes:
     """Rewrite a version set for a strongly consistent bucket; ``b""`` if it has no value left."""
     _, name, stored = item
     if not stored or versions.is_lasting_value(stored, flushed_at):

@@ -38,7 +38,7 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
 
     Cost: blocks the event loop for all records that were not flushed, so that no write slips in.
     """
-    if before.is_exact or after.conversion is None:
+    if before.is_strong or after.conversion is None:
         return
     uncopied = after.conversion.uncopied
     if not uncopied.first <= before.generation < after.generation <= uncopied.last:

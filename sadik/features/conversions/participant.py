@@ -20,7 +20,7 @@ from sadik.comms.peers import Peers
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, Unavailable
 from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.service import StrongService
 from sadik.features.conversions.messages import (
     Action,
     Check,
@@ -78,7 +78,7 @@ class ConversionParticipant:
         store: Store,
         sync: SyncService,
         peers: Peers,
-        exact: ExactService,
+        exact: StrongService,
         pace: Pace,
     ) -> None:
         self.on_cancel: Listeners[[bytes]] = Listeners()
@@ -86,7 +86,7 @@ class ConversionParticipant:
         self._store, self._buckets = store, store.buckets
         self._sync = sync
         self._peers = peers
-        self._exact = exact
+        self._strong = exact
         self._pace = pace
         self._copies: dict[bytes, _Copy] = {}
         self.endpoint = Endpoint(
@@ -166,8 +166,8 @@ class ConversionParticipant:
             case Action.FINISH:
                 await self._finish(copy)
             case Action.PREPARE:
-                if copy.target.is_exact:
-                    self._exact.prepare(copy.target, incarnation=copy.stamp, timestamp=step.stamp)
+                if copy.target.is_strong:
+                    self._strong.prepare(copy.target, incarnation=copy.stamp, timestamp=step.stamp)
                 await self._sync.on_disk(self._prepare(self._buckets.get(name)))
         return ConvertReply(sender.sent, sender.checked, is_copied, sender.stamp)
 
@@ -212,10 +212,10 @@ class ConversionParticipant:
         return await self.endpoint.call(node, ConvertRequest(name, timestamp, order), lane=BULK)
 
     async def _finish(self, copy: _Copy) -> None:
-        name, partitions = copy.source.name, copy.sender.partitions if copy.source.is_exact else []
-        is_current = not partitions or await self._exact.wait_until_current(name, partitions)
+        name, partitions = copy.source.name, copy.sender.partitions if copy.source.is_strong else []
+        is_current = not partitions or await self._strong.wait_until_current(name, partitions)
         await copy.sender.catch_up(is_last=True)
-        if not is_current or (partitions and not self._exact.is_sound(name, partitions)):
+        if not is_current or (partitions and not self._strong.is_sound(name, partitions)):
             raise Unavailable(f"node {self._peers.node} lacks writes to the exact bucket")
 
     # The staged copy.
@@ -227,7 +227,7 @@ class ConversionParticipant:
                 raise LimitReached(f"node {self._peers.node} has no memory for the copy of the bucket")
             batch = packets.decode_sets([records.packet])[0]
             # Eventually consistent replicas would never repair or rebalance a record with a future timestamp.
-            is_bound = copy.source.is_exact and not copy.target.is_exact
+            is_bound = copy.source.is_strong and not copy.target.is_strong
             timestamp = pages.as_replacements(
                 batch, copy.target.space, store.hybrid.limit() if is_bound else TIMESTAMP_LIMIT
             )
@@ -259,7 +259,7 @@ def _store_staged(
     store: Store, target: Bucket, batch: columns.Batch | None, removed: Sequence[bytes], timestamp: int
 ) -> None:
     """Write to the staged copy of a bucket. ``timestamp`` is the greatest timestamp in the batch."""
-    if target.is_exact:
+    if target.is_strong:
         store.ticket_last = store.engine.write_step(batch, removed, ())
     elif batch is None:
         store.ticket_last = store.engine.remove_many(removed)

@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from sadik.comms.peers import Peers
 from sadik.errors import ProtocolError, Unavailable
-from sadik.features.conversions.exact_form import in_exact_form, page_in_exact_form
+from sadik.features.conversions.exact_form import in_strong_form, page_in_strong_form
 from sadik.features.conversions.messages import Check, ConvertReply, Fetch, Order, Records
 from sadik.ids import NodeId
 from sadik.kernels import digest, packets, replica
@@ -103,7 +103,7 @@ class CopySender:
         )
         self.partitions = [partition for partition in self._used if self._old[partition, 0] == view.me]
         self.sent = self.checked = self.stamp = 0
-        self._loses_siblings = target.is_exact and not source.is_exact
+        self._loses_siblings = target.is_strong and not source.is_strong
         self._resolve = partial(store.buckets.resolvers.resolve_or_none, source)
         # Both passes must choose the same sibling, so they use the same time for expiry.
         self._now_ms = store.clock.wall_ms()
@@ -164,7 +164,7 @@ class CopySender:
         return ConvertReply(packet=b"" if is_known else packets.join_sets([page], EXCHANGE), last=page.last)
 
     async def _copy_pages(self) -> None:
-        if not self._source.is_exact:
+        if not self._source.is_strong:
             # A former replica may have the only copy of a write, until its cleanup has handed that over.
             is_foreign = (self._old != self._view.me).all(axis=1)
             await self._walk(
@@ -212,7 +212,7 @@ class CopySender:
         return pages.size_of(page)
 
     def _send_page(self, page: PackedScan, ranges: Ranges) -> int:
-        if not self._source.is_exact:
+        if not self._source.is_strong:
             fetch = Fetch(ranges, _hash_of(page))
             for number in self._old[self._view.partition_of(ranges[0][1]), 1:].tolist():
                 self._page_calls.add(self._merge_from(self._view.nodes[number], fetch))
@@ -274,7 +274,7 @@ class CopySender:
                 shares[number].append((record_digest, self._changed.pop(record_digest), stored))
             if own := shares.pop(self._view.me, None):
                 self._send_items(own)
-            for number, items in () if self._source.is_exact else shares.items():
+            for number, items in () if self._source.is_strong else shares.items():
                 size = sum([len(stored) for _, _, stored in items])
                 self._change_calls.add(self._push_to_sender(self._view.nodes[number], items), size)
             await self._change_calls.wait(_CALLS_MAX)
@@ -288,7 +288,7 @@ class CopySender:
         if self._loses_siblings:
             flushed_at = self._source.floor
             items = [
-                (*item[:2], in_exact_form(item, flushed_at, self._now_ms, self._resolve)) for item in items
+                (*item[:2], in_strong_form(item, flushed_at, self._now_ms, self._resolve)) for item in items
             ]
         self._send(self._placed(pages.page_of([item for item in items if item[2]])), self._change_calls)
         gone = self._placed(pages.page_of([item for item in items if not item[2]]))
@@ -299,7 +299,7 @@ class CopySender:
 
     def _converted(self, page: PackedScan) -> PackedScan:
         if self._loses_siblings:
-            page = page_in_exact_form(page, self._source.floor, self._now_ms, self._resolve)
+            page = page_in_strong_form(page, self._source.floor, self._now_ms, self._resolve)
         return self._placed(page)
 
     def _placed(self, page: PackedScan) -> PackedScan:

@@ -224,7 +224,7 @@ class Endings(Feature):
     def defers_to_other_replica(self, bucket: Bucket, key: bytes) -> bool:
         """Whether another replica must announce a key's event, because this node lacks connections."""
         view, routes = self._batches.view, self._batches.routes
-        if not routes.indirect or bucket.is_exact:
+        if not routes.indirect or bucket.is_strong:
             return False
         targets = view.targets(bucket.properties.n, bucket.name)
         partition = view.partition_of(digest_in_bucket(bucket, key))

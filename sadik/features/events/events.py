@@ -115,7 +115,7 @@ class KeyEvents:
             return None
         bucket, key_end = self._store.buckets.of(entry.name), key_bytes(entry.name)
         key = entry.name[len(bucket.prefix) + 2 : key_end]
-        if not bucket.has(entry.space) or (bucket.is_exact and not self.endings.coordinates(bucket, key)):
+        if not bucket.has(entry.space) or (bucket.is_strong and not self.endings.coordinates(bucket, key)):
             return None
         if key_end < len(entry.name):
             return self._before_end_of_field(bucket, key, entry, replacement)
@@ -194,7 +194,7 @@ class KeyEvents:
         follow it.
         """
         is_replaced = versions.stamp_max(replacement) > ending.stamp
-        if ending.bucket.is_exact or self._view().alone:
+        if ending.bucket.is_strong or self._view().alone:
             ending.announce()
         elif not self.endings.coordinates(ending.bucket, ending.key):
             if not is_replaced:
@@ -239,7 +239,7 @@ class KeyEvents:
         if is_earlier and not self._is_written_by(replacement):
             return False
         is_only_replica = self._view().alone or self._view().targets(bucket.properties.n, bucket.name).n == 1
-        return expiry_ms >= (0 if bucket.is_exact or is_only_replica else self._started_ms)
+        return expiry_ms >= (0 if bucket.is_strong or is_only_replica else self._started_ms)
 
     def _announce_once(self, bucket: bytes, key: bytes, event: str, number: int) -> None:
         """Publish an event unless a node has done so. Repair may bring back a record that expired here."""

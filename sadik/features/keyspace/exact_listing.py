@@ -20,7 +20,7 @@ from sadik.comms.peers import Peers
 from sadik.env.awaiting import result_of
 from sadik.errors import ProtocolError, Unavailable
 from sadik.features.consistent.places import PartitionRoute
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import Term, outcome_of
 from sadik.ids import NodeId
 from sadik.members.view import NOBODY, View
@@ -32,35 +32,35 @@ from sadik.node.quorums.selection import Numbers
 from sadik.node.repair.exchange_messages import pack, unpack
 
 
-class ExactLister(BucketLister):
+class StrongLister(BucketLister):
     """Lists buckets of both consistency modes."""
 
     def __init__(
         self,
         batches: Batches,
         store: Store,
-        exact: ExactService,
+        exact: StrongService,
         peers: Peers,
         is_complete: Callable[[], bool],
         timeout_ms: int,
     ) -> None:
         super().__init__(batches, store, peers, is_complete, timeout_ms)
-        self._exact = exact.buckets
+        self._strong = exact.buckets
 
     def _listers(self, view: View, bucket: bytes) -> Numbers:
         """Return the number of the node that lists each partition, or ``NOBODY``."""
-        if bucket not in self._exact:
+        if bucket not in self._strong:
             return super()._listers(view, bucket)
         # A leader has all acknowledged writes.
         node_numbers: dict[PartitionRoute, int] = {None: NOBODY} | {
             node: number for number, node in enumerate(view.nodes)
         }
-        routes = self._exact[bucket].places()
+        routes = self._strong[bucket].places()
         return np.array([node_numbers.get(route, view.me % (NOBODY + 1)) for route in routes], np.uint16)
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
         """List the confirmed keys of some partitions. A follower passes the request on to its leader."""
-        if (exact := self._exact.get(request.bucket)) is None:
+        if (exact := self._strong.get(request.bucket)) is None:
             return await super()._list_local(request)
         hard_state, routes = exact.hard_state, exact.places(is_passed=True)
         first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)

@@ -132,7 +132,7 @@ class BucketFlusher:
                 if self._store.clock.monotonic_ns() - began_ns < self._pauses.lease_ms * 1_000_000 // 2:
                     break
             self.check_quorum(name)
-            if self._buckets.get(name).is_exact:
+            if self._buckets.get(name).is_strong:
                 raise being_converted(name)
             with self._pauses.writing([name]):
                 await self.flush_paused(name)

@@ -16,7 +16,7 @@ from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.entropy import Entropy
 from sadik.features.consistent.report import PartitionOwnership, ownership_of, state_of
-from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.voting import nodes_of
 from sadik.features.keyspace.counting import KeyCounter
 from sadik.features.keyspace.messages import (
@@ -65,7 +65,7 @@ class BucketRequests:
         store: Store,
         peers: Peers,
         hints: HintStore,
-        exact: ExactService,
+        exact: StrongService,
         listing: BucketLister,
         reports: MoveReports,
         entropy: Entropy,
@@ -75,7 +75,7 @@ class BucketRequests:
         self._store = store
         self._buckets = store.buckets
         self._hints = hints
-        self._exact = exact.buckets
+        self._strong = exact.buckets
         self.random_key = KeySampler(listing, store.buckets, lambda: batches.view, entropy).random_key
         counter = KeyCounter(listing, store, lambda: batches.view, reports, peers, timeout_ms)
         self.count, self.keys_here = counter.count, counter.keys_here
@@ -94,7 +94,7 @@ class BucketRequests:
         roles = dict.fromkeys(view.preference(partition, targets.n, copies), "primary")
         for node in view.owners(partition, copies, bucket):
             roles.setdefault(node, "next")
-        if (exact := self._exact.get(bucket)) is not None:
+        if (exact := self._strong.get(bucket)) is not None:
             # The preferred leader comes first.
             roles = {
                 node: "primary" for node in exact.wanted[partition] if roles.get(node) == "primary"
@@ -113,7 +113,7 @@ class BucketRequests:
         request = ExplainRequest(bucket, key)
         replicas = await self._replicas(roles, request)
         ownership = None
-        if bucket_state.is_exact:
+        if bucket_state.is_strong:
             former = [node for node in nodes_of(_ownership(replicas).voters) if node not in roles]
             replicas += await self._replicas(dict.fromkeys(former, "former"), request)
             ownership = _ownership(replicas)
@@ -156,7 +156,7 @@ class BucketRequests:
 
     def _explain_here(self, sender: NodeId, request: ExplainRequest) -> ExplainReply:
         reply = self._explain_record(request)
-        if (exact := self._exact.get(request.bucket)) is None:
+        if (exact := self._strong.get(request.bucket)) is None:
             return reply
         partition = exact.hard_state.partition_of(HashedKey.of(exact.hard_state.bucket, request.key).digest)
         return msgspec.structs.replace(reply, exact=state_of(exact, partition))

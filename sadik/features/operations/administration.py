@@ -132,7 +132,7 @@ class Administration:
         broken = [
             bucket
             for bucket in buckets
-            if is_scattered(bucket, plan.after) and not bucket.is_exact and plan.changes
+            if is_scattered(bucket, plan.after) and not bucket.is_strong and plan.changes
         ]
         warnings = [f"{shortage}: {_SHORTAGE_ADVICE}" for shortage in plan.shortages]
         warnings += [warning(bucket.name if names_buckets else None) for bucket in broken]

@@ -18,7 +18,7 @@ from sadik.causality.resolvers import load_resolver
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.features.access.rights import refuse_spare
 from sadik.features.capacity import bucket_shortages
-from sadik.features.consistent.records import ExactRecords
+from sadik.features.consistent.records import StrongRecords
 from sadik.features.consistent.service import BUCKETS_MAX
 from sadik.features.conversions.driver import Conversions
 from sadik.features.keyspace.flushing import BucketFlusher
@@ -49,7 +49,7 @@ class BucketChanges(PropertyChanges):
         sync: SyncService,
         whole: BucketRequests,
         flusher: BucketFlusher,
-        exact: ExactRecords,
+        exact: StrongRecords,
         paused: WritePauses,
         conversions: Conversions,
         usages_of: Callable[[bytes], Awaitable[Mapping[NodeId, Usage]]],
@@ -57,7 +57,7 @@ class BucketChanges(PropertyChanges):
         super().__init__(members, store, sync, paused, whole.count)
         self._whole = whole
         self._flusher = flusher
-        self._exact = exact
+        self._strong = exact
         self._conversions = conversions
         self._usages_of = usages_of
 
@@ -89,9 +89,9 @@ class BucketChanges(PropertyChanges):
         raise worst
 
     async def _flush_one(self, bucket: bytes) -> None:
-        if self._buckets.get(bucket).is_exact:
+        if self._buckets.get(bucket).is_strong:
             with self._pauses.writing([bucket]):
-                await self._exact.clear(bucket, RequestOptions())
+                await self._strong.clear(bucket, RequestOptions())
         else:
             await self._flusher.flush(bucket)
 
@@ -116,7 +116,7 @@ class BucketChanges(PropertyChanges):
             await super()._apply(bucket, change._replace(properties=properties))
             return
         self._check(known, properties)
-        self._check_conversion(bucket, becomes_exact=bool(properties.consistent) and not known.is_exact)
+        self._check_conversion(bucket, becomes_strong=bool(properties.consistent) and not known.is_strong)
         async with self._resizing(known, properties.n) as is_resized:
             if is_resized:
                 await self._conversions.wait_for_rebalancing()
@@ -172,10 +172,12 @@ class BucketChanges(PropertyChanges):
         partition = _least_used(view, properties, others)
         return msgspec.structs.replace(properties, partition=partition)
 
-    def _check_conversion(self, bucket: bytes, *, becomes_exact: bool = False, removes: bool = False) -> None:
+    def _check_conversion(
+        self, bucket: bytes, *, becomes_strong: bool = False, removes: bool = False
+    ) -> None:
         refuse_spare(bucket)
         self._conversions.check(bucket, removes=removes)
-        if becomes_exact and sum(other.is_exact for other in self._buckets.by_name.values()) >= BUCKETS_MAX:
+        if becomes_strong and sum(other.is_strong for other in self._buckets.by_name.values()) >= BUCKETS_MAX:
             raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
 
 

@@ -119,7 +119,7 @@ class StatusDocuments:
                 nodes[numbers[name]]["site"] = view.site_names[site]
             if name in numbers and name in routes.of(bucket_state).avoided:
                 nodes[numbers[name]]["demoted"] = True
-        is_local = "local" in (properties.r, properties.w) and not (properties.home or bucket_state.is_exact)
+        is_local = "local" in (properties.r, properties.w) and not (properties.home or bucket_state.is_strong)
         return {
             "cluster_id": self._node.identity.cluster_id,
             "version": document["version"],

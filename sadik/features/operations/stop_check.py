@@ -178,12 +178,12 @@ def _quorums(
 ) -> Iterator[tuple[bytes, list[_Quorum]]]:
     """Yield the requirements of each bucket, for a node that reaches exactly the nodes ``up``."""
     view_before, view_after = (View(0, layout, _NO_NODE, nodes) for nodes in ({*up}, {*up} - stopping))
-    up_to_date_eventual, of_exact = (
+    up_to_date_eventual, of_strong = (
         [_up_to_date(view, lacking) for view in (view_before, view_after)]
         for lacking in (behind, {*behind, *not_voting})
     )
     for name, properties in buckets:
-        current_before, current_after = of_exact if properties.consistent else up_to_date_eventual
+        current_before, current_after = of_strong if properties.consistent else up_to_date_eventual
         before, after = view_before.targets(properties.n, name), view_after.targets(properties.n, name)
         if not after.n:
             continue

@@ -535,7 +535,7 @@ class Transaction(RecordOwner):
                     return
             if (
                 reference := (owner.digest, CLOCKS, 0)
-            ) not in self.copies.compared and not self.bucket.is_exact:
+            ) not in self.copies.compared and not self.bucket.is_strong:
                 self.uncompared[reference] = owner
 
     def has_hidden(self, owner: Record, kind: int) -> bool:

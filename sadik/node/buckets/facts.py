@@ -170,7 +170,7 @@ class Bucket:
         newest: An upper bound of the timestamps that this node has written to it since its start.
         rule: The encoded placement of its keys (``KeyPlacement.rule``).
         hasher: The cluster's hash function; None for BLAKE3.
-        is_exact: It is strongly consistent (the property ``consistent``). Its space then never changes, and
+        is_strong: It is strongly consistent (the property ``consistent``). Its space then never changes, and
             its flush timestamp is 0.
         life: How often it has stopped being strongly consistent. Among metadata with equal ``life``, the
             strongly consistent side wins a merge.
@@ -202,7 +202,7 @@ class Bucket:
         self.space, self.floor, self.stored, self.hasher = space, floor, stored, hasher
         self.properties = properties
         self.stamp = self.resized = self.newest = self.life = self.generation = self.hits = self.misses = 0
-        self.is_exact = self.is_removed = self.is_held = self.is_paused = self.is_write_throttled = (
+        self.is_strong = self.is_removed = self.is_held = self.is_paused = self.is_write_throttled = (
             self.is_sealed
         ) = False
         self.is_undecided = True
@@ -223,7 +223,7 @@ class Bucket:
             self.hits,
             self.misses,
         )
-        other.is_exact, other.is_removed, other.is_held = self.is_exact, self.is_removed, self.is_held
+        other.is_strong, other.is_removed, other.is_held = self.is_strong, self.is_removed, self.is_held
         other.is_paused, other.is_write_throttled, other.is_sealed = (
             self.is_paused,
             self.is_write_throttled,

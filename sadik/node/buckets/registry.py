@@ -200,8 +200,8 @@ class BucketRegistry:
     def properties(self, name: bytes) -> BucketProperties:
         return self.get(name).properties
 
-    def is_exact(self, name: bytes) -> bool:
-        return name in self.by_name and self.by_name[name].is_exact
+    def is_strong(self, name: bytes) -> bool:
+        return name in self.by_name and self.by_name[name].is_strong
 
     def key_order(self, name: bytes) -> bytes:
         """Return a tag for the current order of a bucket's keys. A cursor is valid for only one order."""
@@ -257,7 +257,7 @@ class BucketRegistry:
                 ``raise_floor``.
         """
         bucket = self.for_merge(name)
-        if bucket.is_exact:
+        if bucket.is_strong:
             raise InvalidRequest("the bucket has just become exact; flush it again")
         before = copy(bucket)
         bucket.floor = max(bucket.floor, timestamp)
@@ -275,7 +275,7 @@ class BucketRegistry:
         """Retire the spaces that a bucket had."""
         self._by_space.pop(before.space, None)
         for space in (before.space, before.space | ELEMENTS):
-            if before.is_exact:
+            if before.is_strong:
                 # Its records are in no Merkle tree.
                 self._engine.retire(space)
             else:
@@ -289,7 +289,7 @@ class BucketRegistry:
         garbage collection has removed them.
         """
         bucket = self.get(name)
-        if timestamp <= bucket.floor or bucket.is_exact:
+        if timestamp <= bucket.floor or bucket.is_strong:
             return 0
         if not bucket.stored or timestamp >= max(bucket.newest, self.newest()):
             return self.truncate(name, timestamp)
@@ -331,7 +331,7 @@ class BucketRegistry:
             merging.overlaid(bucket.properties, properties, fields)
         )
         attributes["timestamps"] = bucket.timestamps.with_change(fields, timestamp).with_overruled(overruled)
-        attributes["life"] = bucket.life + (bucket.is_exact and not properties.consistent)
+        attributes["life"] = bucket.life + (bucket.is_strong and not properties.consistent)
         return self.update(
             bucket, properties=properties, stamp=max(timestamp, bucket.stamp + 1), **attributes
         )
@@ -385,7 +385,7 @@ class BucketRegistry:
         assert target is not None
         staged = self._make(name, bucket.staged.space, 0, target, stored=True)
         staged.rule = self._placement.rule(bucket.prefix, target, bucket.generation + 1)
-        staged.is_exact = bool(target.consistent)
+        staged.is_strong = bool(target.consistent)
         return staged
 
     def staged_spaces(self) -> list[int]:
@@ -423,13 +423,13 @@ class BucketRegistry:
             self.before_switch(before, after)
         _set_attributes(bucket, attributes)
         properties = bucket.properties
-        is_exact = bool(properties.consistent)
+        is_strong = bool(properties.consistent)
         conversion, staged = bucket.conversion, before.staged
         if is_switched:
             is_complete = staged.is_prepared and bucket.generation == before.generation + 1
             bucket.space = staged.space if is_complete else self.next_space()
             bucket.staged = StagedCopy(self._space_last)
-        elif is_exact != before.is_exact or (is_exact and bucket.life != before.life):
+        elif is_strong != before.is_strong or (is_strong and bucket.life != before.life):
             # A new space hides earlier writes, because all replicas must start the new mode without records.
             bucket.space, bucket.floor = self.next_space(), 0
         if conversion and (
@@ -505,7 +505,7 @@ class BucketRegistry:
             attributes["conversion"] = entry.conversion
         if attributes:
             self.update(bucket, **attributes)
-        if entry.floor > bucket.floor and not bucket.is_exact and entry.generation == bucket.generation:
+        if entry.floor > bucket.floor and not bucket.is_strong and entry.generation == bucket.generation:
             self.raise_floor(entry.name, entry.floor)
             changed = True
         return changed or bool(attributes)
@@ -552,7 +552,7 @@ class BucketRegistry:
         self._export = b""
         self._by_space[bucket.space] = bucket
         properties = bucket.properties
-        bucket.is_exact = bool(properties.consistent)
+        bucket.is_strong = bool(properties.consistent)
         bucket.is_undecided = not (properties.updates or properties.together or properties.w == "local")
         bucket.rule = self._placement.rule(bucket.prefix, properties, bucket.generation)
         bucket.is_sealed = bucket.staged.is_prepared or (bucket.is_sealed and bool(bucket.staged.stamp))

@@ -27,6 +27,6 @@ class SkippedSpaces:
             self._digest, self._by_n = digest, {}
         if n not in self._by_n:
             buckets = map(self.buckets.get, self.buckets.names())
-            spaces = [bucket.space for bucket in buckets if bucket.properties.n != n or bucket.is_exact]
+            spaces = [bucket.space for bucket in buckets if bucket.properties.n != n or bucket.is_strong]
             self._by_n[n] = [*spaces, *(space | ELEMENTS for space in spaces)]
         return [*self._by_n[n], *unused]

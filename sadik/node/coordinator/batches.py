@@ -344,7 +344,7 @@ class Batches:
         options, route_flags, selector = flight.options, 0, self.quorums.selector
         has_contexts = flight.batch.has_contexts()
         for span in flight.batch.spans:
-            if span.bucket.is_exact:
+            if span.bucket.is_strong:
                 self.protocol.route(flight, span, source, self.view)
                 continue
             last_rules = self._last_plan

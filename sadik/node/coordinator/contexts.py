@@ -46,7 +46,7 @@ class Contexts:
         self, bucket: Bucket, name: bytes, digest: bytes, floor: int, entries: versions.Entries
     ) -> bytes:
         """Encode and authenticate a context like ``encode``, for a caller that has no ``Record``."""
-        if self._batches.is_alone or bucket.is_exact:
+        if self._batches.is_alone or bucket.is_strong:
             return seal_context(entries, digest, self._key, None, floor)
         # Include the purge cutoff. Without it, a client session that has seen a tombstone would consider
         # later reads stale once that tombstone is purged.
@@ -75,7 +75,7 @@ class Contexts:
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
         if flushed_at > record.floor and is_flush(flushed_at):
             record.floor = flushed_at
-        if not bucket.is_exact and entries != (local := versions.context(record.stored)):
+        if not bucket.is_strong and entries != (local := versions.context(record.stored)):
             local_clock = dict(local)
             if [
                 actor for actor, timestamp in entries if timestamp > local_clock.get(actor, 0)

@@ -214,7 +214,7 @@ def set_refusal_errors(
         ]
         for index in range(span.first, span.stop):
             partition = view.partition_of(batch.digest(index))
-            if is_of_clients and serving and serving.is_relayed[partition] and not bucket.is_exact:
+            if is_of_clients and serving and serving.is_relayed[partition] and not bucket.is_strong:
                 # This includes a write that could reach its quorum, because it must stay with the read that
                 # produces its reply.
                 end(batch, index, batch.errors.get(index))
@@ -296,7 +296,7 @@ def retry_elsewhere(batch: columns.Batch, index: bytes | Sequence[int], routes: 
     asked = memoryview(index).cast("i") if isinstance(index, bytes) else index
     refused = [i for i in asked if i in batch.errors and is_refusal(batch.errors[i])]
     # Only the leader can run an operation on a strongly consistent bucket.
-    strong = [range(span.first, span.stop) for span in batch.spans if span.bucket.is_exact]
+    strong = [range(span.first, span.stop) for span in batch.spans if span.bucket.is_strong]
     refused = [i for i in refused if not any(i in span for span in strong)]
     if not refused:
         return

@@ -94,7 +94,7 @@ class RequestBatcher:
         try:
             if not self._readiness.is_open:
                 raise Unavailable(f"node {self._batches.node} is not running; nothing was done")
-            if self._store.bucket(group.bucket).is_exact:
+            if self._store.bucket(group.bucket).is_strong:
                 raise InvalidRequest("the bucket is strongly consistent, so it needs a Redis or HTTP client")
             stops, done = [*range(1, len(group.futures) + 1)], partial(self._on_answers, group)
             self._batches.submit(group.batch, stops, done, group.options, group.deadline_ns)

@@ -52,7 +52,7 @@ def mode_of(bucket: Bucket) -> RoutingMode | None:
     """Return a bucket's routing mode, or None if it is routed in the default way."""
     properties = bucket.properties
     is_local, home, updates = properties.w == "local", properties.home or "", properties.updates
-    if bucket.is_exact or not (is_local or home or updates in ("one", "anywhere")):
+    if bucket.is_strong or not (is_local or home or updates in ("one", "anywhere")):
         return None
     if are_updates_anywhere(properties):
         return RoutingMode("anywhere", is_local, home)
@@ -528,7 +528,7 @@ class Routing:
         """
         routes, resolved = self._routes(), self._buckets.get(bucket)
         if (
-            resolved.is_exact
+            resolved.is_strong
             or routes.view.alone
             or (not single and are_updates_anywhere(resolved.properties))
         ):
@@ -550,7 +550,7 @@ class Routing:
         """
         routes, resolved = self._routes(), self._buckets.get(bucket)
         view = routes.view
-        if resolved.is_exact:
+        if resolved.is_strong:
             return self._owner(bucket, key)
         if view.alone:
             return None

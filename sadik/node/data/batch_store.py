@@ -375,7 +375,7 @@ class BatchStore(RecordOwner):
         for span in batch.spans:
             if span.bucket.generation or span.bucket.is_sealed:
                 may_be_misplaced = True
-            if span.bucket.is_exact:
+            if span.bucket.is_strong:
                 # Only the leader writes to a strongly consistent bucket. A blank set is rejected as invalid.
                 batch.payload_lengths[8 * span.first : 8 * span.stop] = bytes(8 * (span.stop - span.first))
         if may_be_misplaced:

@@ -35,7 +35,7 @@ SERIES_MAX: Final = 1024
 """The maximum number of totals in a counter. Each restart of a node that coordinates increments adds one."""
 _FEW_TOTALS_BYTES: Final = 1024
 """A version set of this size cannot have too many totals or entries."""
-EXACT_ACTOR: Final = 1
+STRONG_ACTOR: Final = 1
 """The actor ID in all strongly consistent buckets.
 
 Their leaders succeed each other, so no two writes are concurrent.
@@ -569,7 +569,7 @@ class Record:
             is_backdated: The write only changes the expiry, and is backdated by up to an hour (``expire``).
         """
         current = self.stored if self.readable else b""
-        if covers is not None and self.dot_source.actor == EXACT_ACTOR:
+        if covers is not None and self.dot_source.actor == STRONG_ACTOR:
             # A strongly consistent bucket has no siblings, so a write replaces everything. But a delete with
             # a context spares a value that its client has not seen.
             is_unseen = covers and versions.discard(current, covers) != versions.discard(b"", covers)

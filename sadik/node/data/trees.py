@@ -62,7 +62,7 @@ def bucket_of(entry: Entry, buckets: Callable[[bytes], Bucket]) -> Bucket | None
     if entry.value is None or not entry.name:
         return None
     bucket = buckets(entry.name[1 : 1 + entry.name[0]])
-    return bucket if bucket.has(entry.space) and not bucket.is_exact else None
+    return bucket if bucket.has(entry.space) and not bucket.is_strong else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +185,7 @@ class Trees:
 
     def add_bucket(self, engine: Engine, bucket: Bucket) -> None:
         """Add the records of a converted bucket that has switched to its staged copy, or rebuild if many."""
-        spaces = () if bucket.is_exact else (bucket.space, bucket.space | ELEMENTS)
+        spaces = () if bucket.is_strong else (bucket.space, bucket.space | ELEMENTS)
         pages = [self._whole_space(engine, space) for space in spaces]
         if self.leaving or None in pages:
             # A rebuild is also faster than the subtraction of the old records.

@@ -51,7 +51,7 @@ GRACE_MS = 1000
 Changes = Sequence[tuple[Entry, bytes]]
 """Stored records, each with its pruned version set."""
 Decoded = tuple[versions.Entries, Sequence[versions.Value]]
-CollectExact = Callable[[Sequence[Entry], int], int]
+CollectStrong = Callable[[Sequence[Entry], int], int]
 """``BucketProtocol.collect``, which takes the records of strongly consistent buckets."""
 
 
@@ -78,10 +78,10 @@ class Collector:
     """
 
     def __init__(
-        self, store: Store, clock: Clock, horizon_ms: int, collect_exact: CollectExact = lambda *_: 0
+        self, store: Store, clock: Clock, horizon_ms: int, collect_strong: CollectStrong = lambda *_: 0
     ) -> None:
         self._store, self._clock, self._horizon_ms = store, clock, horizon_ms
-        self._collect_exact = collect_exact
+        self._collect_strong = collect_strong
         self.reduced = self.expired = self._removed = 0
         self.is_first_scan, self.is_scanning = True, False
         self.expiring: dict[bytes, int] = {}
@@ -131,11 +131,11 @@ class Collector:
         if self.is_first_scan:
             self._schedule_expiry(page, now_ms)
         records = self._with_buckets(page)
-        self._to_leaders([entry for entry, bucket in records if bucket.is_exact], now_ms)
+        self._to_leaders([entry for entry, bucket in records if bucket.is_strong], now_ms)
         pruned = [
             (entry, self._prune_entry(entry, bucket, now_ms))
             for entry, bucket in records
-            if not bucket.is_exact and not self._can_skip(entry, bucket, now_ms)
+            if not bucket.is_strong and not self._can_skip(entry, bucket, now_ms)
         ]
         self._write([(entry, remaining) for entry, remaining in pruned if remaining != entry.value], now_ms)
 
@@ -193,7 +193,7 @@ class Collector:
         waiting: list[Entry] = []
         for entry, bucket in records:
             stored = entry.value or b""
-            if bucket.is_exact:
+            if bucket.is_strong:
                 self._check_again(entry, bucket, now_ms)
             elif 0 < versions.all_gone_at(stored) <= now_ms and not bucket.properties.lww:
                 changed.append((entry, b""))
@@ -206,7 +206,7 @@ class Collector:
             elif self._store.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= now_ms:
                 self._store.changes.notify_expired(entry.digest)
             waiting.append(entry)
-        self._to_leaders([entry for entry, bucket in records if bucket.is_exact], now_ms)
+        self._to_leaders([entry for entry, bucket in records if bucket.is_strong], now_ms)
         self._write(changed, now_ms)
         self._schedule_expiry(waiting, now_ms)
 
@@ -224,7 +224,7 @@ class Collector:
 
     def _to_leaders(self, entries: Sequence[Entry], now_ms: int) -> None:
         if entries:
-            self.expired += self._collect_exact(entries, now_ms)
+            self.expired += self._collect_strong(entries, now_ms)
 
     def _defer(self, digests: bytes, last: bytes, due_ms: int) -> bytes:
         """Defer the digests after ``last``, or all if it is empty, to the next step; returns the others."""

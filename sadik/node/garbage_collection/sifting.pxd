@@ -4,7 +4,8 @@ from sadik.kernels.native cimport versions
 from sadik.node.ranges cimport range_of
 
 @cython.locals(
-    digests=bytes, names=bytes, values=bytes, bucket=bytes, name_lengths=list, value_lengths=list, is_exact=bint, is_wanted=bint,
+    digests=bytes, names=bytes, values=bytes, bucket=bytes, name_lengths=list, value_lengths=list,
+    is_strong=bint, is_wanted=bint,
     at=Py_ssize_t, key_at=Py_ssize_t, name_at=Py_ssize_t, name_stop=Py_ssize_t, value_at=Py_ssize_t, value_stop=Py_ssize_t,
 )
 cpdef bytes sift(page, engine, buckets, proven, set exact, set hiding)

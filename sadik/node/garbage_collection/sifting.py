@@ -34,15 +34,15 @@ def sift(
     digests, names, values, scan = bytes(page.digests), bytes(page.names), bytes(page.values), engine.scan
     name_lengths = memoryview(page.name_lengths).cast("I").tolist()
     value_lengths = memoryview(page.value_lengths).cast("I").tolist()
-    wanted, name_stop, value_stop, bucket, is_exact, space = [], 0, 0, b"", False, 0
+    wanted, name_stop, value_stop, bucket, is_strong, space = [], 0, 0, b"", False, 0
     for at in range(page.taken):
         name_at, name_stop = name_stop, name_stop + name_lengths[at]
         value_at, value_stop = value_stop, value_stop + value_lengths[at]
         key_at = name_at + 3 + names[name_at]
         if (own := _part(names, name_at + 1, key_at - 2)) != bucket:
-            bucket, is_exact = own, own in exact
+            bucket, is_strong = own, own in exact
             space = buckets.get(own).space | ELEMENTS if own in hiding else 0
-        is_wanted = is_exact or versions.stamp_max(_part(values, value_at, value_stop)) < proven
+        is_wanted = is_strong or versions.stamp_max(_part(values, value_at, value_stop)) < proven
         if not is_wanted and space and key_at + 256 * names[key_at - 2] + names[key_at - 1] == name_stop:
             first, last = range_of(_part(digests, 16 * at, 16 * at + 16))
             is_wanted = bool(scan(first, last, 1, 1, space))

@@ -20,7 +20,7 @@ from sadik.storage.engine import Entry, by_space
 
 _PAGE_KEYS: Final = 512
 _PAGE_BYTES: Final = 4 * 1024 * 1024
-_EXACT_INTERVAL_NS: Final = 60_000_000_000
+_STRONG_INTERVAL_NS: Final = 60_000_000_000
 """Strongly consistent buckets need no proof, so a timer starts their sweeps."""
 _TOMBSTONE_NS: Final = 50_000
 """The expected time per tombstone. Any more counts as wasted, as with an engine that reads every key."""
@@ -52,7 +52,7 @@ class TombstoneSweeper:
         self._requested_ms = self._began_ms = self._swept_ms = -1
         # The buckets in which the sweep examines all dead records, and those in which it examines the dead
         # keys that still have elements.
-        self._exact: set[bytes] = set()
+        self._strong: set[bytes] = set()
         self._hiding: set[bytes] = set()
         self._wasted_ns = self._read = 0
         self._ended_ns = self._clock.monotonic_ns()
@@ -78,11 +78,11 @@ class TombstoneSweeper:
             partial(engine.scan_packed, self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
         )
         gone: list[Entry] = []
-        wanted = sift(page, engine, self._store.buckets, self._store.proven_max, self._exact, self._hiding)
+        wanted = sift(page, engine, self._store.buckets, self._store.proven_max, self._strong, self._hiding)
         readable = [entry for entry in engine.entries(wanted) if entry.value]
         for space, entries in by_space(readable).items():
             bucket = self._store.buckets.of(entries[0].name)
-            if bucket.has(space) and bucket.is_exact:
+            if bucket.has(space) and bucket.is_strong:
                 self._to_leaders(entries, now_ms)
             elif bucket.has(space):
                 gone += self._purgeable(entries, bucket)
@@ -104,10 +104,10 @@ class TombstoneSweeper:
         if not is_asked and self._read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False
         is_due = is_asked or store.proven_max not in (0, self._proven)
-        if not is_due and rested_ns < _EXACT_INTERVAL_NS:
+        if not is_due and rested_ns < _STRONG_INTERVAL_NS:
             return False
-        self._exact = {name for name, bucket in store.buckets.by_name.items() if bucket.is_exact}
-        if not (is_due or self._exact):
+        self._strong = {name for name, bucket in store.buckets.by_name.items() if bucket.is_strong}
+        if not (is_due or self._strong):
             self._ended_ns, self._wasted_ns = self._ended_ns + rested_ns, 0
             return False
         self._after, self._proven, self._wasted_ns = b"", store.proven_max, 0

@@ -165,7 +165,7 @@ class BucketLister:
                 # Retry: a strongly consistent partition may be in an election, as after each conversion. Or a
                 # node has just failed, and other replicas can list its partitions.
                 deadline_ns = deadline_ns or self._batches.deadline_ns()
-                may_succeed = self._buckets.is_exact(bucket) or view is not self._batches.view
+                may_succeed = self._buckets.is_strong(bucket) or view is not self._batches.view
                 if not may_succeed or self._batches.now_ns() >= deadline_ns:
                     raise
                 await asyncio.sleep(_RETRY_S)
@@ -198,7 +198,7 @@ class BucketLister:
                     break
                 raise Unavailable(f"no replica of partition {cursor >> shift} can be reached")
             read = partial(self._round, view, bucket, cursor, count - len(keys))
-            listed = None if asks_all and not self._buckets.is_exact(bucket) else await read(shares)
+            listed = None if asks_all and not self._buckets.is_strong(bucket) else await read(shares)
             if listed is None or any(listed.gaps.values()):
                 listed = await read(shares := self._all_replicas(view, bucket, shares))
                 if asks_all:
@@ -301,7 +301,7 @@ class BucketLister:
         bucket = self._buckets.get(request.bucket)
         scan, cached = self._store.engine.scan, partial(read_cached, self._store.cold_reads)
         found: Found = {}
-        gaps = ListingGaps.NONE if bucket.is_exact or self.is_complete() else ListingGaps.LOST
+        gaps = ListingGaps.NONE if bucket.is_strong or self.is_complete() else ListingGaps.LOST
         scanned = read = size = steps = 0
         for after, last in self._ranges(request) if bucket.stored else ():
             is_full = False

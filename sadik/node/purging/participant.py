@@ -133,7 +133,7 @@ class ProofParticipant:
             if versions.stamp_max(stored) >= self.purges.cluster_cutoff(bucket, evicted.get(bucket.name, 0)):
                 return False
             owners = view.owners(view.partition_of(key_digest), bucket.properties.n, bucket.name)
-            return not bucket.is_exact and not damaged.issuperset(owners)
+            return not bucket.is_strong and not damaged.issuperset(owners)
 
         return is_outdated
 

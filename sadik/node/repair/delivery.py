@@ -60,7 +60,7 @@ class RecordDelivery:
         buckets = [self._store.buckets.of(name) for _, name, _ in items]
         return bytes(
             0
-            if bucket.is_exact
+            if bucket.is_strong
             or (bucket.generation and not bucket.is_sealed and digest_in(bucket, name) != digest)
             else status
             for bucket, (digest, name, _), status in zip(buckets, items, statuses, strict=True)

@@ -102,7 +102,7 @@ class EarlierUpdates:
             bucket, partition = flight.bucket(i), view.partition_of(flight.batch.digest(i))
             scope = routes.of(bucket)
             epochs = (current if scope is routes else current.site or current).epochs
-            for node in () if bucket.is_exact else view.owners(partition, bucket.properties.n, bucket.name):
+            for node in () if bucket.is_strong else view.owners(partition, bucket.properties.n, bucket.name):
                 if scope is not routes and view.sites[view.nodes.index(node)]:
                     continue
                 epoch = scope.epochs.get(node, 0)

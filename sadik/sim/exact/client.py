@@ -14,7 +14,7 @@ from sadik.sim.clients.client import OperationJournal, client_host
 from sadik.sim.clients.http_client import over_http
 from sadik.sim.clients.replies import TIMED_OUT, Connections
 from sadik.sim.exact.model import keys_of
-from sadik.sim.exact.steps import EXACT, SEEN, ExactRequest, ExactStep
+from sadik.sim.exact.steps import EXACT, SEEN, ExactRequest, StrongStep
 from sadik.sim.nodes.node import HTTP_PORT
 from sadik.sim.runtime.loop import Process
 
@@ -32,7 +32,7 @@ return replies
 """
 
 
-class ExactClient:
+class StrongClient:
     """One client, with a connection to each node that it asks.
 
     Args:
@@ -55,7 +55,7 @@ class ExactClient:
         self._patience_s = patience_s
         self._connections = Connections(EXACT)
 
-    async def run(self, steps: Sequence[ExactStep], within_s: float) -> None:
+    async def run(self, steps: Sequence[StrongStep], within_s: float) -> None:
         """Run the steps, each at its scheduled time or later. None begins after ``within_s``."""
         now_s = asyncio.get_running_loop().time
         began_s = now_s()
@@ -65,7 +65,7 @@ class ExactClient:
                 return
             await self.take(step)
 
-    async def take(self, step: ExactStep) -> list[ExactRequest]:
+    async def take(self, step: StrongStep) -> list[ExactRequest]:
         """Run one step, and return its last requests."""
         node, commands = step.node, [self._with_seen_value(command) for command in step.commands]
         if step.way in ("multi", "watch", "script"):
@@ -94,7 +94,7 @@ class ExactClient:
                 self._finish_request(request, reply, [reply])
         return requests
 
-    async def _transact(self, step: ExactStep, commands: list[str]) -> list[ExactRequest]:
+    async def _transact(self, step: StrongStep, commands: list[str]) -> list[ExactRequest]:
         node, watched = step.node, None
         if step.way == "watch":
             key = commands[0].split()[1]

@@ -9,7 +9,7 @@ from itertools import count
 from typing import Final
 
 from sadik.sim.exact.model import keys_of
-from sadik.sim.exact.steps import KEYS, ExactStep, Way, key_of
+from sadik.sim.exact.steps import KEYS, StrongStep, Way, key_of
 from sadik.sim.history import FaultKind
 from sadik.sim.profiles.operators import draw_rearrangements
 from sadik.sim.profiles.run_plan import Disturbance, Plan, Rearrangement
@@ -67,7 +67,7 @@ _WAY_WEIGHTS: Final[dict[Way, float]] = {
 }
 
 
-def with_exact(plan: Plan, rng: random.Random, kinds: Sequence[FaultKind], steps: int) -> Plan:
+def with_strong(plan: Plan, rng: random.Random, kinds: Sequence[FaultKind], steps: int) -> Plan:
     """Add steps for the strongly consistent bucket, faults of ``kinds`` and layout changes to a plan.
 
     Data is lost only where each partition has three voters or more at all times.
@@ -181,7 +181,9 @@ def _critical_moments(fault: Disturbance, silence_s: float) -> list[Moment]:
     return moments + [(fault.at_s - 0.005, node)] * (4 if fault.kind == "power_cut" else 0)
 
 
-def _draw_steps(rng: random.Random, total: int, plan: Plan, moments: Sequence[Moment]) -> Iterator[ExactStep]:
+def _draw_steps(
+    rng: random.Random, total: int, plan: Plan, moments: Sequence[Moment]
+) -> Iterator[StrongStep]:
     """Draw the steps: half at random times, and half in bursts around the moments of faults."""
     families = [rng.choice(_COMMAND_FAMILIES) for _ in range(rng.choice((2, 4, 7)))]
     values, nodes = count(), len(plan.shape.names)
@@ -210,7 +212,7 @@ def _draw_steps(rng: random.Random, total: int, plan: Plan, moments: Sequence[Mo
             commands = [
                 f"UNLINK {key_of(index, letter)}" for index in range(len(families)) for letter in KEYS
             ]
-        yield ExactStep(client, round(at_s, 5), node, way, tuple(commands))
+        yield StrongStep(client, round(at_s, 5), node, way, tuple(commands))
 
 
 def _draw_templates(rng: random.Random, way: Way, family: Sequence[str]) -> tuple[Way, list[str]]:
@@ -231,7 +233,7 @@ def _draw_templates(rng: random.Random, way: Way, family: Sequence[str]) -> tupl
     return "flush" if way == "flush" else "pipeline", rng.choices(family, k=rng.choice((1, 1, 1, 1, 2, 4)))
 
 
-def keys_in(steps: Sequence[ExactStep]) -> list[str]:
+def keys_in(steps: Sequence[StrongStep]) -> list[str]:
     """The keys that some steps use, apart from flushes."""
     commands = (command for step in steps if step.way != "flush" for command in step.commands)
     return sorted({key for command in commands for key in keys_of(command.split())})

@@ -11,15 +11,15 @@ import asyncio
 from collections.abc import Coroutine, Iterator, Sequence
 from typing import Any, Final
 
-from sadik.features.consistent.bucket import ExactBucket
+from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import CONDITIONS, SOUND
 from sadik.kernels import versions
 from sadik.sim.clients.client import OperationJournal
-from sadik.sim.exact.client import ExactClient
+from sadik.sim.exact.client import StrongClient
 from sadik.sim.exact.drawing import CLIENTS, keys_in
-from sadik.sim.exact.steps import EXACT, ExactStep
+from sadik.sim.exact.steps import EXACT, StrongStep
 from sadik.sim.nodes.cluster import SimCluster, entries_of
 from sadik.sim.nodes.node import SimNode
 from sadik.sim.profiles.run_plan import Plan
@@ -35,7 +35,7 @@ _POLL_S: Final = 0.1
 _WHOLE_READS: Final = {"h": "HGETALL {}", "s": "SMEMBERS {}", "l": "LRANGE {} 0 -1", "m": "LRANGE {} 0 -1"}
 
 
-class ExactBucketChecks:
+class StrongBucketChecks:
     """Runs and checks a run's strongly consistent bucket. It does nothing if the run has none."""
 
     def __init__(
@@ -51,23 +51,23 @@ class ExactBucketChecks:
         self._findings = findings
         self._sometimes = sometimes
         self._journal = journal
-        self._has_exact_bucket = self._plan.shape.exact_n > 0
+        self._has_strong_bucket = self._plan.shape.exact_n > 0
         self._last_read_values: dict[str, str] = {}
         self._last_node_with_loss = ""
 
-    def _client(self, number: int) -> ExactClient:
+    def _client(self, number: int) -> StrongClient:
         addresses = [(node.name, node.address) for node in self._cluster.nodes.values()]
         patience_s = 1.5 * self._plan.shape.request_timeout_ms / 1000
-        return ExactClient(
+        return StrongClient(
             _FIRST_CLIENT + number, self._journal, addresses, self._last_read_values, patience_s
         )
 
-    def _spawn(self, client: ExactClient, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _spawn(self, client: StrongClient, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         return self._cluster.loop.spawn(client.process, work, "client")
 
     def start_clients(self, within_s: float) -> list[asyncio.Task[None]]:
         works = []
-        for number in range(CLIENTS if self._has_exact_bucket else 0):
+        for number in range(CLIENTS if self._has_strong_bucket else 0):
             client = self._client(number)
             steps = [step for step in self._plan.exact_steps if step.client == number]
             works.append(self._spawn(client, client.run(steps, within_s)))
@@ -76,7 +76,7 @@ class ExactBucketChecks:
     def may_lose(self, name: str) -> bool:
         """Whether a node may lose its data now. The previous loss of another node must be repaired first."""
         cluster = self._cluster
-        if self._has_exact_bucket and self._last_node_with_loss not in ("", name):
+        if self._has_strong_bucket and self._last_node_with_loss not in ("", name):
             if not cluster.is_ready() or any(self._unsettled_reasons()) or cluster.differences(rot=True):
                 return False
             self._sometimes.see("second voter lost")
@@ -85,7 +85,7 @@ class ExactBucketChecks:
 
     def count(self, node: SimNode) -> None:
         """Report A2 if a node has salvaged partitions. Called before each run of the node ends."""
-        if self._has_exact_bucket and (salvaged := node.node.exact.counts.salvaged):
+        if self._has_strong_bucket and (salvaged := node.node.exact.counts.salvaged):
             self._findings.add("A2", f"{node.name} has salvaged {salvaged} partitions")
 
     # After healing.
@@ -101,7 +101,7 @@ class ExactBucketChecks:
 
         async def read() -> None:
             for turn, command in enumerate(commands, self._plan.seed):
-                step = ExactStep(CLIENTS, 0, nodes[turn % len(nodes)], "pipeline", (command,))
+                step = StrongStep(CLIENTS, 0, nodes[turn % len(nodes)], "pipeline", (command,))
                 while (request := (await client.take(step))[0]).outcome != "done":
                     if self._cluster.loop.now_s > until_s:
                         self._findings.add("A3", f"{request.node} does not serve {command}: {request.reason}")
@@ -116,7 +116,7 @@ class ExactBucketChecks:
         """Wait until all replicas follow their leaders, and have the same records."""
         loop = self._cluster.loop
         until_s = loop.now_s + SETTLE_WITHIN_S
-        while self._has_exact_bucket:
+        while self._has_strong_bucket:
             finding = "A3", next(self._unsettled_reasons(), "")
             if not finding[1]:
                 finding = "A4", next(self._differences(), "")
@@ -138,7 +138,7 @@ class ExactBucketChecks:
                 self._sometimes.see("watched key unchanged", int(request.outcome == "done"))
                 self._sometimes.see("watched key changed", int(request.reason.startswith("CHANGED")))
 
-    def _buckets(self) -> dict[str, ExactBucket]:
+    def _buckets(self) -> dict[str, StrongBucket]:
         buckets = {node.name: node.node.exact.buckets.get(EXACT) for node in self._cluster.up()}
         return {name: bucket for name, bucket in buckets.items() if bucket is not None}
 
@@ -179,7 +179,7 @@ class ExactBucketChecks:
                 yield f"{label} has siblings"
 
 
-def _lagging_replicas(replicas: Sequence[ExactBucket], term: Term, partition: int) -> Iterator[str]:
+def _lagging_replicas(replicas: Sequence[StrongBucket], term: Term, partition: int) -> Iterator[str]:
     voters = term.cursor.voters
     for replica in replicas:
         hard_state, label = replica.hard_state, f"{replica.me} in partition {partition}"

@@ -23,7 +23,7 @@ def key_of(slot: int, letter: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class ExactStep:
+class StrongStep:
     """Some commands that a client sends together.
 
     Attributes:

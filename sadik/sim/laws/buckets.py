@@ -26,7 +26,7 @@ _COMMON_OPTIONS: Final[tuple[dict[str, Any], ...]] = (
     {"siblings_max": 4},
     {"requests_per_second": 2000},
 )
-_EXACT_SHARE: Final = 0.22
+_STRONG_SHARE: Final = 0.22
 _CACHE_SHARE: Final = 0.08
 _CACHE_BYTES: Final = (24_000, 48_000)
 
@@ -54,8 +54,8 @@ def _draw_bucket(rng: random.Random, name: str, group: list[str]) -> BucketPlan:
         properties["partition"] = rng.randrange(16)
     needs_siblings = any(workload.needs_siblings for workload in workloads)
     is_cache = any(workload.evicts for workload in workloads) or rng.random() < _CACHE_SHARE
-    is_exact = not (is_cache or needs_siblings) and rng.random() < _EXACT_SHARE
-    properties |= {"consistent": True} if is_exact else rng.choice(_PLAIN_OPTIONS)
+    is_strong = not (is_cache or needs_siblings) and rng.random() < _STRONG_SHARE
+    properties |= {"consistent": True} if is_strong else rng.choice(_PLAIN_OPTIONS)
     if needs_siblings:
         properties["lww"] = False
     if is_cache:

@@ -328,7 +328,7 @@ class SimCluster:
                 60,
             )
         if self.shape.exact_n:
-            await self.act(first, lambda node: _make_exact(node, self.shape.exact_n))
+            await self.act(first, lambda node: _make_strong(node, self.shape.exact_n))
             await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "no data moves", 60)
         if self.shape.crowd:
             await self.act(first, lambda node: _create_idle_buckets(node, self.shape.crowd), 600)
@@ -368,11 +368,11 @@ async def _join_all(node: FullNode, shape: Shape) -> None:
     await node.administration.commit(document["version"], force=False)
 
 
-async def _make_exact(node: FullNode, n: int) -> None:
+async def _make_strong(node: FullNode, n: int) -> None:
     """Create the strongly consistent bucket, and wait until all of its partitions have leaders."""
     with suppress(Unavailable):
         await node.bucket_changes.set_properties(EXACT, BucketProperties(n=n, consistent=True))
-    await node.exact_records.wait_until_open(EXACT, RequestOptions(timeout_ms=20_000))
+    await node.strong_records.wait_until_open(EXACT, RequestOptions(timeout_ms=20_000))
 
 
 async def _create_idle_buckets(node: FullNode, count: int) -> None:

@@ -13,12 +13,12 @@ from typing import Final
 
 from sadik.config import SyncMode
 from sadik.members.placements import Placement
-from sadik.sim.exact.drawing import with_exact
+from sadik.sim.exact.drawing import with_strong
 from sadik.sim.history import FaultKind
 from sadik.sim.profiles.operators import draw_rearrangements, with_placement_changes
 from sadik.sim.profiles.run_plan import Disturbance, Plan
 from sadik.sim.profiles.workload import DEFAULT_WORKLOADS, WORKLOADS
-from sadik.sim.records.sometimes import EXACT_RARE_STATES, RARE
+from sadik.sim.records.sometimes import RARE, STRONG_RARE_STATES
 from sadik.sim.runtime.path import Weather
 from sadik.sim.shape import Shape, shipped
 
@@ -35,7 +35,7 @@ _GC_INTERVALS: Final = (1, 3, 10)
 """The possible intervals of garbage collection, in steps of a night (``Plan.night_s``)."""
 
 _LEADER_CHANGING_FAULTS: Final[tuple[FaultKind, ...]] = ("split", "split", "crash", "pause")
-_UNREACHED_BY_DEFAULT: Final = ("delete forgotten", "order undecided", *EXACT_RARE_STATES)
+_UNREACHED_BY_DEFAULT: Final = ("delete forgotten", "order undecided", *STRONG_RARE_STATES)
 """Rare states that the default profile does not reach."""
 
 _TWO_WAY_SHARE: Final = 0.5
@@ -363,7 +363,7 @@ PROFILES: Final[dict[str, Profile]] = {
         clients=2,
         zones=0,
         exact=(1, 2, 3, 3, 3, 3, 3, 3, 4, 5),
-        reaches=(*EXACT_RARE_STATES, "layout changed", "layout reverted", "node lost for good"),
+        reaches=(*STRONG_RARE_STATES, "layout changed", "layout reverted", "node lost for good"),
     ),
     "crowd": Profile(
         # With thousands of buckets, a loop over all of them exceeds the limit of a turn (``effort.py``).
@@ -470,7 +470,7 @@ def draw_plan(
             *_draw_fault_kinds(rng, chosen.faults),
             *rng.sample(_LEADER_CHANGING_FAULTS, rng.randrange(3)),
         ]
-        return with_exact(plan, rng, () if is_fault_free else kinds, 2 * operations)
+        return with_strong(plan, rng, () if is_fault_free else kinds, 2 * operations)
     if not chosen.rearrangements:
         return plan
     changes = draw_rearrangements(rng, chosen.rearrangements, shape, chosen.busy_s, disturbances)

@@ -10,7 +10,7 @@ import msgspec
 from sadik.decoding import DECODE_ERRORS
 from sadik.sim.clients.changes import ChangeVerb
 from sadik.sim.clients.queues import QueueVerb
-from sadik.sim.exact.steps import ExactStep
+from sadik.sim.exact.steps import StrongStep
 from sadik.sim.history import FaultKind
 from sadik.sim.runtime.path import Weather
 from sadik.sim.shape import Shape
@@ -145,7 +145,7 @@ class Plan:
     rhythms: tuple[int, ...] = ()
     lost: tuple[int, ...] = ()
     rearrangements: tuple[Rearrangement, ...] = ()
-    exact_steps: tuple[ExactStep, ...] = ()
+    exact_steps: tuple[StrongStep, ...] = ()
     proof_pause_s: float = 0.0
 
 

@@ -24,7 +24,7 @@ from sadik.sim.clients.changes import PREFIX
 from sadik.sim.clients.client import OperationJournal, SimClient
 from sadik.sim.clients.http_client import HttpClient
 from sadik.sim.clients.session_client import SessionClient
-from sadik.sim.exact.oversight import ExactBucketChecks
+from sadik.sim.exact.oversight import StrongBucketChecks
 from sadik.sim.history import (
     REPLACED,
     Bound,
@@ -128,8 +128,8 @@ class World:
         self._placements = LayoutTracker(self.cluster, self.now_ms)
         self._operators = Operators(self.cluster, self.history, self.sometimes, self.now_ms)
         self._journal = OperationJournal(self.history, trace, self.now_ms, self._reply_sent_ms)
-        self._exact = ExactBucketChecks(plan, self.cluster, self._journal, self.findings, self.sometimes)
-        self._nemesis.may_lose = self._exact.may_lose
+        self._strong = StrongBucketChecks(plan, self.cluster, self._journal, self.findings, self.sometimes)
+        self._nemesis.may_lose = self._strong.may_lose
         loop.set_exception_handler(self._on_exception)
         for node in self.cluster.nodes.values():
             node.on_start = self._on_start
@@ -155,7 +155,7 @@ class World:
         else:
             await cluster.form()
         await cluster.wait_until(cluster.is_ready, "all nodes serve", READY_S)
-        await self._exact.wait_until_converged()
+        await self._strong.wait_until_converged()
         await self._run_clients_and_faults()
         healed_ms, agreed_ms = await self._heal()
         final = FinalRequests(self.plan, cluster, self.history, self.findings, self.client)
@@ -163,7 +163,7 @@ class World:
             await final.use_core(healed_ms)
             if self.plan.rearrangements:
                 await self._operators.give_up(self.cluster.lost[0])
-        await self._exact.read_everything()
+        await self._strong.read_everything()
         await final.use_every_node()
         equal_ms = await self._wait_until_converged()
         for node in 2 * cluster.up():
@@ -184,8 +184,8 @@ class World:
             left = f"{cluster.hints()} hints, {cluster.under_way()} requests, {cluster.differences(rot=True)}"
             self.findings.add("C1", f"{error}: {left}")
         await final.list_everything()
-        await self._exact.wait_until_converged()
-        self._exact.look()
+        await self._strong.wait_until_converged()
+        self._strong.look()
         self._record_final_state(End(healed_ms, equal_ms, healed_ms, agreed_ms))
 
     def _setup(self) -> Setup:
@@ -226,7 +226,7 @@ class World:
             self.loop.spawn(client.process, client.run(steps[client.number], until_s), "client")
             for client in clients
         ]
-        works += self._exact.start_clients(_OVERTIME_FACTOR * plan.horizon_s)
+        works += self._strong.start_clients(_OVERTIME_FACTOR * plan.horizon_s)
         night = asyncio.ensure_future(self._nemesis.pass_night(plan.night_s, plan.rhythms))
         changes = asyncio.ensure_future(self._operators.run(plan.rearrangements))
         await self._nemesis.run(plan.disturbances)
@@ -561,7 +561,7 @@ class World:
     def _count_rare_states(self, node: SimNode) -> None:
         """Count the rare states that a node's metrics show, and note its newest flush timestamp."""
         self._flushed_ms = max(self._flushed_ms, stamp_ms(node.node.buckets.get(BUCKET).floor))
-        self._exact.count(node)
+        self._strong.count(node)
         see, metrics = self.sometimes.see, node.node.instruments
         hints = node.node.hints.statistics()
         see("sloppy quorum", int(metrics.sloppy.value))

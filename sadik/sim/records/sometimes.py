@@ -45,7 +45,7 @@ RARE: Final[Mapping[str, str]] = {
 """The meaning of each rare state, by name. A profile lists those that its campaigns must reach."""
 
 
-EXACT_RARE_STATES: Final = (
+STRONG_RARE_STATES: Final = (
     "exact outcome unknown",
     "watched key unchanged",
     "watched key changed",

@@ -217,7 +217,7 @@ class Captions:
             case Kind.EXCHANGE:
                 return f"EXCHANGE {type(decode_exchange_request(payload)).__name__}", []
             case Kind.EXACT:
-                return f"EXACT {_describe_exact(DECODER.decode(payload))}", []
+                return f"EXACT {_describe_strong(DECODER.decode(payload))}", []
             case Kind.ERROR:
                 return f"ERROR {msgspec.msgpack.decode(payload, type=ErrorMessage).message}", []
         return f"{kind_name(kind)}{self._describe_reply(kind & ~REPLY, payload, asked)}", []
@@ -342,7 +342,7 @@ def fault_words(kind: FaultKind, nodes: Sequence[str], others: Sequence[str] = (
     assert_never(kind)
 
 
-def _describe_exact(message: Message) -> str:
+def _describe_strong(message: Message) -> str:
     """Describe a message between the replicas of a strongly consistent bucket."""
     match message:
         case Ask(_, partitions, ballot):

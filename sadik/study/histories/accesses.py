@@ -169,7 +169,7 @@ def of_run(history: History) -> Accesses:
         accesses, _separate_equal_times([(it.start, it.end) for it in accesses]), strict=True
     ):
         one_access.start, one_access.end = start, end
-    exact = _exact_requests(history)
+    exact = _strong_requests(history)
     idle = len(history.operations) - len(effective) + len(history.exact) - len(exact)
     return Accesses(
         accesses,
@@ -208,7 +208,7 @@ def _check_requests(history: History) -> None:
             raise InvalidRequest(f"{name} is a write without a value")
 
 
-def _exact_requests(history: History) -> list[ExactRequest]:
+def _strong_requests(history: History) -> list[ExactRequest]:
     """The strongly consistent requests to check, with times adjusted for the linearizability search."""
     requests = sorted(
         (request for group in groups_of(history.exact) for request in group),

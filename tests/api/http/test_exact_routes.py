@@ -33,8 +33,8 @@ def test_bucket_becomes_exact_and_plain_again():
                 assert words in await change("locks", **{name: value})
                 assert words in await change("new", consistent=True, **{name: value})
             await ask(one, "n1", "PUT", "/v1/kv/full/k", None, b"1")
-            for is_exact in (True, False):
-                assert (await change("full", consistent=is_exact)).get("consistent", False) == is_exact
+            for is_strong in (True, False):
+                assert (await change("full", consistent=is_strong)).get("consistent", False) == is_strong
                 assert (await ask(one, "n3", "GET", "/v1/kv/full/k")).body == b"1"
             await one.kill("n3")
             assert "`sadik remove n3`; nothing was done" in await change("full", consistent=True)

@@ -146,7 +146,7 @@ async def check_one_import(nodes, rng):
         assert fault == "full" or is_wrong_type, story
     else:
         # A leader stops for full followers, and a coordinator may crash.
-        assert fault == "crash" or nodes.is_exact, story
+        assert fault == "crash" or nodes.is_strong, story
     if old_kind == kind:
         for found in filter(None, [*seen, final]):
             assert found == after or {*old} <= {*found[1]} <= {*old, *new}, story

@@ -73,7 +73,7 @@ def test_each_kind_of_change_invalidates_once(count: int, bucket: str) -> None:
             assert await cache("EXISTS", "short", "s", "http") == 3
             assert sorted(await cache.drain(2.5)) == gone("s", "short")
             await writer("FLUSHDB")
-            assert await cache.drain() == (gone("http") if nodes.is_exact else [ALL])
+            assert await cache.drain() == (gone("http") if nodes.is_strong else [ALL])
             cache.close()
             await nodes.pass_s(0.02)
             assert not any(nodes.node(name).store.changes.has_listeners for name in nodes.names)

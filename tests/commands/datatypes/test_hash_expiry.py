@@ -167,7 +167,7 @@ def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> 
             await nodes.pass_s(14)
             for name in nodes.names:
                 dead = sorted(map(versions.is_dead, fields_at(nodes, name)))
-                assert dead == ([False] if nodes.is_exact else [False, True, True])
+                assert dead == ([False] if nodes.is_strong else [False, True, True])
                 kept = nodes.node(name).collections.cache.get(nodes.digest(b"h"))
                 assert kept is None or len(kept.collection) == 1
                 assert nodes.node(name).collector.expired == 0, "no key has expired"

@@ -57,7 +57,7 @@ def test_a_purge_removes_only_a_key_with_nothing_but_its_tombstone(meanwhile):
         cache.store.merge_items([(digest, name, versions.replace(b"", 7, 5, flags, 0, -1, b"", b""))])
     elif meanwhile == "give up":
         cache.tombstones.give_up("n1", 1)
-    cache.bucket.is_exact = meanwhile == "conversion"
+    cache.bucket.is_strong = meanwhile == "conversion"
     cache.tombstones.forget("n1", 1)
     assert (not cache.store.engine.get(digest)) == (meanwhile in ("", "older delete"))
     assert (cache.tombstones.awaiting_purge, cache.tombstones.awaiting_purge_bytes.total()) == (set(), 0)

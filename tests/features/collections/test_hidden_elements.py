@@ -56,7 +56,7 @@ def test_an_element_ends_with_a_later_delete_or_confirmed_expiry(node, value, co
 
 def test_only_the_leader_changes_a_strongly_consistent_bucket(node):
     key = node.plant(head(10, 50), fields=[string(20), string(99)])
-    node.bucket.is_exact = True
+    node.bucket.is_strong = True
     clear(node, key, NOW)
     clear(node, key)
     assert [entry.value for entry in node.passed] == [set_of(string(20))] * 2
@@ -150,7 +150,7 @@ def test_a_merge_searches_a_limited_number_of_elements(node, searched, revives, 
 
 
 @pytest.mark.parametrize(
-    ("value", "field", "is_exact", "revived"),
+    ("value", "field", "is_strong", "revived"),
     [
         (head(10), string(51), False, 3),
         (head(10), string(51), True, 0),
@@ -159,14 +159,14 @@ def test_a_merge_searches_a_limited_number_of_elements(node, searched, revives, 
         (delete(60), string(51), False, 0),
     ],
 )
-def test_a_late_flush_revives_the_keys_whose_elements_it_has_spared(node, value, field, is_exact, revived):
+def test_a_late_flush_revives_the_keys_whose_elements_it_has_spared(node, value, field, is_strong, revived):
     *_, unreadable = (node.plant(value, key=b"%d" % number, fields=[field]) for number in range(4))
     node.store.engine.unreadable.add(unreadable.digest)
-    node.bucket.floor, node.bucket.is_exact = stamp_at(50), is_exact
+    node.bucket.floor, node.bucket.is_strong = stamp_at(50), is_strong
     node.reviver.on_bucket(node.bucket.name)
     assert (len(node.shared), node.reviver.step()) == (revived, False)
     # Other changes of the bucket start no search.
-    node.bucket.is_exact = False
+    node.bucket.is_strong = False
     node.plant(value, fields=[field])
     node.reviver.on_bucket(node.bucket.name)
     assert len(node.shared) == revived

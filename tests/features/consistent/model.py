@@ -133,7 +133,7 @@ class Node:
 
     def __init__(self, world, name):
         self.world, self.lacks, self.name = world, world.lacks, name
-        self.is_exact = False
+        self.is_strong = False
         self.disk = self.backup = State(world.number())
         self.start()
 
@@ -189,7 +189,7 @@ class Node:
             self.send(name, "on_ask", self.name, self.role.ballot)
 
     def on_ask(self, sender, ballot):
-        if self.is_exact:
+        if self.is_strong:
             self.promise(ballot)
             self.send_durably(sender, "on_copy", self.name, self.state.copy())
 
@@ -377,7 +377,7 @@ class Node:
     # A follower.
 
     def on_join(self, talk, ballot, number, position, base, changed):
-        if not self.is_exact or (ballot < self.state.promised and not self.lacks("promise")):
+        if not self.is_strong or (ballot < self.state.promised and not self.lacks("promise")):
             return
         self.promise(ballot)
         self.role, talk.round, talk.position = talk, number, position
@@ -462,7 +462,7 @@ class World:
         rng, nodes = self.rng, [*self.nodes.values()]
         for node in rng.sample(nodes, len(nodes)):
             self.plain(rng.choice(nodes))
-            node.is_exact = True
+            node.is_strong = True
         self.loser.elect()
         for _ in range(STEPS):
             self.now += 1
@@ -565,7 +565,7 @@ class World:
 
     def plain(self, node):
         """A write arrives from a node that has not heard of the switch."""
-        if not node.is_exact or self.lacks("switch"):
+        if not node.is_strong or self.lacks("switch"):
             node.store({self.rng.choice(KEYS): ((f"plain{self.number()}", 0),)})
             node.sync()
 

@@ -31,7 +31,7 @@ def bucket_at(one, name):
 
 
 def partition_of(one, key):
-    return next(iter(one.lives.values())).node.exact_records.partition_of(BUCKET, key)
+    return next(iter(one.lives.values())).node.strong_records.partition_of(BUCKET, key)
 
 
 def replicas_of(one, key):

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from sadik.features.consistent.bucket import ExactBucket
+from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.election import Election
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.messages import End
@@ -41,7 +41,7 @@ def work(monkeypatch):
 
         monkeypatch.setattr(owner, method, counted)
 
-    count(ExactBucket, "on_tick", "ticks")
+    count(StrongBucket, "on_tick", "ticks")
     count(Election, "run", "elections")
     count(ReplicaSession, "send", "messages")
     return counts

@@ -79,7 +79,7 @@ def test_an_acknowledged_flush_deletes_no_later_write():
     async def story():
         async with exact_cluster(3, limits={"request_timeout_ms": 5000}) as one:
             owner, second, _ = replicas_of(one, b"k")
-            records, awake = one.node(owner).exact_records, asyncio.Event()
+            records, awake = one.node(owner).strong_records, asyncio.Event()
             pass_on = records._run_or_forward
 
             async def late(request, *arguments, **named):

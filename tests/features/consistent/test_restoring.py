@@ -173,7 +173,7 @@ def test_a_bucket_of_the_other_kind_is_refused_by_name():
             )
             assert await call(one, "n1", "DBSIZE") == b":0\r\n"
         async with cluster(1) as one:
-            told = await restoring_at(one, "n1").write_exact(sent)
+            told = await restoring_at(one, "n1").write_strong(sent)
             assert (told["refused"], told["reasons"]) == (
                 1,
                 ["bucket '0' is plain here, and exact in the backup"],
@@ -196,7 +196,7 @@ def test_records_that_no_exact_bucket_can_hold_are_refused():
                 (packet(b"nonsense"), "version set"),
             ]:
                 with pytest.raises(InvalidRequest, match=reason):
-                    await restoring_at(one, "n1").write_exact(sent)
+                    await restoring_at(one, "n1").write_strong(sent)
             assert not records_at(one, "n1")
 
     run(story())

@@ -67,7 +67,7 @@ def test_a_bucket_with_keys_stays_plain_while_a_member_without_data_is_down():
             with pytest.raises(Unavailable, match=r"n4 cannot be reached.*; nothing was done"):
                 await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(consistent=True))
             assert await call(one, "n2", "SET", "k", "v") == OK
-            assert not any(one.node(name).buckets.is_exact(BUCKET) for name in one.lives)
+            assert not any(one.node(name).buckets.is_strong(BUCKET) for name in one.lives)
 
     run(story())
 

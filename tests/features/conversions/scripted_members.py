@@ -139,7 +139,7 @@ class Members:
         self.on_cancel(request.bucket)
 
     async def flush_paused(self, name):
-        assert not self.buckets.get(name).is_exact
+        assert not self.buckets.get(name).is_strong
         await self._log("flush" if name == BUCKET else "flush-spare")
 
     async def wait_until_open(self, name, options):

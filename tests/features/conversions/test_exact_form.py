@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from sadik.features.conversions.exact_form import in_exact_form, page_in_exact_form
+from sadik.features.conversions.exact_form import in_strong_form, page_in_strong_form
 from sadik.kernels import digest, hyperloglog, typed, versions
 from sadik.node.data import pages
 
@@ -53,12 +53,14 @@ FIELD = value(40, b"v", kind=typed.HEAD, metadata=struct.pack("<QQ?", 25, 0, Tru
 )
 def test_a_key_keeps_the_value_that_clients_saw(values, floor, kept):
     arguments = floor, NOW_MS, lambda payloads: b"[%b]" % b" ".join(payloads)
-    stored, other = in_exact_form(item_of(values), *arguments), item_of([value(99)])
+    stored, other = in_strong_form(item_of(values), *arguments), item_of([value(99)])
     assert (versions.decode(stored)[1] if stored else []) == kept
-    page = page_in_exact_form(pages.page_of([other, item_of(values)]), *arguments)
+    page = page_in_strong_form(pages.page_of([other, item_of(values)]), *arguments)
     assert [item[2] for item in pages.items_of(page)] == [other[2], *[stored] * bool(kept)]
 
 
 def test_the_newest_sibling_wins_without_a_resolver_and_elements_keep_theirs():
     for name, kept in ((KEY, [NEW]), (KEY + b"\x02field", [OLD, NEW])):
-        assert versions.decode(in_exact_form(item_of([OLD, NEW], name), 0, NOW_MS, lambda _: None))[1] == kept
+        assert (
+            versions.decode(in_strong_form(item_of([OLD, NEW], name), 0, NOW_MS, lambda _: None))[1] == kept
+        )

@@ -50,7 +50,7 @@ def test_all_nodes_must_be_up_for_a_copy():
             await one.isolate("n3")
             with pytest.raises(Unavailable, match=r"n3 cannot be reached.*; nothing was done"):
                 await one.node("n1").bucket_changes.set_properties(BUCKET, EXACT)
-            assert not one.node("n1").buckets.is_exact(BUCKET)
+            assert not one.node("n1").buckets.is_strong(BUCKET)
 
     run(story())
 

@@ -81,7 +81,7 @@ def test_each_change_of_consistency_begins_without_records(engine, buckets):
     for consistent in (True, False):
         space = fill(engine, buckets.for_write(BUCKET).space)
         buckets.set_properties(BUCKET, BucketProperties(consistent=consistent))
-        assert (count(engine, space), buckets.is_exact(BUCKET)) == (0, consistent)
+        assert (count(engine, space), buckets.is_strong(BUCKET)) == (0, consistent)
         assert buckets.properties(BUCKET).slots
         assert bool(SkippedSpaces(buckets).for_copies(3)) == consistent
     assert buckets.get(BUCKET).life == 1

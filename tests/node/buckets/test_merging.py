@@ -255,7 +255,7 @@ def test_mixed_versions_agree_on_valid_properties_after_any_changes(seed):
         node, draw = rng.choice(registries), rng.random()
         if draw < 0.1:
             node.resize(NAME, rng.randint(1, 4), mark)
-        elif draw < 0.2 and not node.is_exact(NAME):
+        elif draw < 0.2 and not node.is_strong(NAME):
             node.remove(NAME, rng.randrange(30))
         elif draw < 0.6:
             try:

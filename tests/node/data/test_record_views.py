@@ -9,7 +9,7 @@ from sadik.kernels import typed, versions
 from sadik.node.coordinator import writes
 from sadik.node.data import field_heads
 from sadik.node.data.amounts import UNIT
-from sadik.node.data.records import EXACT_ACTOR
+from sadik.node.data.records import STRONG_ACTOR
 from tests.clocks import NOON, HandClock
 from tests.node.cluster import FaultyMemory
 from tests.node.store import BUCKET, add, put, record_of, store_of
@@ -109,7 +109,7 @@ def test_an_expiry_ends_a_write_that_a_fast_clock_has_stamped_after_it(store, ad
 
 
 def test_a_delete_with_an_old_context_spares_the_value_of_a_strongly_consistent_key(store):
-    store.actor = EXACT_ACTOR
+    store.actor = STRONG_ACTOR
     old = change(store, [b"k"], "put", b"1").context()
     change(store, [b"k"], "put", b"2")
     assert change(store, [b"k"], "delete", old).payload == b"2"

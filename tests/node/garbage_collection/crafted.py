@@ -70,7 +70,7 @@ class Replica:
         self.bucket = self.store.buckets.for_write(BUCKET)
         self.questions, self.shared, self.passed = [], [], []
         self.collector = collection_collector(
-            self.store, horizon_ms, confirmer=self, collect_exact=self.to_leader
+            self.store, horizon_ms, confirmer=self, collect_strong=self.to_leader
         )
         self.reviver = Reviver(self.store, self.shared.append)
         self.hidden = HiddenElements(self.store, self.to_leader, self.reviver, SKEW)

@@ -101,7 +101,7 @@ def test_in_a_cluster_a_tombstone_stays_while_an_update_can_be_backdated_before_
 def test_the_leader_is_reminded_of_an_expiry_with_backoff(expiry, due):
     node = Replica(has_peers=True)
     key = node.plant(head(10, expiry), due=50)
-    node.bucket.is_exact = True
+    node.bucket.is_strong = True
     expire(node, 4000)
     assert (node.passed, node.entries(), node.store.deadlines.first) == ([key], [key], due)
 

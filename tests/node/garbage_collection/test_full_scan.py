@@ -90,7 +90,7 @@ def test_too_many_obsolete_deadlines_are_dropped(count, left, monkeypatch):
 def test_records_of_strongly_consistent_buckets_and_retired_spaces_are_not_pruned(is_flushed):
     node = Replica()
     key = node.plant(string(10, 50))
-    node.bucket.is_exact = True
+    node.bucket.is_strong = True
     node.bucket.space += is_flushed
     scan(node)
     assert (node.entries(), node.passed) == ([key], [] if is_flushed else [key])

@@ -59,7 +59,7 @@ def test_strongly_consistent_buckets_are_swept_every_minute_by_their_leader():
     node = Replica()
     key = node.plant(delete(50))
     assert not sweep(node, after=60_000)
-    node.bucket.is_exact = True
+    node.bucket.is_strong = True
     assert [sweep(node, after=after) for after in (59_999, 1)] == [0, 1]
     assert node.passed == node.entries() == [key]
 

@@ -72,7 +72,9 @@ class FakePeers:
 class FakeFlight:
     """A batch that lacks its quorum."""
 
-    def __init__(self, routes, batch, *, is_exact=False):
+    def __init__(self, routes, batch, *, is_strong=False):
         self.routes, self.batch, self.held_runs = routes, batch, None
         self.tally = SimpleNamespace(waiting=1)
-        self.bucket = lambda i: SimpleNamespace(name=b"0", is_exact=is_exact, properties=SimpleNamespace(n=3))
+        self.bucket = lambda i: SimpleNamespace(
+            name=b"0", is_strong=is_strong, properties=SimpleNamespace(n=3)
+        )

@@ -23,7 +23,7 @@ def operation(key, kind=columns.ADD, place=columns.HERE, stored=b"set"):
 class Coordinator:
     """Node ``a`` with one batch in flight. The other primaries are ``b`` and ``c``."""
 
-    def __init__(self, *operations, up="bc", epochs=(0, 0), indirect=(), is_exact=False):
+    def __init__(self, *operations, up="bc", epochs=(0, 0), indirect=(), is_strong=False):
         digests, kinds, places, sets = zip(*operations or [operation(X), operation(Y)], strict=True)
         self.errors, self.answered, self.checks, self.peers = {}, [], [], FakePeers(up)
         batch = SimpleNamespace(count=len(kinds), kinds=kinds, places=places, digests=b"".join(digests))
@@ -31,7 +31,7 @@ class Coordinator:
         view = view_of("abc", mark=5)
         view.partition_of, view.owners = lambda digest: 0, lambda *_: "abc"
         routes = SimpleNamespace(view=view, epochs={"c": epochs[0]}, of=lambda bucket: routes)
-        self.flight = FakeFlight(routes, batch, is_exact=is_exact)
+        self.flight = FakeFlight(routes, batch, is_strong=is_strong)
         batches = SimpleNamespace(
             node="a",
             view=view,
@@ -107,7 +107,7 @@ def test_only_local_writes_to_updated_keys_are_checked(operations, keys):
 
 
 def test_a_strongly_consistent_bucket_needs_no_check():
-    node = Coordinator(is_exact=True)
+    node = Coordinator(is_strong=True)
     assert (node.reach_quorum_in_doubt(), node.answered) == ({}, [[0]])
 
 

@@ -27,7 +27,7 @@ from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, in_virtual_time
 
 
 def bucket(updates, timestamp=1):
-    return SimpleNamespace(is_exact=False, properties=BucketProperties(updates=updates), stamp=timestamp)
+    return SimpleNamespace(is_strong=False, properties=BucketProperties(updates=updates), stamp=timestamp)
 
 
 class Scripted:

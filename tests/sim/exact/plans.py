@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sadik.sim.exact.steps import ExactStep
+from sadik.sim.exact.steps import StrongStep
 from sadik.sim.profiles.run_plan import Plan
 from sadik.sim.runtime.path import Weather
 from sadik.sim.shape import Shape
@@ -11,7 +11,7 @@ from sadik.sim.shape import Shape
 def plan_of(*steps, faults=(), horizon_s=1.0):
     """Each step is a time, a node, a way and commands, in which "@" stands for the slot."""
     made = tuple(
-        ExactStep(0, at_s, node, way, tuple(commands.replace("@", "{0}").split("; ")))
+        StrongStep(0, at_s, node, way, tuple(commands.replace("@", "{0}").split("; ")))
         for at_s, node, way, commands in steps
     )
     shape = Shape(nodes=3, partitions=8, exact_n=3)

@@ -25,7 +25,7 @@ def test_a_second_node_loses_its_disk_only_when_the_voters_are_whole_again(secon
 
 
 def test_a_salvaged_partition_is_a_violation(monkeypatch):
-    monkeypatch.setattr(oversight.ExactBucketChecks, "may_lose", lambda self, name: True)
+    monkeypatch.setattr(oversight.StrongBucketChecks, "may_lose", lambda self, name: True)
     assert "A2" in {one.invariant for one in run_plan(plan_of(WRITE, faults=wipes(0.5))).violations}
 
 

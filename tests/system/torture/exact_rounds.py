@@ -36,7 +36,7 @@ class ExactRound(Round):
         stepped_node.prepare(node)
 
     async def _exercise(self, seconds: float) -> None:
-        await asyncio.to_thread(wait_until, self._make_exact, READY_S, "database 0 is exact")
+        await asyncio.to_thread(wait_until, self._make_strong, READY_S, "database 0 is exact")
         findings, is_over = Findings(f"r{self.number}:"), threading.Event()
         path = self.cluster.directory / "counter"
         path.write_text("0")
@@ -66,7 +66,7 @@ class ExactRound(Round):
     def _judge(self) -> list[Violation]:
         return limits_hold(Oracle(self.history))
 
-    def _make_exact(self) -> bool:
+    def _make_strong(self) -> bool:
         return bool(self.cluster[0].document("PATCH", "/v1/buckets/0", {"consistent": True})["consistent"])
 
     def _use_everything(self, client: Client, findings: Findings) -> None:
