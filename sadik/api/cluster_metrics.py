@@ -40,7 +40,7 @@ def export_cluster(registry: Registry, node: FullNode) -> None:
         _replay,
         _trees,
         _exchange,
-        _flights,
+        _pending_batches,
         _strong,
         _garbage_collection,
         _staleness,
@@ -301,7 +301,7 @@ def _exchange(node: FullNode) -> MetricTable:
     }
 
 
-def _flights(node: FullNode) -> MetricTable:
+def _pending_batches(node: FullNode) -> MetricTable:
     return {
         "sadik_flights": (
             len(node.batches),

@@ -13,9 +13,9 @@ from sadik.kernels import batch as columns
 from sadik.kernels import quorum
 from sadik.kernels.buffers import Buffer
 from sadik.node import node as assembly
-from sadik.node.coordinator import batches, flight, refusals
+from sadik.node.coordinator import batches, pending_batch, refusals
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import Flight, ReplicaRequest
+from sadik.node.coordinator.flight import PendingBatch, ReplicaRequest
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.sizes import QuorumSizes
 from tests.mutants.mutant import Shim, mutant, overridden, replaced
@@ -35,9 +35,9 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
             if not sent or self.view.alone:
                 give_up(asked, reason, sent=sent)
                 return
-            part = self._sub_batch(asked.flight, asked.index)
+            part = self._sub_batch(asked.pending_batch, asked.index)
             part.deadline_ns = self.deadline_ns()
-            asked.flight.open -= 1
+            asked.pending_batch.open -= 1
             self.run(part, quorum.CLIENT)
 
         unanswered.give_up = repeat
@@ -103,7 +103,7 @@ def one_node_counts_as_two() -> Iterator[None]:
             runs, self.early = [*self.early, *super().take()], ()
             return runs
 
-    with replaced(flight, "quorum", Shim(quorum, Tally=Twice)):
+    with replaced(pending_batch, "quorum", Shim(quorum, Tally=Twice)):
         yield
 
 
@@ -120,7 +120,7 @@ def a_fallback_counts_as_a_primary() -> Iterator[None]:
         def settle(self, index: Buffer, sets: int, good: Buffer | None = None) -> list[int]:
             return super().settle(index, quorum.ALL | quorum.PRIMARIES, good)
 
-    with replaced(flight, "quorum", Shim(quorum, Tally=Even)):
+    with replaced(pending_batch, "quorum", Shim(quorum, Tally=Even)):
         yield
 
 
@@ -133,10 +133,10 @@ def a_node_without_the_key_votes() -> Iterator[None]:
     R."""
     route = Batches.route
 
-    def vote(self: Batches, flight: Flight, source: int) -> int:
-        found = route(self, flight, source)
+    def vote(self: Batches, pending_batch: PendingBatch, source: int) -> int:
+        found = route(self, pending_batch, source)
         if source == quorum.READER:
-            places = flight.batch.places
+            places = pending_batch.batch.places
             places[:] = places.replace(bytes((columns.HERE_BLIND,)), bytes((columns.HERE,)))
         return found
 
@@ -154,9 +154,9 @@ def properties_are_looked_up_once() -> Iterator[None]:
     up. A raised R or W has no effect until then."""
     route = Batches.route
 
-    def remembered(self: Batches, flight: Flight, source: int) -> int:
+    def remembered(self: Batches, pending_batch: PendingBatch, source: int) -> int:
         known: dict[Any, Any] = self.__dict__.setdefault("known", {})
-        batch, spans = flight.batch, flight.batch.spans
+        batch, spans = pending_batch.batch, pending_batch.batch.spans
         batch.spans = []
         for span in spans:
             bucket = span.bucket
@@ -164,7 +164,7 @@ def properties_are_looked_up_once() -> Iterator[None]:
             old = copy(bucket)
             old.properties = properties
             batch.spans.append(BatchSpan(span.first, span.stop, old, span.writes))
-        found = route(self, flight, source)
+        found = route(self, pending_batch, source)
         batch.spans = spans
         return found
 
@@ -190,7 +190,7 @@ def the_first_of_several_coordinators_answers_for_all() -> Iterator[None]:
                 np.union1d(np.frombuffer(index, np.int32), others).astype(np.int32).tobytes()
             )
 
-    with replaced(flight, "quorum", Shim(quorum, Tally=Early)):
+    with replaced(pending_batch, "quorum", Shim(quorum, Tally=Early)):
         yield
 
 

@@ -56,9 +56,9 @@ def a_delete_of_which_others_tell_hides_no_element() -> Iterator[None]:
     same type."""
     begin = merged_reads._Read.__init__
 
-    def by_type(self: Any, flight: Any, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
-        own = typed.look(flight.after(key_at), flight.bucket(i).floor, now_ms) if key_at >= 0 else key
-        begin(self, flight, i, own if own.kind == key.kind else key, key_at, now_ms)
+    def by_type(self: Any, pending: Any, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
+        own = typed.look(pending.after(key_at), pending.bucket(i).floor, now_ms) if key_at >= 0 else key
+        begin(self, pending, i, own if own.kind == key.kind else key, key_at, now_ms)
 
     with replaced(merged_reads._Read, "__init__", by_type):
         yield

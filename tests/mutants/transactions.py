@@ -43,8 +43,8 @@ def a_transaction_asks_and_does_not_listen() -> Iterator[None]:
     """A transaction waits for R replicas, and does not merge their answers. Its first run counts."""
     take = QuorumReplication._take_records
 
-    def deaf(self: QuorumReplication, asking: Any, deadline_ns: int, flight: Any, news: Any) -> None:
-        take(self, asking, deadline_ns, flight, {})
+    def deaf(self: QuorumReplication, asking: Any, deadline_ns: int, pending: Any, news: Any) -> None:
+        take(self, asking, deadline_ns, pending, {})
 
     with overridden(full_node, "QuorumReplication", _take_records=deaf):
         yield

@@ -11,7 +11,7 @@ from sadik.features.collections.revival import Reviver
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.data.items import Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
@@ -78,7 +78,7 @@ def add(store: Store, key: bytes, kind: int, members: dict[bytes, bytes]) -> Non
     store.commit(found.values())
 
 
-def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) -> Flight:
+def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) -> PendingBatch:
     """A batch that this node has done its part of; keys in ``stored`` had a value before."""
     store = store_of(HandClock())
     for key in stored:
@@ -88,11 +88,11 @@ def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) ->
         batch.append(kind, digest.address_name(BUCKET, key), b"%d" % number if kind == SET else b"")
     digest.digest_many(batch.count, batch.data, batch.name_starts, batch.name_lengths, batch.digests)
     batch.link()
-    flight = Flight(batch, [batch.count], lambda batch, runs: None, 0, 0)
+    pending = PendingBatch(batch, [batch.count], lambda batch, runs: None, 0, 0)
     store.lay_out(batch)
-    flight.stored = store.read(batch)
-    store.apply(batch, flight.stored)
-    return flight
+    pending.stored = store.read(batch)
+    store.apply(batch, pending.stored)
+    return pending
 
 
 def written_items(*store: Store, keys: int = 3) -> list[list[Item]]:

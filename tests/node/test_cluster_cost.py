@@ -157,8 +157,8 @@ def test_a_flight_leaves_nothing_behind() -> None:
                 await one.answer(one.submit(name, [(GET, key, b"") for _, key, _ in operations]))
             await one.wait_until(lambda: not any(len(one.node(name).batches) for name in one.names))
             for name in one.names:
-                flights = one.node(name).batches
-                assert flights.bytes_held == 0
-                assert not flights.quorums.asked
+                pending_batches = one.node(name).batches
+                assert pending_batches.bytes_held == 0
+                assert not pending_batches.quorums.asked
 
     run(story(), CountingLoop)

@@ -94,13 +94,13 @@ def test_what_others_have_sent_counts_while_the_last_one_has_not_answered() -> N
                 assert (await one.set("n2", key, key * 300_000, w=3)).ok
                 one.put("n1", key, b"")
             one.cut("n1", "n3")
-            flights = one.node("n1").batches
+            pending_batches = one.node("n1").batches
             replies = [await one.get("n1", key) for key in keys]
             assert replies[0].ok
             theirs = {
                 id(one): len(one)
-                for flight in flights.quorums.in_flight
-                for sets in (flight.merged, *flight.theirs.values())
+                for pending in pending_batches.quorums.in_flight
+                for sets in (pending.merged, *pending.theirs.values())
                 for one in sets.values()
                 if one
             }

@@ -14,7 +14,7 @@ from sadik.errors import SadikError
 from sadik.kernels import batch as columns
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.read_repair import repair_local_replica
 from sadik.node.coordinator.updates import NewerSets
 from sadik.node.data.items import HashedKey
@@ -72,9 +72,9 @@ class ExpiryConfirmer:
         return unreachable
 
     def _on_read(
-        self, keys: list[HashedKey], done: Confirmed, flight: Flight, remote_sets: NewerSets
+        self, keys: list[HashedKey], done: Confirmed, pending: PendingBatch, remote_sets: NewerSets
     ) -> None:
-        batch = flight.batch
+        batch = pending.batch
         answered = {i for i in range(len(keys)) if i not in batch.errors and batch.places[i] != columns.END}
         items = [(keys[i].digest, keys[i].name, stored) for i, stored in remote_sets.items() if stored]
         if items and not repair_local_replica(self._store, items):

@@ -26,7 +26,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum, replica, resp, versions
 from sadik.members.view import View
 from sadik.node.coordinator import refusals
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.data.items import Item
@@ -36,7 +36,7 @@ from sadik.node.load import REWRITE_BYTES
 from sadik.node.quorums.options import ANY_ORDER
 from sadik.storage.engine import ReadBatch
 
-Answer = Callable[[Flight, bytes, bytes], None]
+Answer = Callable[[PendingBatch, bytes, bytes], None]
 """A callback that takes a pending batch, the indexes of some operations, and their encoded results."""
 
 _READS: Final = bytes(kind for kind in range(256) if not kind & columns.WRITES)
@@ -83,18 +83,18 @@ def no_owner(bucket: StrongBucket, partition: int) -> Unavailable:
     return Misrouted(f"{text}; nothing was done")
 
 
-def leave_to_handlers(flight: Flight, span: BatchSpan) -> None:
+def leave_to_handlers(pending: PendingBatch, span: BatchSpan) -> None:
     """Remove client commands from the fast path if only their handlers run them correctly.
 
     A batch does not preserve the order between keys, so it must not run a pipeline that contains a write
     (``commands/ordering.py``). It would compute TTL and PTTL from the clock of the client's node instead of
     the leader's. A put with a context needs the leader's timestamps.
     """
-    batch = flight.batch
+    batch = pending.batch
     # A command's first operation holds the command's operation count, and its row in the lowest byte.
     commands = memoryview(batch.commands).cast("i")
-    if batch.writes and flight.options is not ANY_ORDER:
-        for first, stop in pairwise([0, *flight.stops]):
+    if batch.writes and pending.options is not ANY_ORDER:
+        for first, stop in pairwise([0, *pending.stops]):
             writes = (
                 batch.kinds[first:stop].translate(None, _READS) if span.first <= first < span.stop else b""
             )
@@ -140,9 +140,9 @@ class StrongBatches:
             cached = self._tables[name, is_passed] = routes, view, table
         return cached[2]
 
-    def run(self, flight: Flight, index: bytes, view: View) -> None:
+    def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
         """Run or reject the batch's operations listed in ``index``. Their results may come later."""
-        batch, chosen = flight.batch, memoryview(index).cast("i").tolist()
+        batch, chosen = pending.batch, memoryview(index).cast("i").tolist()
         partitions = view.partitions_of(batch.count, batch.digests).tolist()
         shares: dict[Term, array[int]] = {}
         for span in batch.spans:
@@ -159,40 +159,40 @@ class StrongBatches:
                 else:
                     refused.extend(share)
             if refused:
-                self._refuse(flight, refused.tobytes(), [no_owner(bucket, partitions[i]) for i in refused])
+                self._refuse(pending, refused.tobytes(), [no_owner(bucket, partitions[i]) for i in refused])
         for term, numbers in shares.items():
-            self._run_here(term, flight, numbers.tobytes())
+            self._run_here(term, pending, numbers.tobytes())
 
-    def _refuse(self, flight: Flight, index: bytes, errors: list[Unavailable]) -> None:
-        sub_batch = flight.batch.pick(index)
+    def _refuse(self, pending: PendingBatch, index: bytes, errors: list[Unavailable]) -> None:
+        sub_batch = pending.batch.pick(index)
         sub_batch.link()
         for i, error in enumerate(errors):
             refusals.end(sub_batch, i, error)
             self._instruments.refused.value += not isinstance(error, Misrouted)
         # Mark the batch as slow, so that other clients do not wait for an election.
-        flight.is_cross_site = True
-        flight.open += 1
-        self._end(flight, index, sub_batch)
+        pending.is_cross_site = True
+        pending.open += 1
+        self._end(pending, index, sub_batch)
 
-    def _run_here(self, term: Term, flight: Flight, index: bytes) -> None:
-        sub_batch = flight.batch.pick(index)
+    def _run_here(self, term: Term, pending: PendingBatch, index: bytes) -> None:
+        sub_batch = pending.batch.pick(index)
         sub_batch.link()
-        flight.open += 1
+        pending.open += 1
         try:
             self._apply(term, sub_batch)
         except SadikError as error:
             refusals.refuse(sub_batch, error)
-            self._end(flight, index, sub_batch)
+            self._end(pending, index, sub_batch)
             return
         if min(sub_batch.status[: sub_batch.count]) <= columns.NOTHING:
             term.confirm(
-                partial(self._on_confirmed, flight, index, sub_batch),
-                flight.deadline_ns,
+                partial(self._on_confirmed, pending, index, sub_batch),
+                pending.deadline_ns,
                 lambda: [term.hard_state.partition_of(sub_batch.digest(i)) for i in range(sub_batch.count)],
             )
         else:
             # Every operation has failed or was left to its handler, so there is no result to confirm.
-            self._end(flight, index, sub_batch)
+            self._end(pending, index, sub_batch)
         term.flush()
 
     def _apply(self, term: Term, part: columns.Batch) -> None:
@@ -229,20 +229,20 @@ class StrongBatches:
                 refusals.fail_writes(part, error)
 
     def _on_confirmed(
-        self, flight: Flight, index: bytes, part: columns.Batch, error: Unavailable | None
+        self, pending: PendingBatch, index: bytes, part: columns.Batch, error: Unavailable | None
     ) -> None:
-        took_ns = self._store.clock.monotonic_ns() - flight.started_ns
+        took_ns = self._store.clock.monotonic_ns() - pending.started_ns
         self._instruments.count_confirmed(error is None, took_ns, part.count - part.writes, part.writes)
         if error is not None:
             write_error, read_error = outcome_of(error, wrote=True), outcome_of(error, wrote=False)
             for i in range(part.count):
                 if part.status[i] <= columns.NOTHING:
                     refusals.end(part, i, write_error if part.set(i) else read_error)
-        self._end(flight, index, part)
+        self._end(pending, index, part)
 
-    def _end(self, flight: Flight, index: bytes, part: columns.Batch) -> None:
+    def _end(self, pending: PendingBatch, index: bytes, part: columns.Batch) -> None:
         failures = encode_failures(part.errors, 0, part.count)
-        self._answer(flight, index, packets.encode_answers(part, 0, part.count, failures))
+        self._answer(pending, index, packets.encode_answers(part, 0, part.count, failures))
 
 
 def _expired(term: Term, part: columns.Batch, stored: ReadBatch, now_ms: int) -> list[Item]:

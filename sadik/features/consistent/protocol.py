@@ -15,7 +15,7 @@ from sadik.features.consistent.service import StrongService
 from sadik.ids import NodeId
 from sadik.kernels import quorum
 from sadik.members.view import View
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.protocol import BucketProtocol
 from sadik.node.data.batch_store import BatchSpan
 from sadik.storage.engine import Entry
@@ -27,18 +27,18 @@ class LeaderProtocol(BucketProtocol):
     def __init__(self, exact: StrongService, records: StrongRecords, batches: StrongBatches) -> None:
         self._strong, self._records, self._batches = exact, records, batches
 
-    def route(self, flight: Flight, span: BatchSpan, source: int, view: View) -> None:
-        if source == quorum.CLIENT and not flight.is_part:
-            leave_to_handlers(flight, span)
+    def route(self, pending: PendingBatch, span: BatchSpan, source: int, view: View) -> None:
+        if source == quorum.CLIENT and not pending.is_part:
+            leave_to_handlers(pending, span)
         table = self._batches.table(span.bucket.name, view, is_passed=source == quorum.PEER)
         if not span.first:
             # The tally records the batch's source on the first call, so make that call with an empty range.
-            flight.tally.route(0, 0, table, 1, 1, 0, 0, source, False)
-        flight.tally.route(span.first, span.stop, table, 1, 1, 0, 0, quorum.CLIENT, False)
-        flight.is_cross_site |= len(view.site_names) > 1
+            pending.tally.route(0, 0, table, 1, 1, 0, 0, source, False)
+        pending.tally.route(span.first, span.stop, table, 1, 1, 0, 0, quorum.CLIENT, False)
+        pending.is_cross_site |= len(view.site_names) > 1
 
-    def run(self, flight: Flight, index: bytes, view: View) -> None:
-        self._batches.run(flight, index, view)
+    def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
+        self._batches.run(pending, index, view)
 
     def leader(self, bucket: bytes, key: bytes) -> NodeId | None:
         return self._records.owner(bucket, key)

@@ -4,7 +4,7 @@ from sadik.comms.peers cimport Peers
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.buckets.facts cimport Bucket
 from sadik.node.coordinator.batches cimport Batches
-from sadik.node.coordinator.flight cimport Flight
+from sadik.node.coordinator.flight cimport PendingBatch
 from sadik.node.coordinator.updates cimport Updates
 from sadik.node.data.records cimport Record
 from sadik.features.collections.remote_copies cimport RemoteCopies, SentFingerprints
@@ -53,7 +53,7 @@ cdef class QuorumReplication:
     cpdef commit(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
     cpdef state(self, Bucket bucket)
     @cython.locals(batch=Batch)
-    cpdef _take_records(self, PendingReads pending, deadline_ns, Flight flight, remote_sets)
+    cpdef _take_records(self, PendingReads pending, deadline_ns, PendingBatch pending_batch, remote_sets)
     cpdef confirm(self, Transaction transaction, options, SentFingerprints sent)
 
 

@@ -37,7 +37,7 @@ from sadik.kernels import versions
 from sadik.node.buckets.facts import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.read_repair import repair_local_replica
 from sadik.node.coordinator.routing import Routes, Routing
 from sadik.node.coordinator.updates import Failures, NewerSets
@@ -255,16 +255,16 @@ class QuorumReplication:
         pending.count()
 
     def _take_records(
-        self, pending: PendingReads, deadline_ns: int, flight: Flight, remote_sets: NewerSets
+        self, pending: PendingReads, deadline_ns: int, pending_batch: PendingBatch, remote_sets: NewerSets
     ) -> None:
-        batch, records, copies = flight.batch, pending.records, pending.transaction.copies
+        batch, records, copies = pending_batch.batch, pending.records, pending.transaction.copies
         if not remote_sets and not batch.errors and not batch.has_place(columns.END):
             _note_asked(copies, records)
             pending.count()
             return
         pending.is_same = False
         # A replica truncates its response at the read limit. A second request for fewer records may succeed.
-        asks_again = bool(flight.theirs) and len(batch.errors) < batch.count
+        asks_again = bool(pending_batch.theirs) and len(batch.errors) < batch.count
         asks_again &= self._batches.now_ns() < deadline_ns
         repairs = []
         for i, record in enumerate(records):

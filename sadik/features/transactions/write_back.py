@@ -15,7 +15,7 @@ from sadik.features.transactions.transaction import Transaction
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, versions
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.updates import Failures, by_key
 from sadik.node.data.items import is_flushed_or_expired
 from sadik.node.data.records import Record
@@ -73,6 +73,6 @@ def write_back(
         fail(records, error)
         done(failures)
         return
-    flight = Flight(batch, [batch.count], on_answered, batches.now_ns(), deadline_ns, options)
-    batches.route(flight, quorum.PEER)
-    batches.ask(flight, 0)
+    pending = PendingBatch(batch, [batch.count], on_answered, batches.now_ns(), deadline_ns, options)
+    batches.route(pending, quorum.PEER)
+    batches.ask(pending, 0)

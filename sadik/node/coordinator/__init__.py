@@ -2,8 +2,8 @@
 
 Start with ``batches.py``, and continue with ``quorum_tracker.py``. The files share these terms:
 
-- A *batch* holds the operations of one turn in columns (``kernels/reference/batch.py``). A ``Flight`` is the
-  coordinator's state for one batch.
+- A *batch* holds the operations of one turn in columns (``kernels/reference/batch.py``). A ``PendingBatch``
+  is the coordinator's state for one batch.
 - A *run* is the consecutive operations of a batch that one client, or one forwarding node, has sent. A run is
   answered as a whole, once each of its operations is *decided*: it has succeeded or failed.
 - A *share* is the part of a batch that goes to one node in one message. Parameters named ``index`` that have

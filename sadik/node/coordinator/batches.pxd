@@ -5,7 +5,7 @@ from sadik.comms.peers cimport Peers
 from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native cimport digest, packets
 from sadik.kernels.native.batch cimport Batch
-from sadik.node.coordinator.flight cimport Flight
+from sadik.node.coordinator.flight cimport PendingBatch
 from sadik.node.coordinator.quorum_tracker cimport QuorumTracker
 from sadik.node.coordinator.touched cimport TouchedKeys
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore
@@ -34,21 +34,21 @@ cdef class Batches:
     cpdef int64_t deadline_ns(self, options=*) except? -1
     cpdef overload(self)
     cpdef bint meets_cold_records(self) except -1
-    @cython.locals(flight=Flight)
+    @cython.locals(pending=PendingBatch)
     cpdef submit(self, Batch batch, stops, done, options=*, int64_t deadline_ns=*)
     @cython.locals(route_flags=int)
-    cpdef run(self, Flight flight, source)
+    cpdef run(self, PendingBatch pending, source)
     @cython.locals(batch=Batch)
-    cdef bint _admit(self, Flight flight, source) except -1
+    cdef bint _admit(self, PendingBatch pending, source) except -1
     @cython.locals(route_flags=int, routed=int, last_rules=tuple, span=BatchSpan)
-    cpdef route(self, Flight flight, source)
+    cpdef route(self, PendingBatch pending, source)
     cdef _plan_of(self, bucket, options)
-    cdef _apply(self, Flight flight, source)
-    cdef _fail_writes(self, Flight flight, source, error)
-    cpdef ask(self, Flight flight, ticket)
-    @cython.locals(part=Flight)
-    cdef _run_updates(self, Flight flight)
-    cdef _run_as_fallback(self, Flight flight)
+    cdef _apply(self, PendingBatch pending, source)
+    cdef _fail_writes(self, PendingBatch pending, source, error)
+    cpdef ask(self, PendingBatch pending, ticket)
+    @cython.locals(part=PendingBatch)
+    cdef _run_updates(self, PendingBatch pending)
+    cdef _run_as_fallback(self, PendingBatch pending)
     cdef _retry_misrouted(self, now_ns)
     cpdef check_layout(self, node, mark)
 

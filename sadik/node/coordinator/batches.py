@@ -44,7 +44,7 @@ from sadik.node.buckets.registry import Bucket, BucketProperties
 from sadik.node.coordinator import context_routing, direct_reads, refusals
 from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import FallbackCoordinator, MissedWrites
-from sadik.node.coordinator.flight import Done, Flight
+from sadik.node.coordinator.flight import Done, PendingBatch
 from sadik.node.coordinator.protocol import BucketProtocol
 from sadik.node.coordinator.quorum_tracker import QuorumTracker
 from sadik.node.coordinator.read_repair import ReadRepair
@@ -142,7 +142,7 @@ class Batches:
             sync=sync,
             hint_sync=fallback.sync,
             missed=MissedWrites(hints, instruments.hints_lost),
-            run_protocol=lambda flight, index: self.protocol.run(flight, index, self.view),
+            run_protocol=lambda pending, index: self.protocol.run(pending, index, self.view),
             differences=DivergentReads(
                 store, peers, instruments, self.run, lambda item: fallback.merge(item, self.view), read_repair
             ),
@@ -183,10 +183,10 @@ class Batches:
         """Return True if recent reads have met records that are not in the page cache."""
         return self._store.cold_reads.is_active
 
-    def refuse(self, flight: Flight, error: SadikError) -> None:
+    def refuse(self, pending: PendingBatch, error: SadikError) -> None:
         """Fail all operations of a batch with the same error, before any of them has run."""
-        self._instruments.refused.value += flight.batch.count
-        refusals.refuse(flight.batch, error)
+        self._instruments.refused.value += pending.batch.count
+        refusals.refuse(pending.batch, error)
 
     # Events: new routes, broken links and timer ticks.
 
@@ -259,7 +259,7 @@ class Batches:
         if tagged := buckets.tagged:
             digest.apply_tags(count, data, starts, lengths, batch.digests, tagged, buckets.hasher)
         batch.link()
-        flight = Flight(
+        pending = PendingBatch(
             batch,
             stops,
             done,
@@ -267,45 +267,45 @@ class Batches:
             deadline_ns or self.deadline_ns(options),
             options,
         )
-        self.run(flight, _CLIENT)
-        return flight.is_cross_site
+        self.run(pending, _CLIENT)
+        return pending.is_cross_site
 
-    def run(self, flight: Flight, source: int) -> None:
+    def run(self, pending: PendingBatch, source: int) -> None:
         """Route, apply and send a batch. ``source`` is its origin, such as ``quorum.CLIENT``."""
         self._peers.hold()
         try:
             route_flags = ticket = 0
-            if self._admit(flight, source):
+            if self._admit(pending, source):
                 if self._store.buckets.unbatched:
-                    refusals.leave_unbatched(flight.batch, source == _CLIENT)
-                route_flags = self.route(flight, source)
+                    refusals.leave_unbatched(pending.batch, source == _CLIENT)
+                route_flags = self.route(pending, source)
                 if (
-                    flight.batch.has_contexts()
-                    and flight.batch.has_place(_OTHER)
+                    pending.batch.has_contexts()
+                    and pending.batch.has_place(_OTHER)
                     and not self.may_forward_contexts()
                 ):
-                    context_routing.withhold_contexts(flight.batch)
-                if flight.batch.writes and self.touched.is_recording:
-                    self.touched.note_batch(flight.batch)
-                ticket = self._apply(flight, source)
-            self.ask(flight, ticket)
+                    context_routing.withhold_contexts(pending.batch)
+                if pending.batch.writes and self.touched.is_recording:
+                    self.touched.note_batch(pending.batch)
+                ticket = self._apply(pending, source)
+            self.ask(pending, ticket)
             # Sub-batches run last, because they may finish at once and append to the results of ``_apply``.
-            if route_flags & _HAS_FALLBACKS and flight.batch.has_place(columns.FALLBACK):
-                self._run_as_fallback(flight)
-            if flight.batch.has_place(_ASKING):
-                self._run_updates(flight)
+            if route_flags & _HAS_FALLBACKS and pending.batch.has_place(columns.FALLBACK):
+                self._run_as_fallback(pending)
+            if pending.batch.has_place(_ASKING):
+                self._run_updates(pending)
         finally:
             self._peers.flush()
 
-    def _admit(self, flight: Flight, source: int) -> bool:
+    def _admit(self, pending: PendingBatch, source: int) -> bool:
         """Check for overload, and read the batch's version sets from the local replica.
 
         Returns:
             False if all operations were rejected, or were left to the slow path.
         """
-        batch = flight.batch
+        batch = pending.batch
         if (overload := self.overload()) is not None:
-            self.refuse(flight, overload)
+            self.refuse(pending, overload)
             return False
         try:
             self._store.lay_out(batch)
@@ -315,37 +315,37 @@ class Batches:
             refusals.leave(batch, 0)
             return False
         cold_reads = self._store.cold_reads
-        cold_reads.defers = source in (_CLIENT, _PEER) and not flight.is_part
+        cold_reads.defers = source in (_CLIENT, _PEER) and not pending.is_part
         try:
             stored = self._store.read(batch)
         except ColdRead as cold:
             cold_reads.defers = False
-            stored = self._read_warm(flight, cold, source == _PEER)
+            stored = self._read_warm(pending, cold, source == _PEER)
         finally:
             cold_reads.defers = False
-        flight.stored = stored
+        pending.stored = stored
         if stored.taken < batch.count:
             refusals.leave(batch, stored.taken)
         return True
 
-    def _read_warm(self, flight: Flight, cold: ColdRead, is_forwarded: bool) -> ReadBatch:
+    def _read_warm(self, pending: PendingBatch, cold: ColdRead, is_forwarded: bool) -> ReadBatch:
         """Give AGAIN to operations that would block on the disk, and read the version sets of the rest."""
         if (is_forwarded or len(cold.digests) > 1) and not self._store.cold_reads.is_saturated:
             self._store.cold_reads.fetch(cold)
-        digests = refusals.leave_cold(flight.batch, flight.stops, cold.digests, is_forwarded)
-        return self._store.read(flight.batch, digests)
+        digests = refusals.leave_cold(pending.batch, pending.stops, cold.digests, is_forwarded)
+        return self._store.read(pending.batch, digests)
 
-    def route(self, flight: Flight, source: int) -> int:
+    def route(self, pending: PendingBatch, source: int) -> int:
         """Choose the coordinator of each operation, and reject those that cannot reach their quorum.
 
         Returns:
             The union of the flags of ``Tally.route``, such as ``quorum.NO_QUORUM``.
         """
-        options, route_flags, selector = flight.options, 0, self.quorums.selector
-        has_contexts = flight.batch.has_contexts()
-        for span in flight.batch.spans:
+        options, route_flags, selector = pending.options, 0, self.quorums.selector
+        has_contexts = pending.batch.has_contexts()
+        for span in pending.batch.spans:
             if span.bucket.is_strong:
-                self.protocol.route(flight, span, source, self.view)
+                self.protocol.route(pending, span, source, self.view)
                 continue
             last_rules = self._last_plan
             if last_rules is not None and last_rules[0] is span.bucket.properties and options is None:
@@ -353,29 +353,29 @@ class Batches:
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._plan_of(span.bucket, options)
             follows_gets = span.writes and has_contexts and 0 < table.n < table.nodes
-            if (selector is not None or follows_gets) and source == _CLIENT and not flight.are_updates:
+            if (selector is not None or follows_gets) and source == _CLIENT and not pending.are_updates:
                 ranges = (
-                    [*selector.tables(flight, span, table)] if selector else [(span.first, span.stop, table)]
+                    [*selector.tables(pending, span, table)] if selector else [(span.first, span.stop, table)]
                 )
-                if follows_gets and not flight.is_part:
-                    ranges = context_routing.route_puts_after_gets(flight, span, self.routes, ranges)
+                if follows_gets and not pending.is_part:
+                    ranges = context_routing.route_puts_after_gets(pending, span, self.routes, ranges)
                 for first, stop, range_table in ranges:
-                    route_flags |= flight.tally.route(
+                    route_flags |= pending.tally.route(
                         first, stop, range_table, r, w, pr, pw, source, False, next_w, next_pw
                     )
                 continue
-            routed = flight.tally.route(
-                span.first, span.stop, table, r, w, pr, pw, source, flight.are_updates, next_w, next_pw
+            routed = pending.tally.route(
+                span.first, span.stop, table, r, w, pr, pw, source, pending.are_updates, next_w, next_pw
             )
             if (
                 source == _CLIENT
                 and not routed & _CROSS_SITE
                 and options is None
-                and flight.batch.has_place(_OTHER)
+                and pending.batch.has_place(_OTHER)
             ):
                 is_hop_slow = has_contexts and not self.has_sites and self._peers.limits.request_extra_ms > 0
                 direct_reads.choose(
-                    flight,
+                    pending,
                     span,
                     self.routes,
                     self._store,
@@ -383,12 +383,12 @@ class Batches:
                     is_hop_slow,
                 )
             route_flags |= routed
-        flight.is_cross_site |= route_flags & _CROSS_SITE != 0
+        pending.is_cross_site |= route_flags & _CROSS_SITE != 0
         if route_flags & _HAS_UPDATES:
-            flight.routes = self.routes
+            pending.routes = self.routes
         if route_flags & _REFUSED:
             refused = refusals.set_refusal_errors(
-                flight.batch, self.routes, options, self.health, source == _CLIENT
+                pending.batch, self.routes, options, self.health, source == _CLIENT
             )
             self._instruments.refused.value += refused
         return route_flags
@@ -406,49 +406,49 @@ class Batches:
             self._last_plan = properties, rules
         return rules
 
-    def _apply(self, flight: Flight, source: int) -> int:
+    def _apply(self, pending: PendingBatch, source: int) -> int:
         """Apply a batch to the local replica, and return the ticket of its write, or 0 if none."""
-        if flight.stored is None or not flight.batch.has_place(_HERE):
+        if pending.stored is None or not pending.batch.has_place(_HERE):
             return 0
         try:
             has_asked = self._has_replicas and source == _ASKED
             ticket = self._store.apply(
-                flight.batch, flight.stored, self._has_replicas and not has_asked, has_asked
+                pending.batch, pending.stored, self._has_replicas and not has_asked, has_asked
             )
         except StorageError as error:
-            self._fail_writes(flight, source, error)
+            self._fail_writes(pending, source, error)
             ticket = 0
-        flight.applied_at = self._store.applied_at
+        pending.applied_at = self._store.applied_at
         return ticket
 
-    def _fail_writes(self, flight: Flight, source: int, error: StorageError) -> None:
+    def _fail_writes(self, pending: PendingBatch, source: int, error: StorageError) -> None:
         """Fail the writes that the local engine has refused. Another replica may retry those of clients."""
-        failed = refusals.fail_writes(flight.batch, error)
+        failed = refusals.fail_writes(pending.batch, error)
         self.health.look()
         if source != _PEER:
-            refusals.retry_elsewhere(flight.batch, failed, self.routes, self.node)
+            refusals.retry_elsewhere(pending.batch, failed, self.routes, self.node)
 
-    def ask(self, flight: Flight, ticket: int) -> None:
+    def ask(self, pending: PendingBatch, ticket: int) -> None:
         """Send a locally applied batch to the other nodes, and answer the runs that are already decided.
 
         Args:
             ticket: The engine's ticket for the local write; 0 if nothing was stored.
         """
-        self.quorums.ask(flight, ticket)
+        self.quorums.ask(pending, ticket)
 
     # Operations that run in a sub-batch.
 
-    def _run_updates(self, flight: Flight) -> None:
+    def _run_updates(self, pending: PendingBatch) -> None:
         """Run the operations on keys that have an update, after a quorum read of those keys."""
-        index = _indices_where(flight.batch, columns.ASKING)
-        reads = flight.batch.pick(index, reading=True)
-        part = self._sub_batch(flight, index)
+        index = _indices_where(pending.batch, columns.ASKING)
+        reads = pending.batch.pick(index, reading=True)
+        part = self._sub_batch(pending, index)
         part.are_updates = True
-        flight.is_cross_site |= self.updates.run(part, reads)
+        pending.is_cross_site |= self.updates.run(part, reads)
 
-    def _run_as_fallback(self, flight: Flight) -> None:
+    def _run_as_fallback(self, pending: PendingBatch) -> None:
         """Coordinate the operations that have no reachable primary, with this node's hints as their store."""
-        part = self._sub_batch(flight, _indices_where(flight.batch, columns.FALLBACK))
+        part = self._sub_batch(pending, _indices_where(pending.batch, columns.FALLBACK))
         self._store.lay_out(part.batch)
         part.is_fallback = True
         self.route(part, quorum.AS_FALLBACK)
@@ -457,36 +457,36 @@ class Batches:
     def _retry_misrouted(self, now_ns: int) -> None:
         """Route misrouted operations again, as one sub-batch, so that those on one key keep their order."""
         misrouted, self.quorums.misrouted = self.quorums.misrouted, []
-        for flight, index in misrouted:
-            flight.open -= 1
-            if now_ns >= flight.deadline_ns:
-                self.quorums.decide(flight, flight.tally.finish(index))
+        for pending, index in misrouted:
+            pending.open -= 1
+            if now_ns >= pending.deadline_ns:
+                self.quorums.decide(pending, pending.tally.finish(index))
                 continue
             for i in np.frombuffer(index, np.int32).tolist():
-                del flight.batch.errors[i]
-            self.run(self._sub_batch(flight, index), quorum.CLIENT)
+                del pending.batch.errors[i]
+            self.run(self._sub_batch(pending, index), quorum.CLIENT)
 
-    def _sub_batch(self, flight: Flight, index: bytes) -> Flight:
-        """Copy the operations ``index`` into a sub-batch, whose results are copied back into ``flight``."""
-        batch = flight.batch.pick(index)
+    def _sub_batch(self, pending: PendingBatch, index: bytes) -> PendingBatch:
+        """Copy the operations ``index`` into a sub-batch, whose results are copied back into ``pending``."""
+        batch = pending.batch.pick(index)
         batch.link()
 
         def done(answered: columns.Batch, runs: Sequence[int]) -> None:
             failures = encode_failures(answered.errors, 0, answered.count) if answered.errors else b""
             self.take_local_answers(
-                flight, index, packets.encode_answers(answered, 0, answered.count, failures)
+                pending, index, packets.encode_answers(answered, 0, answered.count, failures)
             )
 
-        part = Flight(
-            batch, [batch.count], done, monotonic_ns(self._store.clock), flight.deadline_ns, flight.options
+        part = PendingBatch(
+            batch, [batch.count], done, monotonic_ns(self._store.clock), pending.deadline_ns, pending.options
         )
         part.is_part = True
-        flight.open += 1
+        pending.open += 1
         return part
 
-    def take_local_answers(self, flight: Flight, index: bytes, answers: bytes) -> None:
+    def take_local_answers(self, pending: PendingBatch, index: bytes, answers: bytes) -> None:
         """Copy into a batch the encoded results of operations that have run separately on this node."""
-        self.quorums.take_answers(flight, self.node, index, answers)
+        self.quorums.take_answers(pending, self.node, index, answers)
 
 
 def _indices_where(batch: columns.Batch, coordination: int) -> bytes:

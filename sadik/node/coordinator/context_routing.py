@@ -9,7 +9,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import contexts, quorum
 from sadik.node.coordinator import refusals
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.routing import Routes, node_hint
 from sadik.node.data.batch_store import BatchSpan
 
@@ -17,7 +17,7 @@ Ranges = list[tuple[int, int, quorum.Table]]
 """Ranges of a batch's operations, each as (first, stop, routing table)."""
 
 
-def route_puts_after_gets(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges) -> Ranges:
+def route_puts_after_gets(pending: PendingBatch, span: BatchSpan, routes: Routes, ranges: Ranges) -> Ranges:
     """Route each put to the replica that answered the preceding get, for read-your-writes (Dynamo 5).
 
     The put's context contains a hash of that replica's name (``node_hint``). The rule applies only if this
@@ -27,11 +27,11 @@ def route_puts_after_gets(flight: Flight, span: BatchSpan, routes: Routes, range
     Returns:
         ``ranges``, split so that each such put has a table that prefers its replica.
     """
-    batch, view, bucket = flight.batch, routes.view, span.bucket
+    batch, view, bucket = pending.batch, routes.view, span.bucket
     primaries = view.targets(bucket.properties.n, bucket.name).primaries
     node_hints = {
         first: decode_hint(contexts.decode_put(batch.payload(first))[0])
-        for first, stop in pairwise([0, *flight.stops])
+        for first, stop in pairwise([0, *pending.stops])
         if stop - first == 1 and span.first <= first < span.stop and batch.kinds[first] == columns.CONTEXT_PUT
     }
     preferred: dict[int, NodeId] = {}

@@ -2,7 +2,7 @@ cimport cython
 
 from sadik.kernels.native cimport packets
 from sadik.kernels.native.batch cimport Batch
-from sadik.node.coordinator.flight cimport Flight
+from sadik.node.coordinator.flight cimport PendingBatch
 from sadik.node.data.batch_store cimport BatchSpan
 
 cdef int _OTHER, _WRITES, _ABSENT, _DIGEST_BYTES
@@ -13,8 +13,8 @@ cdef int _OTHER, _WRITES, _ABSENT, _DIGEST_BYTES
     i=Py_ssize_t,
     coordination=bytearray, kinds=bytearray, digests=bytearray,
 )
-cpdef choose(Flight flight, BatchSpan span, routes, store, dict avoided, bint is_hop_slow)
+cpdef choose(PendingBatch pending, BatchSpan span, routes, store, dict avoided, bint is_hop_slow)
 @cython.locals(fetched=dict, coordination=bytearray, cursor=Py_ssize_t, is_listed=bint, answer=tuple)
-cpdef list take_first_answers(Flight flight, index, list differences)
+cpdef list take_first_answers(PendingBatch pending, index, list differences)
 @cython.locals(batch=Batch, sub_batch=Batch, fetched=dict, merged=dict)
-cpdef answer_direct(Flight flight, runs, store)
+cpdef answer_direct(PendingBatch pending, runs, store)

@@ -5,7 +5,7 @@ replicas directly takes only one message per node. But each replica must then se
 confirming a fingerprint, so this is done only for small records, and within one site.
 
 ``Batches.route`` calls ``choose``, which marks such reads as ``HERE_BLIND``. The first reply to a read
-substitutes for the local copy (``Flight.fetched``), and later replies are merged with it as usual.
+substitutes for the local copy (``PendingBatch.fetched``), and later replies are merged with it as usual.
 
 This module is compiled (``direct_reads.pxd``).
 """
@@ -20,7 +20,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.node.buckets.facts import ELEMENTS, Bucket
 from sadik.node.coordinator.fallback import read_batch_of
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.data.store import Store
@@ -42,7 +42,7 @@ Differences = list[tuple[int, int, bytes]]
 
 
 def choose(
-    flight: Flight,
+    pending: PendingBatch,
     span: BatchSpan,
     routes: Routes,
     store: Store,
@@ -55,13 +55,13 @@ def choose(
         avoided: By bucket, the monotonic time until which its reads are forwarded (``note_sizes``).
         is_hop_slow: Forwarding is expensive, so even a single read should skip the hop to its coordinator.
     """
-    batch = flight.batch
-    if batch.count - batch.writes < (1 if is_hop_slow else _DIRECT_READS_MIN) or flight.stored is None:
+    batch = pending.batch
+    if batch.count - batch.writes < (1 if is_hop_slow else _DIRECT_READS_MIN) or pending.stored is None:
         return
     is_direct = routes.direct_partitions(span.bucket)
     if (
         not is_direct
-        or flight.started_ns < avoided.get(span.bucket.name, 0)
+        or pending.started_ns < avoided.get(span.bucket.name, 0)
         or not _has_small_records(store, span.bucket)
         # A replica answers a message as a whole, so one cold key would delay the reads of all clients.
         or store.cold_reads.is_active
@@ -71,10 +71,10 @@ def choose(
         batch.places,
         batch.kinds,
         batch.digests,
-        bytes(flight.stored.status),
+        bytes(pending.stored.status),
     )
     shift, first = 16 - routes.view.partition_bits, 0
-    for stop in flight.stops:
+    for stop in pending.stops:
         chosen = []
         for i in range(max(first, span.first), min(stop, span.stop)):
             partition = (digests[_DIGEST_BYTES * i] << 8 | digests[_DIGEST_BYTES * i + 1]) >> shift
@@ -85,8 +85,8 @@ def choose(
         for i in range(first, stop if chosen else first):
             if kinds[i] & _WRITES or (coordination[i] == _OTHER and local_status[i] != _ABSENT):
                 chosen = []
-        if chosen and flight.fetched is None:
-            flight.fetched, flight.applied_at = {}, stamp_at(store.clock.wall_ms())
+        if chosen and pending.fetched is None:
+            pending.fetched, pending.applied_at = {}, stamp_at(store.clock.wall_ms())
         for i in chosen:
             coordination[i] = columns.HERE_BLIND
         first = stop
@@ -99,24 +99,24 @@ def _has_small_records(store: Store, bucket: Bucket) -> bool:
     return size <= _MEAN_BYTES_MAX * (1 + engine.count(keys) + engine.count(elements))
 
 
-def note_sizes(flight: Flight, reads: int, reply_bytes: int, avoided: dict[bytes, int]) -> None:
+def note_sizes(pending: PendingBatch, reads: int, reply_bytes: int, avoided: dict[bytes, int]) -> None:
     """Suspend a bucket's direct reads for a while after a large reply.
 
     This corrects ``_has_small_records``, because the local part of a bucket may be empty or untypical.
     """
     if reply_bytes > _MEAN_BYTES_MAX * reads:
-        for span in flight.batch.spans:
-            if span.bucket.stored or len(flight.batch.spans) == 1:
-                avoided[span.bucket.name] = flight.started_ns + _AVOID_NS
+        for span in pending.batch.spans:
+            if span.bucket.stored or len(pending.batch.spans) == 1:
+                avoided[span.bucket.name] = pending.started_ns + _AVOID_NS
 
 
-def take_first_answers(flight: Flight, index: bytes, differences: Differences) -> Differences:
+def take_first_answers(pending: PendingBatch, index: bytes, differences: Differences) -> Differences:
     """Store the first reply to each direct read as its base version set.
 
     Returns:
         The entries that still need a merge: those that differ from the base, and those of other reads.
     """
-    fetched, coordination = flight.fetched, flight.batch.places
+    fetched, coordination = pending.fetched, pending.batch.places
     assert fetched is not None
     differing, cursor = [], 0
     for position, i in enumerate(memoryview(index).cast("i").tolist()):
@@ -131,15 +131,15 @@ def take_first_answers(flight: Flight, index: bytes, differences: Differences) -
     return differing
 
 
-def answer_direct(flight: Flight, runs: list[int], store: Store) -> None:
+def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
     """Compute the results of the direct reads in decided runs, from the version sets that replicas sent."""
-    batch, fetched, merged = flight.batch, flight.fetched, flight.merged
+    batch, fetched, merged = pending.batch, pending.fetched, pending.merged
     assert fetched is not None
     chosen = []
     for run in runs:
-        direct = [i for i in flight.operations(run) if batch.places[i] == columns.HERE_BLIND]
+        direct = [i for i in pending.operations(run) if batch.places[i] == columns.HERE_BLIND]
         if columns.FAILED in [batch.status[i] for i in direct]:
-            _fail(flight, direct)
+            _fail(pending, direct)
         else:
             chosen += direct
     if chosen:
@@ -151,16 +151,16 @@ def answer_direct(flight: Flight, runs: list[int], store: Store) -> None:
         packets.take_answers(batch, index, packets.encode_answers(sub_batch, 0, sub_batch.count))
 
 
-def _fail(flight: Flight, direct: list[int]) -> None:
+def _fail(pending: PendingBatch, direct: list[int]) -> None:
     """Give a run's direct reads the status AGAIN, except for those that failed for lack of replies.
 
     A read that failed because of an unreadable record is retried on the slow path, because a replica also
     reports records as unreadable if they are too large for one reply.
     """
-    status = flight.batch.status
+    status = pending.batch.status
     unreadable = {
         i
-        for remote_sets in flight.theirs.values()
+        for remote_sets in pending.theirs.values()
         for i, version_set in remote_sets.items()
         if version_set is None
     }

@@ -31,7 +31,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
 from sadik.members.view import Targets, View
 from sadik.metrics.instruments import CounterChild
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.refusals import end, leave
 from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.items import Item
@@ -69,16 +69,16 @@ class FallbackCoordinator(DotSource):
         """Return a new timestamp greater than ``timestamp`` (``DotSource``)."""
         return self._store.timestamp_above(timestamp)
 
-    def apply(self, flight: Flight, view: View) -> int:
+    def apply(self, pending: PendingBatch, view: View) -> int:
         """Apply a batch to the hinted version sets, and return the ticket of the new hints.
 
         If the version sets are too large to read at once, the last operations get the status AGAIN. So do
         those that would create a collection, because other fallbacks may hold a value for its key.
         """
-        batch = flight.batch
+        batch = pending.batch
         digests = [batch.digest(i) for i in range(batch.count)]
         hinted_sets = self._hints.sets_for(digests, self._store.read_bytes_max)
-        stored = flight.stored = read_batch_of(hinted_sets)
+        stored = pending.stored = read_batch_of(hinted_sets)
         if stored.taken < batch.count:
             leave(batch, stored.taken)
         first, limit, now_ms = self._store.hybrid.begin(batch.count)
@@ -96,7 +96,7 @@ class FallbackCoordinator(DotSource):
         ticket, previous_write = 0, memoryview(batch.previous).cast("i")
         for i in range(batch.count):
             if new_set := batch.set(i):
-                bucket = flight.bucket(i)
+                bucket = pending.bucket(i)
                 targets = view.targets(bucket.properties.n, bucket.name)
                 try:
                     if self._store.memory.is_full and not is_delete(batch, i):
@@ -234,16 +234,16 @@ class MissedWrites:
         # The nodes whose latest hints could not be stored. Only the first failure in a row is logged.
         self._refused: set[NodeId] = set()
 
-    def keep(self, flight: Flight, owner: NodeId, index: bytes) -> None:
+    def keep(self, pending: PendingBatch, owner: NodeId, index: bytes) -> None:
         """Store hints for the node ``owner``, which has missed the writes among the operations ``index``.
 
         A primary stores key-only hints, because it has the data. A fallback stores whole version sets.
         """
         if not index:
             return
-        batch = flight.batch
+        batch = pending.batch
         try:
-            if flight.is_fallback:
+            if pending.is_fallback:
                 indices = np.frombuffer(index, np.int32).tolist()
                 self._hints.add_sets(owner, [(batch.digest(i), batch.name(i), batch.set(i)) for i in indices])
             else:

@@ -6,7 +6,7 @@ from sadik.kernels.native.quorum cimport Tally
 
 
 @cython.final
-cdef class Flight:
+cdef class PendingBatch:
     cdef public Batch batch
     cdef public object stops, done, options, stored, applied_at, deferred, shown
     cdef public bint is_counted, is_fallback, is_cross_site, is_part, is_internal, are_updates
@@ -20,7 +20,7 @@ cdef class Flight:
 
 @cython.final
 cdef class ReplicaRequest:
-    cdef readonly Flight flight
+    cdef readonly PendingBatch pending
     cdef readonly int what
     cdef readonly object node, owner, relay
     cdef readonly bytes index

@@ -1,8 +1,8 @@
 """The coordinator's state for one batch in flight, and for each of its requests to other nodes.
 
-``batches.py`` creates a ``Flight``, and ``quorum_tracker.py`` updates it as replies arrive. A *run* is the
-consecutive operations that one client or one forwarding node has sent, and a *share* is the part of a batch
-that goes to one node.
+``batches.py`` creates a ``PendingBatch``, and ``quorum_tracker.py`` updates it as replies arrive. A *run* is
+the consecutive operations that one client or one forwarding node has sent, and a *share* is the part of a
+batch that goes to one node.
 
 This module is compiled (``flight.pxd``).
 """
@@ -43,7 +43,7 @@ class DeferredReads(NamedTuple):
     shares: list[Share]
 
 
-class Flight:
+class PendingBatch:
     """The state of one batch at its coordinator, from routing to the last reply.
 
     Attributes:
@@ -159,7 +159,7 @@ class ReplicaRequest:
 
     def __init__(
         self,
-        flight: Flight,
+        pending: PendingBatch,
         what: int,
         node: NodeId,
         owner: NodeId | None,
@@ -168,7 +168,7 @@ class ReplicaRequest:
         sent_ns: int,
         relay: NodeId | None = None,
     ) -> None:
-        self.flight = flight
+        self.pending = pending
         self.what = what
         self.node = node
         self.owner = owner

@@ -7,7 +7,7 @@ from sadik.kernels.native cimport frames, packets
 from sadik.kernels.native.batch cimport Batch
 from sadik.metrics.children cimport CounterChild
 from sadik.node.coordinator.batches cimport Batches
-from sadik.node.coordinator.flight cimport Flight
+from sadik.node.coordinator.flight cimport PendingBatch
 
 cdef int _FORWARD_REPLY
 cdef object _PEER
@@ -24,7 +24,7 @@ cdef class ForwardService:
 
     cdef _run_waiting(self)
     @cython.locals(
-        batches=Batches, batch=Batch, flight=Flight, now_ns=int64_t, layouts=list, timeouts_ms=list,
+        batches=Batches, batch=Batch, pending=PendingBatch, now_ns=int64_t, layouts=list, timeouts_ms=list,
         frame=frames.Frame, timeout_ms=int64_t, number=Py_ssize_t
     )
     cdef _run(self, list messages, bint is_stale=*, bytes quorums=*)

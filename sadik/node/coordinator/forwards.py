@@ -27,7 +27,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.refusals import encode_failures, leave
 from sadik.node.coordinator.waking import Waking
 from sadik.node.instruments import CoordinatorInstruments
@@ -122,20 +122,20 @@ class ForwardService:
         self._forwarded.value += batch.count
         now_ns = monotonic_ns(self._clock)
         done = partial(self._reply, messages, stops)
-        flight = Flight(batch, stops, done, now_ns, now_ns + timeout_ms * 1_000_000)
+        pending = PendingBatch(batch, stops, done, now_ns, now_ns + timeout_ms * 1_000_000)
         if quorums:
-            flight.options = unpack_quorums(quorums)
+            pending.options = unpack_quorums(quorums)
         else:
             self._awaited[batch] = len(messages)
         if is_stale:
             leave(batch, 0)
-            batches.ask(flight, 0)
+            batches.ask(pending, 0)
         elif refusal is None:
-            batches.run(flight, _PEER)
+            batches.run(pending, _PEER)
         else:
-            batches.refuse(flight, refusal)
-            batches.ask(flight, 0)
-        if flight.is_cross_site:
+            batches.refuse(pending, refusal)
+            batches.ask(pending, 0)
+        if pending.is_cross_site:
             self._awaited.pop(batch, None)
             self._run_waiting()
 

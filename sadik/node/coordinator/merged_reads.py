@@ -28,7 +28,7 @@ from typing import Final
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.node.buckets.properties import are_updates_anywhere
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.data import amounts
 from sadik.node.data.batch_store import RunContext
 from sadik.node.data.items import KEY_DIGEST_BYTES, has_value, key_bytes
@@ -38,46 +38,48 @@ _LOOK: Final = struct.Struct("=qq")
 _NOTHING: Final = typed.look(b"", 0, 0)
 
 
-def find_deleted_collections(flight: Flight, runs: Iterable[int], now_ms: int) -> list[int]:
+def find_deleted_collections(pending: PendingBatch, runs: Iterable[int], now_ms: int) -> list[int]:
     """Return the KEY operations that precede writes to a collection which other replicas know as deleted.
 
     The written elements become visible only once the collection is created again.
     """
-    batch, decided = flight.batch, [flight.operations(run) for run in runs]
+    batch, decided = pending.batch, [pending.operations(run) for run in runs]
     return [
         i
-        for i in sorted(flight.merged)
+        for i in sorted(pending.merged)
         if batch.kinds[i : min(i + 2, batch.count)] == bytes((columns.KEY, columns.MAKE))
         and batch.status[i : i + 2] == bytes((columns.OK, columns.NOTHING))
         and any(i in run for run in decided)
-        and not has_value(typed.look(flight.merged[i], flight.bucket(i).floor, now_ms))
+        and not has_value(typed.look(pending.merged[i], pending.bucket(i).floor, now_ms))
     ]
 
 
-def answer_from_merged(flight: Flight, runs: Iterable[int], now_ms: int, run_context: RunContext) -> None:
+def answer_from_merged(
+    pending: PendingBatch, runs: Iterable[int], now_ms: int, run_context: RunContext
+) -> None:
     """Recompute the results of the reads in some runs from the merged version sets."""
-    batch = flight.batch
-    keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in flight.merged}
+    batch = pending.batch
+    keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in pending.merged}
     for run in runs:
         # The addresses at which a write has had no effect.
         ineffective: set[bytes] = set()
         key, key_at = _NOTHING, -1
-        for i in flight.operations(run):
+        for i in pending.operations(run):
             address = batch.digest(i)
             if address[:KEY_DIGEST_BYTES] not in keys or not _is_answered_read(batch, i):
                 continue
             if batch.kinds[i] == columns.KEY:
-                key, key_at = typed.look(_visible_set(flight, i), flight.bucket(i).floor, now_ms), i
+                key, key_at = typed.look(_visible_set(pending, i), pending.bucket(i).floor, now_ms), i
                 continue
             if batch.kinds[i] == columns.CONTEXT_GET:
                 result = (
                     None
                     if address in ineffective
-                    else run_context(None, batch, now_ms, i, _visible_set(flight, i))
+                    else run_context(None, batch, now_ms, i, _visible_set(pending, i))
                 )
                 batch.answer(i, columns.OK if result else columns.AGAIN, result[0] if result else b"")
                 continue
-            read = _Read(flight, i, key, key_at, now_ms)
+            read = _Read(pending, i, key, key_at, now_ms)
             if (
                 address in ineffective
                 or (read.kind and batch.digest(key_at) in ineffective)
@@ -103,14 +105,14 @@ class _Read:
         write: The index of the ADD before a GET, or of the DELETE or element SET after a LOOK; -1 if none.
     """
 
-    def __init__(self, flight: Flight, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
-        batch, name = flight.batch, flight.batch.name(i)
+    def __init__(self, pending: PendingBatch, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
+        batch, name = pending.batch, pending.batch.name(i)
         element = name[key_bytes(name) :]
-        self._flight, self._batch, self._i, self._now_ms = flight, batch, i, now_ms
+        self._pending_batch, self._batch, self._i, self._now_ms = pending, batch, i, now_ms
         self.kind = element[0] if element else 0
-        self._key, self._may_be_hidden = key, bool(self.kind) and key_at in flight.merged
-        self._hidden_through = key.bottom if self.kind else flight.bucket(i).floor
-        self._view = typed.look(_visible_set(flight, i), self._hidden_through, now_ms, bool(self.kind))
+        self._key, self._may_be_hidden = key, bool(self.kind) and key_at in pending.merged
+        self._hidden_through = key.bottom if self.kind else pending.bucket(i).floor
+        self._view = typed.look(_visible_set(pending, i), self._hidden_through, now_ms, bool(self.kind))
         if batch.kinds[i] == columns.GET:
             other, kinds = i - 1, [columns.ADD]
         else:
@@ -159,17 +161,17 @@ class _Read:
         The command then reports the element as new. Two HSETs of a new field can each read the other's write,
         and one of them must count the field.
         """
-        flight, i = self._flight, self._i
-        if self.kind != typed.HASH and not are_updates_anywhere(flight.bucket(i).properties):
+        pending, i = self._pending_batch, self._i
+        if self.kind != typed.HASH and not are_updates_anywhere(pending.bucket(i).properties):
             # One node coordinates all such writes, so any other write came first, whatever its timestamp.
             return False
         (own,) = versions.decode(self._batch.set(self.write))[1]
-        entries, values = versions.decode(_visible_set(flight, i))
+        entries, values = versions.decode(_visible_set(pending, i))
         earlier = [value for value in values if (value.stamp, value.actor) < (own.stamp, own.actor)]
         # A later write may have replaced the value that the local replica had.
         return earlier != values and not any(
             has_value(typed.look(stored, self._hidden_through, self._now_ms, True))
-            for stored in (versions.encode(entries, earlier), flight.after(i))
+            for stored in (versions.encode(entries, earlier), pending.after(i))
         )
 
     def _was_already_gone(self) -> bool:
@@ -177,9 +179,9 @@ class _Read:
 
         Called only if the read has found no value.
         """
-        if self._i not in self._flight.merged:
+        if self._i not in self._pending_batch.merged:
             return self._may_be_hidden
-        seen = _visible_set(self._flight, self._i)
+        seen = _visible_set(self._pending_batch, self._i)
         if self.kind or self._batch.newest_only[self._i] or typed.is_typed(seen):
             return True
         # A newer tombstone hides a concurrent value from GET, but the value is still a sibling.
@@ -194,7 +196,9 @@ class _Read:
         written = self._batch.set(self.write)
         if self._write_kind == columns.SET:
             return versions.stamp_max(written) > self._hidden_through
-        remaining = versions.merge(self._flight.merged.get(self._i) or self._flight.after(self._i), written)
+        remaining = versions.merge(
+            self._pending_batch.merged.get(self._i) or self._pending_batch.after(self._i), written
+        )
         if self._batch.newest_only[self._i]:
             remaining = versions.keep_newest(remaining)
         if not typed.is_typed(remaining):
@@ -235,23 +239,23 @@ def _without_later_increments(batch: columns.Batch, i: int, merged: bytes) -> by
     return versions.encode(entries, sorted([own, *others]))
 
 
-def _visible_set(flight: Flight, i: int) -> bytes:
+def _visible_set(pending: PendingBatch, i: int) -> bytes:
     """Return the version set that read ``i`` must see: the merged set without the batch's later writes.
 
     A pipeline must never see its own later writes. A replica may have received them before the read, through
     a relay or a repair. A replica that runs an older Sadik version always merges writes first.
     """
-    merged, latest = flight.merged.get(i), memoryview(flight.batch.latest).cast("i")[i]
+    merged, latest = pending.merged.get(i), memoryview(pending.batch.latest).cast("i")[i]
     if merged is None:
-        return flight.after(i)
-    merged = _without_later_increments(flight.batch, i, merged)
-    if latest < i or not (last := flight.batch.set(latest)) or versions.merge(merged, last) != merged:
+        return pending.after(i)
+    merged = _without_later_increments(pending.batch, i, merged)
+    if latest < i or not (last := pending.batch.set(latest)) or versions.merge(merged, last) != merged:
         return merged
-    own = flight.after(i)
+    own = pending.after(i)
     newest = versions.stamp_max(own)
     later = {(version.actor, version.stamp) for version in versions.decode(last)[1] if version.stamp > newest}
     entries, values = versions.decode(merged)
-    if flight.batch.kinds[i] == columns.CONTEXT_GET:
+    if pending.batch.kinds[i] == columns.CONTEXT_GET:
         # The context must not cover the later writes, which its client does not see.
         earlier = dict(versions.context(own))
         clock = dict(entries) | {

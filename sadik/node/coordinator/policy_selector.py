@@ -19,7 +19,7 @@ from sadik.env.policy_guard import PolicyGuard
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum
-from sadik.node.coordinator.flight import Flight, ReplicaRequest
+from sadik.node.coordinator.flight import PendingBatch, ReplicaRequest
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.selection_policy import ReplicaSelection
@@ -47,7 +47,7 @@ class PolicySelector:
         asked: dict[int, ReplicaRequest],
         routes: Callable[[], Routes],
         hedge_forwarded_reads: Callable[[ReplicaRequest], None],
-        send_deferred_reads: Callable[[Flight], object],
+        send_deferred_reads: Callable[[PendingBatch], object],
     ) -> None:
         self.hedges: dict[int, int] = {}
         self._guard = PolicyGuard(policy)
@@ -67,7 +67,7 @@ class PolicySelector:
     # Ranking.
 
     def tables(
-        self, flight: Flight, span: BatchSpan, default: quorum.Table
+        self, pending: PendingBatch, span: BatchSpan, default: quorum.Table
     ) -> Iterator[tuple[int, int, quorum.Table]]:
         """Split one bucket's operations into ranges, and yield each as (first, stop, routing table).
 
@@ -79,8 +79,8 @@ class PolicySelector:
             yield span.first, span.stop, default
             return
         ranked = self._routes().table(span.bucket, ranking=ranking)
-        is_write, first = flight.batch.kinds[: flight.batch.count].translate(_IS_WRITE), span.first
-        for writes, runs in groupby(pairwise([0, *flight.stops]), lambda run: 1 in is_write[slice(*run)]):
+        is_write, first = pending.batch.kinds[: pending.batch.count].translate(_IS_WRITE), span.first
+        for writes, runs in groupby(pairwise([0, *pending.stops]), lambda run: 1 in is_write[slice(*run)]):
             stop = min(max(end for _, end in runs), span.stop)
             if first < stop:
                 yield first, stop, default if writes else ranked
@@ -103,12 +103,12 @@ class PolicySelector:
     def on_forward(self, number: int, usual_ns: int) -> None:
         """Schedule the hedge of a forwarded request, unless the policy keeps the default ``usual_ns``."""
         request = self._asked[number]
-        if request.flight.batch.writes < request.flight.batch.count:
+        if request.pending.batch.writes < request.pending.batch.count:
             delay_ns = self._delay_ns(request.node, usual_ns)
             if delay_ns != usual_ns:
                 self._schedule(number, request.sent_ns + delay_ns)
 
-    def defer(self, flight: Flight, near: Mapping[NodeId, int], has_fallback: bool) -> int:
+    def defer(self, pending: PendingBatch, near: Mapping[NodeId, int], has_fallback: bool) -> int:
         """Schedule the hedged reads of the batch that was just sent, and return their delay.
 
         Args:
@@ -122,9 +122,9 @@ class PolicySelector:
             delay_ns = max(delay_ns, usual_ns)
         if delay_ns != usual_ns:
             asked = self._asked
-            for number in takewhile(lambda number: asked[number].flight is flight, reversed(asked)):
+            for number in takewhile(lambda number: asked[number].pending is pending, reversed(asked)):
                 if asked[number].what == quorum.READ:
-                    self._schedule(number, flight.started_ns + delay_ns)
+                    self._schedule(number, pending.started_ns + delay_ns)
         return delay_ns
 
     def drop_answered(self) -> None:
@@ -162,18 +162,18 @@ class PolicySelector:
             if request is None:
                 continue
             if request.what != quorum.FORWARD:
-                self._send_deferred_reads(request.flight)
+                self._send_deferred_reads(request.pending)
             elif self._has_all_primaries(request):
                 # With a primary down, a fallback might count, so the tick hedges after the default delay.
                 self._read_here(request)
         self._set_timer(min(self.hedges.values(), default=_NEVER_NS))
 
     def _has_all_primaries(self, request: ReplicaRequest) -> bool:
-        view, flight = self._routes().view, request.flight
+        view, pending = self._routes().view, request.pending
         for i in () if all(view.up) else memoryview(request.index).cast("i"):
-            bucket = flight.bucket(i)
+            bucket = pending.bucket(i)
             targets = view.targets(bucket.properties.n, bucket.name)
-            if targets.live_primaries[view.partition_of(flight.batch.digest(i))] < targets.n:
+            if targets.live_primaries[view.partition_of(pending.batch.digest(i))] < targets.n:
                 return False
         return True
 

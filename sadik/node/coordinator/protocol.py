@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.members.view import View
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.data.batch_store import BatchSpan
 from sadik.storage.engine import Entry
 
@@ -24,11 +24,11 @@ class BucketProtocol:
     partitions during rebalancing.
     """
 
-    def route(self, flight: Flight, span: BatchSpan, source: int, view: View) -> None:
+    def route(self, pending: PendingBatch, span: BatchSpan, source: int, view: View) -> None:
         """Route one bucket's operations. Those for the pseudo-node ``len(view.nodes)`` go to ``run``."""
         raise InvalidRequest(_MISSING)
 
-    def run(self, flight: Flight, index: bytes, view: View) -> None:
+    def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
         """Run some operations here, and pass their results to ``Batches.take_local_answers``."""
         raise InvalidRequest(_MISSING)
 

@@ -8,12 +8,12 @@ from sadik.kernels.native cimport frames, packets
 from sadik.kernels.native.batch cimport Batch
 from sadik.kernels.native.quorum cimport Tally
 from sadik.metrics.children cimport CounterChild, HistogramChild
-from sadik.node.coordinator.flight cimport Flight, ReplicaRequest
+from sadik.node.coordinator.flight cimport PendingBatch, ReplicaRequest
 
 cdef int _FORWARD, _WRITE, _HINT, _READ, _MISSING, _DISK, _SPARE, _REASON_WRITE
 cdef dict _KINDS
 
-cpdef encode_share(Flight flight, int share_kind, index, owner, int64_t now_ns, layout)
+cpdef encode_share(PendingBatch pending, int share_kind, index, owner, int64_t now_ns, layout)
 
 
 @cython.final
@@ -34,28 +34,28 @@ cdef class QuorumTracker:
     cdef readonly HedgeDelays hedge, near_hedge
 
     @cython.locals(batch=Batch, stored_bytes=Py_ssize_t)
-    cpdef ask(self, Flight flight, ticket)
+    cpdef ask(self, PendingBatch pending, ticket)
     @cython.locals(
         position=Py_ssize_t, share_kind=int, last_kind=int, replaced=int, index=bytes, last_index=bytes,
         has_spares=bint,
         now_ns=int64_t, peers=Peers
     )
-    cdef _send(self, Flight flight, nodes, list shares, ticket)
+    cdef _send(self, PendingBatch pending, nodes, list shares, ticket)
     @cython.locals(request=ReplicaRequest, seconds=HistogramChild)
     cdef ReplicaRequest _pop_request(self, node, number)
     @cython.locals(request=ReplicaRequest, frame=frames.Frame)
     cpdef _on_sets(self, list replies)
     cdef _check_set_statuses(self, ReplicaRequest request, payload)
-    @cython.locals(request=ReplicaRequest, flight=Flight, frame=frames.Frame)
+    @cython.locals(request=ReplicaRequest, pending=PendingBatch, frame=frames.Frame)
     cpdef _on_reads(self, list replies)
     @cython.locals(request=ReplicaRequest, frame=frames.Frame)
     cpdef _on_answers(self, list replies)
-    cpdef take_answers(self, Flight flight, node, index, payload)
-    cdef _take_failures(self, Flight flight, node, index, wanted, failures)
-    @cython.locals(flight=Flight)
+    cpdef take_answers(self, PendingBatch pending, node, index, payload)
+    cdef _take_failures(self, PendingBatch pending, node, index, wanted, failures)
+    @cython.locals(pending=PendingBatch)
     cpdef settle(self, ReplicaRequest request, is_counted)
-    cpdef decide(self, Flight flight, runs)
-    cdef bint _waits(self, Flight flight) except -1
+    cpdef decide(self, PendingBatch pending, runs)
+    cdef bint _waits(self, PendingBatch pending) except -1
     @cython.locals(tally=Tally, seconds=double, reads=Py_ssize_t, writes=Py_ssize_t, missed=Py_ssize_t)
-    cdef _answer(self, Flight flight, runs)
-    cpdef deliver(self, Flight flight, runs)
+    cdef _answer(self, PendingBatch pending, runs)
+    cpdef deliver(self, PendingBatch pending, runs)

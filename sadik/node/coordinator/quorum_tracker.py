@@ -26,8 +26,8 @@ reply or is abandoned (``unanswered.py``). Read repair runs at that point.
 Invariants:
 
 - Each request is counted exactly once, because it is removed from ``asked`` first. Later replies are ignored.
-- A batch is not released while ``Flight.open`` is above 0. Code that may complete a request synchronously
-  increments it temporarily, to keep the batch alive.
+- A batch is not released while ``PendingBatch.open`` is above 0. Code that may complete a request
+  synchronously increments it temporarily, to keep the batch alive.
 - A primary that is down, or does not acknowledge a version set, gets a hint.
 
 This module is compiled (``quorum_tracker.pxd``).
@@ -54,7 +54,7 @@ from sadik.kernels import packets, quorum, replica
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import MissedWrites
-from sadik.node.coordinator.flight import DeferredReads, Flight, ReplicaRequest
+from sadik.node.coordinator.flight import DeferredReads, PendingBatch, ReplicaRequest
 from sadik.node.coordinator.policy_selector import PolicySelector
 from sadik.node.coordinator.relays import encode_relay_request
 from sadik.node.coordinator.routing import Routes
@@ -91,7 +91,7 @@ _KINDS: Final[dict[int, int]] = {
 
 
 def encode_share(
-    flight: Flight, share_kind: int, index: bytes, owner: NodeId | None, now_ns: int, layout: int
+    pending: PendingBatch, share_kind: int, index: bytes, owner: NodeId | None, now_ns: int, layout: int
 ) -> bytes:
     """Encode the message payload for one share of a batch.
 
@@ -101,14 +101,14 @@ def encode_share(
         layout: ``Layout.mark`` of the layout by which the receiver was chosen.
     """
     if share_kind == _WRITE:
-        return packets.encode_sets(flight.batch, index, _REASON_WRITE)
+        return packets.encode_sets(pending.batch, index, _REASON_WRITE)
     if share_kind == _READ:
-        return packets.encode_reads(flight.batch, index)
+        return packets.encode_reads(pending.batch, index)
     if share_kind == _FORWARD:
-        remaining_ms = max(1, (flight.deadline_ns - now_ns) // 1_000_000)
-        return packets.encode_operations(flight.batch, index, min(remaining_ms, 0xFFFFFFFF), layout)
+        remaining_ms = max(1, (pending.deadline_ns - now_ns) // 1_000_000)
+        return packets.encode_operations(pending.batch, index, min(remaining_ms, 0xFFFFFFFF), layout)
     assert owner is not None, "a hint is somebody's"
-    return packets.encode_sets(flight.batch, index, items.HINT, owner.encode())
+    return packets.encode_sets(pending.batch, index, items.HINT, owner.encode())
 
 
 class QuorumTracker:
@@ -137,16 +137,16 @@ class QuorumTracker:
         sync: SyncService,
         hint_sync: SyncService,
         missed: MissedWrites,
-        run_protocol: Callable[[Flight, bytes], None],
+        run_protocol: Callable[[PendingBatch, bytes], None],
         differences: DivergentReads,
         health: NodeHealth,
         instruments: CoordinatorInstruments,
         policy: ReplicaSelection | None,
     ) -> None:
-        self.in_flight: dict[Flight, int] = {}
+        self.in_flight: dict[PendingBatch, int] = {}
         self.bytes_held = 0
         self.asked: dict[int, ReplicaRequest] = {}
-        self.misrouted: list[tuple[Flight, bytes]] = []
+        self.misrouted: list[tuple[PendingBatch, bytes]] = []
         self.failover_buckets: Collection[bytes] = ()
         self.on_failover_write: Callable[[bytes], None] | None = None
         self.hedge = HedgeDelays()
@@ -199,13 +199,13 @@ class QuorumTracker:
         if self.selector is not None:
             self.selector.drop_answered()
         self.unanswered.hedge_slow_reads(now_ns, () if self.selector is None else self.selector.hedges)
-        for flight in [
-            flight for flight in self.in_flight if flight.deferred and flight.deferred.due_ns <= now_ns
+        for pending in [
+            pending for pending in self.in_flight if pending.deferred and pending.deferred.due_ns <= now_ns
         ]:
-            self.send_deferred_reads(flight)
+            self.send_deferred_reads(pending)
         if now_ns >= self._due_ns:
             self.unanswered.abandon_overdue(now_ns)
-            self._due_ns = min([flight.deadline_ns for flight in self.in_flight], default=NEVER_NS)
+            self._due_ns = min([pending.deadline_ns for pending in self.in_flight], default=NEVER_NS)
 
     def stop(self) -> None:
         if self.selector is not None:
@@ -213,48 +213,48 @@ class QuorumTracker:
 
     # Send.
 
-    def ask(self, flight: Flight, ticket: int) -> None:
+    def ask(self, pending: PendingBatch, ticket: int) -> None:
         """Send a batch's shares, answer the runs that are already decided, and track the remaining replies.
 
         Args:
             ticket: The engine's ticket for the local write; 0 if nothing was stored.
         """
-        sync = self._hint_sync if flight.is_fallback else self._sync
-        shares = flight.tally.ask(ticket > 0 and sync.is_awaited and sync.pending(ticket))
+        sync = self._hint_sync if pending.is_fallback else self._sync
+        shares = pending.tally.ask(ticket > 0 and sync.is_awaited and sync.pending(ticket))
         if shares:
-            self._send(flight, self._nodes, shares, ticket)
-        if runs := flight.tally.take():
-            self._answer(flight, runs)
-        if not self._waits(flight):
+            self._send(pending, self._nodes, shares, ticket)
+        if runs := pending.tally.take():
+            self._answer(pending, runs)
+        if not self._waits(pending):
             return
-        self.in_flight[flight] = self._view_number
-        batch = flight.batch
+        self.in_flight[pending] = self._view_number
+        batch = pending.batch
         if batch.writes == batch.count:
-            flight.stored = None
-        stored_bytes = 0 if flight.stored is None else len(flight.stored.data)
-        flight.size = batch.used + 2 * len(batch.sets) + len(batch.values) + stored_bytes + 160 * batch.count
-        self.bytes_held += flight.size
-        if flight.deadline_ns < self._due_ns:
-            self._due_ns = flight.deadline_ns
+            pending.stored = None
+        stored_bytes = 0 if pending.stored is None else len(pending.stored.data)
+        pending.size = batch.used + 2 * len(batch.sets) + len(batch.values) + stored_bytes + 160 * batch.count
+        self.bytes_held += pending.size
+        if pending.deadline_ns < self._due_ns:
+            self._due_ns = pending.deadline_ns
 
-    def _send(self, flight: Flight, nodes: Sequence[NodeId], shares: list[Share], ticket: int) -> None:
+    def _send(self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share], ticket: int) -> None:
         """Send each share as one message, and register it as an outstanding request.
 
         Args:
             nodes: Maps the node numbers in ``shares`` to nodes.
         """
-        peers, now_ns = self._peers, flight.started_ns
+        peers, now_ns = self._peers, pending.started_ns
         last_kind, last_index, payload = -1, b"", b""
         relayed: dict[int, list[Relayed]] | None = None
         has_spares = False
-        if self._has_sites and flight.batch.writes:
+        if self._has_sites and pending.batch.writes:
             shares, relayed = by_relay(shares, self._relay_sites)
             if self.failover_buckets:
-                for span in flight.batch.spans:
+                for span in pending.batch.spans:
                     self.note_write(span.bucket.name)
         for position, (share_kind, number, replaced, sets, index) in enumerate(shares):
             if share_kind == _MISSING:
-                self._missed.keep(flight, nodes[number], index)
+                self._missed.keep(pending, nodes[number], index)
                 continue
             if share_kind == _SPARE:
                 has_spares = True
@@ -262,30 +262,30 @@ class QuorumTracker:
             if share_kind == _FORWARD and number == len(nodes):
                 # The bucket's own protocol runs these operations. If it answers synchronously, that must not
                 # release the batch.
-                flight.open += 1
-                self._run_protocol(flight, index)
-                flight.open -= 1
+                pending.open += 1
+                self._run_protocol(pending, index)
+                pending.open -= 1
                 continue
             if share_kind == _FORWARD and peers.is_silent(nodes[number]):
-                self.unanswered.hold_back(flight, index)
+                self.unanswered.hold_back(pending, index)
                 continue
             request = peers.next_request()
-            flight.open += 1
+            pending.open += 1
             if share_kind == _DISK:
                 self.asked[request] = ReplicaRequest(
-                    flight, share_kind, self._node, None, sets, index, now_ns
+                    pending, share_kind, self._node, None, sets, index, now_ns
                 )
-                sync = self._hint_sync if flight.is_fallback else self._sync
+                sync = self._hint_sync if pending.is_fallback else self._sync
                 sync.wait(ticket, partial(self._on_disk, request))
                 continue
             node, owner = nodes[number], None if replaced < 0 else nodes[replaced]
             # If all nodes hold all keys, consecutive shares are equal, and their payload is encoded once.
             if share_kind != last_kind or index != last_index or owner is not None:
                 payload = encode_share(
-                    flight, share_kind, index, owner, monotonic_ns(self._clock), self._layout
+                    pending, share_kind, index, owner, monotonic_ns(self._clock), self._layout
                 )
                 last_kind, last_index = share_kind, index
-            self.asked[request] = ReplicaRequest(flight, share_kind, node, owner, sets, index, now_ns)
+            self.asked[request] = ReplicaRequest(pending, share_kind, node, owner, sets, index, now_ns)
             if share_kind == _FORWARD:
                 self._forwarded.value += len(index) // 4
                 if self.selector is not None:
@@ -294,23 +294,23 @@ class QuorumTracker:
                 self._instruments.sloppy.value += len(index) // 4
             if relayed and position in relayed:
                 packet, relayed_requests = encode_relay_request(
-                    flight, node, nodes, payload, relayed[position], self.asked, peers
+                    pending, node, nodes, payload, relayed[position], self.asked, peers
                 )
                 if not peers.send(node, Kind.SPREAD, request, (packet,)):
                     self.unanswered.abandon_unsent([request, *relayed_requests])
             elif (
                 share_kind == _FORWARD
-                and flight.options is not None
-                and any(quorums := flight.options.packed())
+                and pending.options is not None
+                and any(quorums := pending.options.packed())
             ):
                 if not peers.send(node, Kind.FORWARD_QUORUMS, request, (quorums, payload)):
                     self.unanswered.abandon_unsent([request])
             elif not peers.send(node, _KINDS[share_kind], request, (payload,)):
                 self.unanswered.abandon_unsent([request])
         if has_spares:
-            self._defer_spare_reads(flight, nodes, shares)
+            self._defer_spare_reads(pending, nodes, shares)
 
-    def _defer_spare_reads(self, flight: Flight, nodes: Sequence[NodeId], shares: list[Share]) -> None:
+    def _defer_spare_reads(self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share]) -> None:
         """Hold back the reads for spare replicas for as long as the near replicas usually take to reply."""
         near = [nodes[number] for what, number, *_ in shares if what == quorum.READ]
         patience_ns = max(map(self.near_hedge.patience_ns, near), default=0)
@@ -318,24 +318,24 @@ class QuorumTracker:
         if self.selector is not None:
             has_fallback = max([owner for _, _, owner, _, _ in deferred]) >= 0
             delays_ns = {node: self.near_hedge.patience_ns(node) for node in near}
-            patience_ns = self.selector.defer(flight, delays_ns, has_fallback)
-        flight.deferred = DeferredReads(flight.started_ns + patience_ns, nodes, deferred)
+            patience_ns = self.selector.defer(pending, delays_ns, has_fallback)
+        pending.deferred = DeferredReads(pending.started_ns + patience_ns, nodes, deferred)
 
-    def send_deferred_reads(self, flight: Flight) -> bool:
+    def send_deferred_reads(self, pending: PendingBatch) -> bool:
         """Send the deferred reads to the spare replicas, unless all operations are decided.
 
         Returns:
             True if reads were sent, and the batch now has outstanding requests.
         """
-        deferred, flight.deferred = flight.deferred, None
-        if deferred is None or not flight.tally.waiting:
+        deferred, pending.deferred = pending.deferred, None
+        if deferred is None or not pending.tally.waiting:
             return False
         self._instruments.remote_reads.value += sum(len(share[4]) // 4 for share in deferred.shares)
         # A share that cannot be sent fails synchronously, which must not release the batch.
-        flight.open += 1
-        self._send(flight, deferred.nodes, deferred.shares, 0)
-        flight.open -= 1
-        return flight.open > 0
+        pending.open += 1
+        self._send(pending, deferred.nodes, deferred.shares, 0)
+        pending.open -= 1
+        return pending.open > 0
 
     # Count.
 
@@ -358,12 +358,12 @@ class QuorumTracker:
             return
         is_counted = None
         if error is not None:
-            request.flight.reasons.append(("this node", str(error)))
+            request.pending.reasons.append(("this node", str(error)))
             is_counted = bytes(len(request.index) // 4)
             if self.view.alone:
                 # In a single-node cluster, a quorum error would mislead, so the client gets the disk error.
                 failed = np.frombuffer(request.index, np.int32).tolist()
-                request.flight.batch.errors.update(dict.fromkeys(failed, error))
+                request.pending.batch.errors.update(dict.fromkeys(failed, error))
         self.settle(request, is_counted)
 
     def _on_sets(self, replies: Replies) -> None:
@@ -375,15 +375,15 @@ class QuorumTracker:
 
     def _check_set_statuses(self, request: ReplicaRequest, payload: bytes) -> bytes:
         """Return one byte per version set, which is 1 if the replica stored it. The others become hints."""
-        flight, node, count = request.flight, request.node, len(request.index) // 4
+        pending, node, count = request.pending, request.node, len(request.index) // 4
         if len(payload) != count:
             log.warning("node %s answered %d sets with %d statuses", node, count, len(payload))
             payload = bytes((replica.INVALID,)) * count
         is_stored = np.frombuffer(payload, np.uint8) <= replica.KNOWN
         if not is_stored.all():
-            flight.reasons.append(refusals.refusal_reason(node, max(payload), self._health))
+            pending.reasons.append(refusals.refusal_reason(node, max(payload), self._health))
             rejected = np.frombuffer(request.index, np.int32)[~is_stored].tobytes()
-            self._missed.keep(flight, request.owner or node, rejected)
+            self._missed.keep(pending, request.owner or node, rejected)
         return is_stored.tobytes()
 
     def _on_reads(self, replies: Replies) -> None:
@@ -391,18 +391,18 @@ class QuorumTracker:
         for node, frame in replies:
             if (request := self._pop_request(node, frame.request)) is None:
                 continue
-            flight = request.flight
-            if flight.deferred is not None:
+            pending = request.pending
+            if pending.deferred is not None:
                 self.near_hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
             is_counted = None
-            if (payload := frame.payload) or flight.fetched is not None:
+            if (payload := frame.payload) or pending.fetched is not None:
                 # Account for the reply's version sets. They may be much larger than the local ones, and stay
                 # in memory until the batch ends.
-                flight.size += len(payload)
+                pending.size += len(payload)
                 self.bytes_held += len(payload)
                 is_counted = self.differences.learn(request, payload, self.in_flight)
             if request.owner is None:
-                flight.answered.append((node, request.index))
+                pending.answered.append((node, request.index))
             self.settle(request, is_counted)
 
     def _on_answers(self, replies: Replies) -> None:
@@ -412,33 +412,33 @@ class QuorumTracker:
                 continue
             self.hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
             try:
-                self.take_answers(request.flight, node, request.index, frame.payload)
+                self.take_answers(request.pending, node, request.index, frame.payload)
             except ProtocolError as error:
                 self.unanswered.give_up(request, str(error))
 
-    def take_answers(self, flight: Flight, node: NodeId, index: bytes, payload: bytes) -> None:
+    def take_answers(self, pending: PendingBatch, node: NodeId, index: bytes, payload: bytes) -> None:
         """Copy the results from the operations' coordinator into the batch, and mark them as decided."""
-        wanted = flight.tally.undecided(index)
-        if failures := packets.take_answers(flight.batch, index, payload, wanted):
-            index = self._take_failures(flight, node, index, wanted, failures)
-        flight.open -= 1
-        self.decide(flight, flight.tally.finish(index))
+        wanted = pending.tally.undecided(index)
+        if failures := packets.take_answers(pending.batch, index, payload, wanted):
+            index = self._take_failures(pending, node, index, wanted, failures)
+        pending.open -= 1
+        self.decide(pending, pending.tally.finish(index))
 
     def _take_failures(
-        self, flight: Flight, node: NodeId, index: bytes, wanted: bytes, failures: bytes
+        self, pending: PendingBatch, node: NodeId, index: bytes, wanted: bytes, failures: bytes
     ) -> bytes:
         """Copy a coordinator's errors into the batch, and return the packed indices that are now decided.
 
         Operations that were rejected because of a layout change stay undecided, and are retried at the next
         tick.
         """
-        misrouted = refusals.set_forwarded_errors(flight.batch, index, wanted, failures, node)
+        misrouted = refusals.set_forwarded_errors(pending.batch, index, wanted, failures, node)
         if node != self._node:
-            refusals.retry_elsewhere(flight.batch, index, self.routes, node)
-        if not misrouted or flight.is_part:
+            refusals.retry_elsewhere(pending.batch, index, self.routes, node)
+        if not misrouted or pending.is_part:
             return index
-        self.misrouted.append((flight, array("i", misrouted).tobytes()))
-        flight.open += 1
+        self.misrouted.append((pending, array("i", misrouted).tobytes()))
+        pending.open += 1
         return array("i", sorted({*memoryview(index).cast("i").tolist()}.difference(misrouted))).tobytes()
 
     def settle(self, request: ReplicaRequest, is_counted: bytes | None) -> None:
@@ -448,41 +448,45 @@ class QuorumTracker:
             is_counted: One byte per operation, which is 0 if the reply does not count for it. None means that
                 it counts for all.
         """
-        flight = request.flight
-        flight.open -= 1
-        runs = flight.tally.settle(request.index, request.sets, is_counted)
-        if is_counted is not None and flight.deferred is not None and 0 in is_counted:
-            self.send_deferred_reads(flight)
-        self.decide(flight, runs)
+        pending = request.pending
+        pending.open -= 1
+        runs = pending.tally.settle(request.index, request.sets, is_counted)
+        if is_counted is not None and pending.deferred is not None and 0 in is_counted:
+            self.send_deferred_reads(pending)
+        self.decide(pending, runs)
 
     # Answer.
 
-    def decide(self, flight: Flight, runs: list[int]) -> None:
+    def decide(self, pending: PendingBatch, runs: list[int]) -> None:
         """Answer newly decided runs. If nothing is outstanding, release the batch and start read repair."""
         if runs:
-            self._answer(flight, runs)
-        if self._waits(flight) or self.in_flight.pop(flight, None) is None:
+            self._answer(pending, runs)
+        if self._waits(pending) or self.in_flight.pop(pending, None) is None:
             return
-        self.bytes_held -= flight.size
-        if flight.theirs:
-            self.differences.repair(flight, self.view)
+        self.bytes_held -= pending.size
+        if pending.theirs:
+            self.differences.repair(pending, self.view)
 
-    def _waits(self, flight: Flight) -> bool:
+    def _waits(self, pending: PendingBatch) -> bool:
         """Return True if more replies will come. This sends the deferred reads if they are still needed."""
-        return flight.open > 0 or (flight.deferred is not None and self.send_deferred_reads(flight))
+        return pending.open > 0 or (pending.deferred is not None and self.send_deferred_reads(pending))
 
-    def _answer(self, flight: Flight, runs: list[int]) -> None:
+    def _answer(self, pending: PendingBatch, runs: list[int]) -> None:
         """Finalize the results and errors of decided runs, record the metrics, and deliver the runs."""
-        tally = flight.tally
+        tally = pending.tally
         missed = tally.missed
-        if flight.fetched is not None:
-            self.differences.answer_direct(flight, runs)
+        if pending.fetched is not None:
+            self.differences.answer_direct(pending, runs)
         if missed:
-            refusals.set_quorum_errors(flight, self.view, runs)
-        if flight.merged and not flight.is_internal and not self.differences.show(flight, runs, self.decide):
+            refusals.set_quorum_errors(pending, self.view, runs)
+        if (
+            pending.merged
+            and not pending.is_internal
+            and not self.differences.show(pending, runs, self.decide)
+        ):
             return
-        if not tally.waiting and not flight.is_counted:
-            seconds = (monotonic_ns(self._clock) - flight.started_ns) / 1e9
+        if not tally.waiting and not pending.is_counted:
+            seconds = (monotonic_ns(self._clock) - pending.started_ns) / 1e9
             reads, writes = tally.reads, tally.writes
             self._done.value += reads + writes - missed
             if missed:
@@ -492,16 +496,16 @@ class QuorumTracker:
             if writes:
                 self._write_seconds.observe(seconds, writes)
             # Any operations that remain were forwarded, and their coordinators record them.
-            flight.is_counted = True
-        self.deliver(flight, runs)
+            pending.is_counted = True
+        self.deliver(pending, runs)
 
-    def deliver(self, flight: Flight, runs: list[int]) -> None:
+    def deliver(self, pending: PendingBatch, runs: list[int]) -> None:
         """Pass the results of some runs to the batch's callback, unless a takeover withholds them."""
-        if flight.held_runs is not None:
-            flight.held_runs += runs
+        if pending.held_runs is not None:
+            pending.held_runs += runs
             return
         try:
-            flight.done(flight.batch, runs)
+            pending.done(pending.batch, runs)
         except Exception:
             # Replies for other batches are processed in the same turn, and must not be lost.
             log.exception("the answer to a batch was not taken")

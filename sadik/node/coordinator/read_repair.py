@@ -21,7 +21,7 @@ from sadik.kernels import replica, typed, versions
 from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.direct_reads import Differences
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.data.items import Item, is_flushed_or_expired
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
@@ -58,7 +58,7 @@ class _StaleCopy(NamedTuple):
 
 
 def merge_differences(
-    flight: Flight,
+    pending: PendingBatch,
     node: NodeId,
     index: bytes,
     differences: Differences,
@@ -66,7 +66,7 @@ def merge_differences(
     instruments: CoordinatorInstruments,
     in_flight_since: int,
 ) -> bytes:
-    """Merge the differing version sets in a replica's reply into ``flight.merged``.
+    """Merge the differing version sets in a replica's reply into ``pending.merged``.
 
     Args:
         index: The packed indices of the reads that the replica was sent.
@@ -78,51 +78,51 @@ def merge_differences(
     """
     indices = np.frombuffer(index, np.int32).tolist()
     is_counted = bytearray(b"\1") * len(indices)
-    undecided = flight.tally.undecided(index)
-    remote_sets = flight.theirs.setdefault(node, {})
+    undecided = pending.tally.undecided(index)
+    remote_sets = pending.theirs.setdefault(node, {})
     flushed_at, last_write = (
-        memoryview(flight.batch.floors).cast("Q"),
-        memoryview(flight.batch.latest).cast("i"),
+        memoryview(pending.batch.floors).cast("Q"),
+        memoryview(pending.batch.latest).cast("i"),
     )
     for position, status, remote_set in differences:
         i, readable = indices[position], status != replica.UNREADABLE
         if (
             not undecided[position]
             and last_write[i] >= 0
-            and flight.batch.kinds[last_write[i]] == columns.ADD
+            and pending.batch.kinds[last_write[i]] == columns.ADD
         ):
             # Ignore a late reply for an increment. Its sum is final once it has its quorum, because later
             # increments may have been answered since.
             continue
         try:
-            has_copy = i not in (flight.fetched or ())
+            has_copy = i not in (pending.fetched or ())
             if (
                 readable
                 and has_copy
                 and _differs_by_own_writes(
-                    remote_set, flight.before(i), store, flight.applied_at, in_flight_since
+                    remote_set, pending.before(i), store, pending.applied_at, in_flight_since
                 )
             ):
                 continue
-            known = flight.merged.get(i) or flight.after(i)
+            known = pending.merged.get(i) or pending.after(i)
             merged = versions.merge(known, remote_set)
         except SadikError as error:
             log.warning("node %s sent a version set that cannot be merged: %s", node, error)
             readable = False
         else:
-            if not undecided[position] and _proves_stale(flight, i, remote_set, known):
+            if not undecided[position] and _proves_stale(pending, i, remote_set, known):
                 instruments.stale_reads.value += 1
             # The result also changes if this node has learned of a flush since it read its own version set,
             # possibly from this replica.
-            if merged != known or (known and flight.bucket(i).floor > flushed_at[i]):
-                flight.merged[i] = merged
+            if merged != known or (known and pending.bucket(i).floor > flushed_at[i]):
+                pending.merged[i] = merged
                 # Advance the hybrid clock, because a write that follows the read needs a higher timestamp.
                 if (timestamp := versions.stamp_max(remote_set)) <= store.hybrid.limit():
                     store.hybrid.advance(timestamp)
         remote_sets[i] = remote_set if readable else None
         is_counted[position] = readable
     if not all(is_counted):
-        flight.reasons.append((node, "cannot read its record"))
+        pending.reasons.append((node, "cannot read its record"))
     return bytes(is_counted)
 
 
@@ -145,7 +145,7 @@ def _differs_by_own_writes(
     return is_behind and versions.merge(before, remote_set) == before
 
 
-def _proves_stale(flight: Flight, i: int, late: bytes, known: bytes) -> bool:
+def _proves_stale(pending: PendingBatch, i: int, late: bytes, known: bytes) -> bool:
     """Return True if a reply that arrived after the quorum is the first to prove a read stale.
 
     The proof is a write that is newer than the read's result, but older than the read itself.
@@ -153,22 +153,24 @@ def _proves_stale(flight: Flight, i: int, late: bytes, known: bytes) -> bool:
     Each actor's vector clock entry is checked separately, so a write that began after the read does not mask
     an earlier write of another actor. Increments prove nothing, because their dots are backdated.
     """
-    if flight.shown is None:
-        flight.shown = {}
-    returned = flight.shown.setdefault(i, known)
+    if pending.shown is None:
+        pending.shown = {}
+    returned = pending.shown.setdefault(i, known)
     if returned is None or not late:
         return False
     newest = versions.stamp_max(returned) if returned else 0
     entries, values = versions.decode(late)
     series = {value.actor for value in values if value.kind == typed.TOTAL}
-    if not any(newest < timestamp < flight.applied_at for actor, timestamp in entries if actor not in series):
+    if not any(
+        newest < timestamp < pending.applied_at for actor, timestamp in entries if actor not in series
+    ):
         return False
-    flight.shown[i] = None
+    pending.shown[i] = None
     return True
 
 
 def find_stale(
-    flight: Flight,
+    pending: PendingBatch,
     view: View,
     repaired: Mapping[str, CounterChild],
     now_ms: int,
@@ -182,24 +184,24 @@ def find_stale(
     """
     stale: dict[NodeId, list[Item]] = {}
     own: list[Item] = []
-    copies = list(_stale_copies(flight, view, now_ms))
-    if policy is not None and not flight.is_internal:
-        copies = _selected(policy, flight, copies)
+    copies = list(_stale_copies(pending, view, now_ms))
+    if policy is not None and not pending.is_internal:
+        copies = _selected(policy, pending, copies)
     for _, node, item, cause in copies:
         repaired[cause].value += 1
         (own if cause == "own" else stale.setdefault(node, [])).append(item)
     return own, stale
 
 
-def _selected(policy: PolicyGuard, flight: Flight, copies: list[_StaleCopy]) -> list[_StaleCopy]:
+def _selected(policy: PolicyGuard, pending: PendingBatch, copies: list[_StaleCopy]) -> list[_StaleCopy]:
     """Remove the repairs that the policy declines. It is offered only those that are safe to skip."""
     optional: dict[_StaleCopy, Repair] = {}
     for copy in copies:
-        bucket, (_, name, merged) = flight.bucket(copy.operation), copy.item
+        bucket, (_, name, merged) = pending.bucket(copy.operation), copy.item
         key = name[len(bucket.prefix) + 2 :]
         is_element = len(key) != int.from_bytes(name[len(bucket.prefix) :][:2])
         if copy.cause != "unreadable" and not is_element and not _may_delete(merged):
-            is_missing = not flight.after(copy.operation) if copy.cause == "own" else copy.cause == "missing"
+            is_missing = not pending.after(copy.operation) if copy.cause == "own" else copy.cause == "missing"
             optional[copy] = Repair(bucket.name, key, copy.node, is_missing, len(merged))
     if not optional:
         return copies
@@ -219,27 +221,27 @@ def _may_delete(merged: bytes) -> bool:
     return not values or any(value.flags or value.kind or value.expires_at_ms >= 0 for value in values)
 
 
-def _stale_copies(flight: Flight, view: View, now_ms: int) -> Iterator[_StaleCopy]:
+def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_StaleCopy]:
     """Yield each copy that differs from the merged version set, on this node and on those that replied."""
-    batch, last_write = flight.batch, memoryview(flight.batch.latest).cast("i")
-    answered = [(node, set(np.frombuffer(index, np.int32).tolist())) for node, index in flight.answered]
+    batch, last_write = pending.batch, memoryview(pending.batch.latest).cast("i")
+    answered = [(node, set(np.frombuffer(index, np.int32).tolist())) for node, index in pending.answered]
     # Repair each record once, although a pipeline of INCR has many reads of it.
     handled: set[tuple[bytes, bytes | None]] = set()
-    for i in sorted({i for remote_sets in flight.theirs.values() for i in remote_sets}):
+    for i in sorted({i for remote_sets in pending.theirs.values() for i in remote_sets}):
         digest = batch.digest(i)
-        repair_key = digest, flight.merged.get(i)
+        repair_key = digest, pending.merged.get(i)
         if repair_key in handled or (last_write[i] >= 0 and batch.status[last_write[i]] == columns.OK):
             # If the batch also wrote the key, replicas mostly differ by concurrent writes, which the
             # coordinators of those writes will deliver.
             continue
         handled.add(repair_key)
-        base = flight.after(i)
-        merged = flight.merged.get(i, base)
+        base = pending.after(i)
+        merged = pending.merged.get(i, base)
         if not merged:
             continue
         item = (digest, batch.name(i), merged)
         fingerprint = versions.fingerprint(digest, merged)
-        bucket = flight.bucket(i)
+        bucket = pending.bucket(i)
         is_obsolete = is_flushed_or_expired(merged, bucket.floor, now_ms)
         # Repair the local copy only on a primary. A copy on another node would miss all later writes.
         targets = view.targets(bucket.properties.n, bucket.name)
@@ -249,7 +251,7 @@ def _stale_copies(flight: Flight, view: View, now_ms: int) -> Iterator[_StaleCop
         for node, asked in answered:
             if i not in asked:
                 continue
-            remote_set = flight.theirs.get(node, {}).get(i, base)
+            remote_set = pending.theirs.get(node, {}).get(i, base)
             if remote_set is None:
                 yield _StaleCopy(i, node, item, "unreadable")
             elif not is_obsolete and versions.fingerprint(digest, remote_set) != fingerprint:

@@ -32,7 +32,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, replica
 from sadik.members.view import NOBODY, Targets, View
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
@@ -320,13 +320,13 @@ def retry_elsewhere(batch: columns.Batch, index: bytes | Sequence[int], routes: 
                         del batch.errors[i]
 
 
-def set_quorum_errors(flight: Flight, view: View, runs: Sequence[int]) -> None:
+def set_quorum_errors(pending: PendingBatch, view: View, runs: Sequence[int]) -> None:
     """Set the errors of the operations that have missed their quorum in some runs."""
-    batch, tally = flight.batch, flight.tally
-    reasons = tuple(flight.reasons[:_REASONS_MAX])
+    batch, tally = pending.batch, pending.tally
+    reasons = tuple(pending.reasons[:_REASONS_MAX])
     errors: dict[tuple[bool, int, int, int], QuorumMissed] = {}
     for run in runs:
-        for index in flight.operations(run):
+        for index in pending.operations(run):
             if batch.status[index] != columns.FAILED or index in batch.errors:
                 continue
             write = bool(batch.kinds[index] & columns.WRITES)

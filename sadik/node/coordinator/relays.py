@@ -24,7 +24,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.members.view import View
-from sadik.node.coordinator.flight import Flight, ReplicaRequest
+from sadik.node.coordinator.flight import PendingBatch, ReplicaRequest
 from sadik.node.data.items import HINT, READ_REPAIR, WRITE
 from sadik.node.quorums.selection import Relayed
 
@@ -62,7 +62,7 @@ class Passed(Packed, array_like=True, frozen=True):
 
 
 def encode_relay_request(
-    flight: Flight,
+    pending: PendingBatch,
     node: NodeId,
     nodes: Sequence[NodeId],
     packet: bytes,
@@ -81,9 +81,9 @@ def encode_relay_request(
     relayed: list[RelayedSets] = []
     for (share_kind, number, _, sets, index), positions in others:
         request = peers.next_request()
-        flight.open += 1
+        pending.open += 1
         asked[request] = ReplicaRequest(
-            flight, share_kind, nodes[number], None, sets, index, flight.started_ns, node
+            pending, share_kind, nodes[number], None, sets, index, pending.started_ns, node
         )
         relayed.append(RelayedSets(nodes[number], request, positions))
     return encode(RelayRequest(packet, tuple(relayed))), [sets_for_node.request for sets_for_node in relayed]

@@ -25,7 +25,7 @@ from sadik.errors import CorruptRecord, InvalidRequest, Misrouted, SadikError, U
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
 from sadik.node.coordinator.batches import TICK_MS, Batches
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.older_nodes import OlderNodes
 from sadik.node.coordinator.prefetch import Prefetcher
 from sadik.node.coordinator.readiness import Readiness
@@ -149,11 +149,11 @@ class RequestBatcher:
             return not self._batches.is_alone
         return group.batch.status[index] == columns.AGAIN
 
-    def _on_read(self, group: _RequestGroup, flight: Flight, newer_sets: NewerSets) -> None:
+    def _on_read(self, group: _RequestGroup, pending: PendingBatch, newer_sets: NewerSets) -> None:
         """Resolve gets from the result of their quorum read."""
         batch, now_ms, unread = group.batch, self._store.clock.wall_ms(), []
         for index, future in enumerate(group.futures):
-            stored = newer_sets.get(index) or flight.before(index)
+            stored = newer_sets.get(index) or pending.before(index)
             if batch.status[index] == columns.AGAIN:
                 unread.append(index)
             elif index in batch.errors or not (

@@ -26,7 +26,7 @@ from sadik.kernels import quorum
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import MissedWrites
-from sadik.node.coordinator.flight import Flight, ReplicaRequest
+from sadik.node.coordinator.flight import PendingBatch, ReplicaRequest
 
 if TYPE_CHECKING:
     from sadik.node.coordinator.quorum_tracker import QuorumTracker, Replies
@@ -70,7 +70,7 @@ class UnansweredRequests:
     def abandon_overdue(self, now_ns: int) -> None:
         """Abandon the requests of the batches that have reached their deadline."""
         for number, request in list(self._asked.items()):
-            if request.flight.deadline_ns <= now_ns and number in self._asked:
+            if request.pending.deadline_ns <= now_ns and number in self._asked:
                 self._abandon(number, "it did not answer in time")
 
     def abandon_unneeded(self, nodes: Collection[NodeId], before_ns: int) -> None:
@@ -80,7 +80,7 @@ class UnansweredRequests:
         """
         old = takewhile(lambda pair: pair[1].sent_ns < before_ns, self._asked.items())
         for number, request in list(old):
-            is_needless = request.what != quorum.FORWARD and not request.flight.tally.waiting
+            is_needless = request.what != quorum.FORWARD and not request.pending.tally.waiting
             if is_needless and request.node in nodes and number in self._asked:
                 self._abandon(number, "it did not answer in time")
 
@@ -89,21 +89,21 @@ class UnansweredRequests:
         if request.what == quorum.FORWARD:
             self.give_up(request, reason, sent=sent)
             return
-        request.flight.reasons.append(("this node" if request.what == quorum.DISK else request.node, reason))
+        request.pending.reasons.append(("this node" if request.what == quorum.DISK else request.node, reason))
         if request.what in (quorum.WRITE, quorum.HINT):
-            self._missed.keep(request.flight, request.owner or request.node, request.index)
+            self._missed.keep(request.pending, request.owner or request.node, request.index)
         self._quorums.settle(request, bytes(len(request.index) // 4))
 
     # Operations that another node coordinates.
 
-    def hold_back(self, flight: Flight, index: bytes) -> None:
+    def hold_back(self, pending: PendingBatch, index: bytes) -> None:
         """Leave an unresponsive coordinator's operations to the handlers, which can wait for a takeover."""
         for i in memoryview(index).cast("i"):
-            flight.batch.status[i] = columns.AGAIN
+            pending.batch.status[i] = columns.AGAIN
         # The batch's remaining shares are not sent yet, so it must not be released.
-        flight.open += 1
-        self._quorums.decide(flight, flight.tally.finish(index))
-        flight.open -= 1
+        pending.open += 1
+        self._quorums.decide(pending, pending.tally.finish(index))
+        pending.open -= 1
 
     def hedge_slow_reads(self, now_ns: int, scheduled: Collection[int]) -> None:
         """Hedge the forwarded reads that take longer than usual, except those that a policy has scheduled."""
@@ -114,16 +114,16 @@ class UnansweredRequests:
 
     def hedge_forwarded_reads(self, request: ReplicaRequest) -> None:
         """Hedge forwarded reads: return them for a retry from this node, and ignore their later reply."""
-        flight, index = request.flight, request.index
-        if all(flight.batch.kinds[i] & columns.WRITES for i in memoryview(index).cast("i")):
+        pending, index = request.pending, request.index
+        if all(pending.batch.kinds[i] & columns.WRITES for i in memoryview(index).cast("i")):
             return
         reads = np.frombuffer(index, np.int32)
-        reads = _without_writes(flight, reads[np.frombuffer(flight.tally.undecided(index), np.bool_)])
+        reads = _without_writes(pending, reads[np.frombuffer(pending.tally.undecided(index), np.bool_)])
         if len(reads):
             self._hedged.value += len(reads)
             for i in reads.tolist():
-                flight.batch.status[i] = columns.AGAIN
-            self._quorums.decide(flight, flight.tally.finish(reads.tobytes()))
+                pending.batch.status[i] = columns.AGAIN
+            self._quorums.decide(pending, pending.tally.finish(reads.tobytes()))
 
     def give_up(self, request: ReplicaRequest, reason: str, *, sent: bool = True) -> None:
         """Fail the undecided operations of a FORWARD request that will get no reply.
@@ -131,33 +131,33 @@ class UnansweredRequests:
         Args:
             sent: False if the request never left this node, so that it certainly had no effect.
         """
-        flight, node, index = request.flight, request.node, request.index
-        flight.open -= 1
+        pending, node, index = request.pending, request.node, request.index
+        pending.open -= 1
         text = f"node {node}: {reason}"
         # A second coordinator might apply a write twice, so its outcome stays unknown.
         outcome_unknown = Unavailable(f"{text}; may have been applied", maybe_applied=True)
         read_failed = Unavailable(f"{text}; nothing was read")
         if not sent:
             outcome_unknown = read_failed = Overloaded(f"{text}; nothing was done")
-        undecided = np.frombuffer(flight.tally.undecided(index), np.bool_)
+        undecided = np.frombuffer(pending.tally.undecided(index), np.bool_)
         for i in np.frombuffer(index, np.int32)[undecided].tolist():
-            flight.batch.status[i] = columns.FAILED
-            flight.batch.errors[i] = (
-                outcome_unknown if flight.batch.kinds[i] & columns.WRITES else read_failed
+            pending.batch.status[i] = columns.FAILED
+            pending.batch.errors[i] = (
+                outcome_unknown if pending.batch.kinds[i] & columns.WRITES else read_failed
             )
-        refusals.retry_elsewhere(flight.batch, index, self._quorums.routes, node)
-        self._quorums.decide(flight, flight.tally.finish(index))
+        refusals.retry_elsewhere(pending.batch, index, self._quorums.routes, node)
+        self._quorums.decide(pending, pending.tally.finish(index))
 
 
-def _without_writes(flight: Flight, index: npt.NDArray[np.int32]) -> npt.NDArray[np.int32]:
+def _without_writes(pending: PendingBatch, index: npt.NDArray[np.int32]) -> npt.NDArray[np.int32]:
     """Return those of the operations ``index`` whose runs contain no write.
 
     In any other run, a repeated read would see the writes that followed the original read.
     """
-    batch = flight.batch
+    batch = pending.batch
     kinds = np.frombuffer(batch.kinds, np.uint8, batch.count)
     writes = np.concatenate(([0], np.cumsum(kinds & columns.WRITES > 0)))
-    stops = np.asarray(flight.stops)
+    stops = np.asarray(pending.stops)
     run_has_writes = writes[stops] > writes[np.concatenate(([0], stops[:-1]))]
     chosen: npt.NDArray[np.int32] = index[~run_has_writes[np.searchsorted(stops, index, side="right")]]
     return chosen

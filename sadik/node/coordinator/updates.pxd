@@ -4,7 +4,7 @@ from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native cimport replica
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.coordinator.batches cimport Batches
-from sadik.node.coordinator.flight cimport Flight
+from sadik.node.coordinator.flight cimport PendingBatch
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 
@@ -27,21 +27,22 @@ cdef class Updates:
     cdef BatchStore _store
     cdef object _refused, _fallback, _hints
 
-    @cython.locals(batches=Batches, flight=Flight)
+    @cython.locals(batches=Batches, pending=PendingBatch)
     cpdef ask(self, Batch batch, deadline_ns, options, then, bint is_update=*)
     @cython.locals(newer_sets=dict, is_view_changed=bint)
-    cpdef _on_read(self, Flight flight, view, on_read, batch, runs)
-    cpdef run(self, Flight part, Batch question)
+    cpdef _on_read(self, PendingBatch pending, view, on_read, batch, runs)
+    cpdef run(self, PendingBatch part, Batch question)
     @cython.locals(batches=Batches, batch=Batch)
-    cpdef _run(self, Flight part, routes, Flight quorum_read, dict newer_sets)
+    cpdef _run(self, PendingBatch part, routes, PendingBatch quorum_read, dict newer_sets)
     cpdef read(self, list records, options, deadline_ns, then, refuse, bint is_update=*)
     @cython.locals(
-        batches=Batches, commit=PendingCommit, flight=Flight, batch=Batch, part=list, flights=list,
+        batches=Batches, commit=PendingCommit, pending=PendingBatch, batch=Batch, part=list,
+        pending_batches=list,
         route_flags=int, number=Py_ssize_t
     )
     cpdef commit(self, list records, options, deadline_ns, done, bint is_update)
     @cython.locals(batch=Batch)
-    cdef _write(self, Flight flight, records)
+    cdef _write(self, PendingBatch pending, records)
     cpdef _merge_answers(self, Batch reads, dict newer_sets)
     @cython.locals(i=Py_ssize_t)
     cdef bint _uses_hints(self, Batch batch) except -1

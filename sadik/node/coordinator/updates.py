@@ -37,7 +37,7 @@ from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import FallbackCoordinator
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.data.records import Record
@@ -116,7 +116,7 @@ class Updates:
         batch: columns.Batch,
         deadline_ns: int,
         options: RequestOptions | None,
-        then: Callable[[Flight, NewerSets], None],
+        then: Callable[[PendingBatch, NewerSets], None],
         is_update: bool = False,
     ) -> bool:
         """Read a batch of GETs from R replicas, with this node as coordinator.
@@ -130,17 +130,19 @@ class Updates:
         batches = self._batches
         batch.link()
         self._store.lay_out(batch)
-        flight = Flight(batch, [batch.count], _ignore, monotonic_ns(self._store.clock), deadline_ns, options)
-        flight.is_internal, flight.are_updates = True, is_update
-        batches.route(flight, _READER)
+        pending = PendingBatch(
+            batch, [batch.count], _ignore, monotonic_ns(self._store.clock), deadline_ns, options
+        )
+        pending.is_internal, pending.are_updates = True, is_update
+        batches.route(pending, _READER)
         uses_hints = self._uses_hints(batch)
-        flight.done = partial(self._on_read, flight, None if uses_hints else batches.view, then)
-        stored = flight.stored = self._fallback.held(batch) if uses_hints else self._store.read(batch)
+        pending.done = partial(self._on_read, pending, None if uses_hints else batches.view, then)
+        stored = pending.stored = self._fallback.held(batch) if uses_hints else self._store.read(batch)
         if stored.taken < batch.count:
             refusals.leave(batch, stored.taken)
         replica.look(batch, stored)
-        batches.ask(flight, 0)
-        return flight.is_cross_site
+        batches.ask(pending, 0)
+        return pending.is_cross_site
 
     def _uses_hints(self, batch: columns.Batch) -> bool:
         """Return True if a batch reads a key that may have hints here, or is not replicated here."""
@@ -151,16 +153,16 @@ class Updates:
 
     def _on_read(
         self,
-        flight: Flight,
+        pending: PendingBatch,
         view: View | None,
-        on_read: Callable[[Flight, NewerSets], None],
+        on_read: Callable[[PendingBatch, NewerSets], None],
         batch: columns.Batch,
         runs: Sequence[int],
     ) -> None:
         """Pass on the result of a quorum read. ``view`` is its view, or None if it included hints."""
         # Break a reference cycle, so that the batch is freed without the garbage collector.
-        flight.done = _ignore
-        newer_sets, stored = dict(flight.merged), flight.stored
+        pending.done = _ignore
+        newer_sets, stored = dict(pending.merged), pending.stored
         assert stored is not None
         # The replicas have confirmed the version sets that this node had when the read began. After a change
         # of view, or if hints were included, these may be gone from here, for example because a hint was
@@ -169,12 +171,12 @@ class Updates:
         if is_view_changed or ERROR in stored.status:
             for i in range(stored.taken):
                 if is_view_changed or stored.status[i] == ERROR:
-                    newer_sets.setdefault(i, flight.before(i))
-        on_read(flight, newer_sets)
+                    newer_sets.setdefault(i, pending.before(i))
+        on_read(pending, newer_sets)
 
     # Updates that a kernel computes.
 
-    def run(self, part: Flight, question: columns.Batch) -> bool:
+    def run(self, part: PendingBatch, question: columns.Batch) -> bool:
         """Run a sub-batch after a quorum read of its keys. Returns True if the read needs another site.
 
         Args:
@@ -183,7 +185,9 @@ class Updates:
         on_read = partial(self._run, part, self._batches.routes)
         return self.ask(question, part.deadline_ns, part.options, on_read, True)
 
-    def _run(self, part: Flight, routes: Routes, quorum_read: Flight, newer_sets: NewerSets) -> None:
+    def _run(
+        self, part: PendingBatch, routes: Routes, quorum_read: PendingBatch, newer_sets: NewerSets
+    ) -> None:
         """Step 2: merge the replies, and run the operations on the keys that are now up to date locally."""
         batches, batch = self._batches, part.batch
         now_ns = monotonic_ns(self._store.clock)
@@ -202,7 +206,7 @@ class Updates:
         batches.run(part, quorum.ASKED)
 
     def _blocked_keys(
-        self, batch: columns.Batch, quorum_read: Flight, newer_sets: NewerSets
+        self, batch: columns.Batch, quorum_read: PendingBatch, newer_sets: NewerSets
     ) -> dict[bytes, SadikError | None]:
         """Merge the replies (``_merge_answers``), and return the keys that the kernel must not update.
 
@@ -259,7 +263,7 @@ class Updates:
         records: list[Record],
         options: RequestOptions | None,
         deadline_ns: int,
-        then: Callable[[Flight, NewerSets], None],
+        then: Callable[[PendingBatch, NewerSets], None],
         refuse: Callable[[SadikError], None],
         is_update: bool = False,
     ) -> None:
@@ -299,7 +303,7 @@ class Updates:
         foreign = _filter_foreign(records, True)
         parts = [_filter_foreign(records, False), foreign] if foreign else [records]
         commit = PendingCommit(done)
-        flights: list[tuple[Flight, list[Record]]] = []
+        pending_batches: list[tuple[PendingBatch, list[Record]]] = []
         for part in parts:
             if not part:
                 continue
@@ -309,20 +313,20 @@ class Updates:
                 # The engine may have refused to store a new bucket.
                 batches.health.look()
                 return by_key(records, error)
-            flight = Flight(
+            pending = PendingBatch(
                 batch, [batch.count], partial(commit.on_answered, part), now_ns, deadline_ns, options
             )
-            flight.is_fallback, flight.are_updates = part is foreign, is_update
-            route_flags = batches.route(flight, _PEER)
+            pending.is_fallback, pending.are_updates = part is foreign, is_update
+            route_flags = batches.route(pending, _PEER)
             if route_flags & _MISROUTED:
                 text = "the layout, or who is up, has just changed; nothing was done, try again"
                 return by_key([part[i] for i in batch.errors], batches.health.trouble or Misrouted(text))
             if route_flags & _NO_QUORUM:
                 return {(part[i].owner or part[i]).digest: error for i, error in batch.errors.items()}
-            flights.append((flight, part))
-        for number, (flight, part) in enumerate(flights):
+            pending_batches.append((pending, part))
+        for number, (pending, part) in enumerate(pending_batches):
             try:
-                ticket = self._write(flight, part)
+                ticket = self._write(pending, part)
             except (StorageError, LimitReached) as error:
                 batches.health.look()
                 if not number and not getattr(error, "maybe_applied", False):
@@ -331,18 +335,18 @@ class Updates:
                 # unknown.
                 unknown = error if isinstance(error, StorageError) else StorageError(str(error))
                 unknown.maybe_applied = True
-                for _, rest in flights[number:]:
+                for _, rest in pending_batches[number:]:
                     commit.failures.update(by_key(rest, unknown))
                 break
             commit.open += 1
-            batches.ask(flight, ticket)
+            batches.ask(pending, ticket)
         commit.count()
         return None
 
-    def _write(self, flight: Flight, records: Sequence[Record]) -> int:
+    def _write(self, pending: PendingBatch, records: Sequence[Record]) -> int:
         """Write the records to the engine, or to the hints; returns the ticket."""
-        batch = flight.batch
-        if flight.is_fallback:
+        batch = pending.batch
+        if pending.is_fallback:
             batch.places[:] = bytes((columns.HERE,)) * batch.count
             return self._fallback.keep(records, self._batches.view)
         return self._store.commit_batch(batch, records)
@@ -361,4 +365,4 @@ def _reads_of(records: list[Record]) -> columns.Batch:
 
 
 def _ignore(batch: columns.Batch, runs: Sequence[int]) -> None:
-    """A callback that does nothing, as a placeholder for ``Flight.done``."""
+    """A callback that does nothing, as a placeholder for ``PendingBatch.done``."""

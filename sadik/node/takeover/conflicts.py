@@ -27,7 +27,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.touched import ConflictsRequest, keys_of
 
@@ -45,9 +45,9 @@ class EarlierUpdates:
         self._batches = batches
         self._peers = peers
         self._on_checked = on_checked
-        self._waiting: dict[Flight, None] = {}
+        self._waiting: dict[PendingBatch, None] = {}
         # By batch under validation, the number of outstanding replies to CONFLICTS.
-        self._awaited_replies: dict[Flight, int] = {}
+        self._awaited_replies: dict[PendingBatch, int] = {}
         peers.serve(Kind.CONFLICTS, self._serve)
 
     @property
@@ -60,46 +60,46 @@ class EarlierUpdates:
             batch for batch in self._batches.quorums.in_flight if batch.routes is not None
         )
 
-    def doubt(self, is_doubted: Callable[[Flight], bool]) -> None:
+    def doubt(self, is_doubted: Callable[[PendingBatch], bool]) -> None:
         """Hold back the client replies of the selected batches, until they have been validated."""
         self.add()
-        for flight in self._waiting:
-            if flight.held_runs is None and flight.routes is not None and is_doubted(flight):
-                flight.held_runs = []
+        for pending in self._waiting:
+            if pending.held_runs is None and pending.routes is not None and is_doubted(pending):
+                pending.held_runs = []
 
     def look(self) -> None:
         """Stop waiting for batches whose quorums are decided, and validate those that are held back."""
-        for flight in [batch for batch in self._waiting if not batch.tally.waiting]:
-            del self._waiting[flight]
-            routes, flight.routes = flight.routes, None
-            if flight.held_runs is not None and routes is not None:
-                self._check(flight, routes)
+        for pending in [batch for batch in self._waiting if not batch.tally.waiting]:
+            del self._waiting[pending]
+            routes, pending.routes = pending.routes, None
+            if pending.held_runs is not None and routes is not None:
+                self._check(pending, routes)
 
-    def _check(self, flight: Flight, routes: Routes) -> None:
+    def _check(self, pending: PendingBatch, routes: Routes) -> None:
         """Ask the other primaries whether they have used the keys of a batch's updates."""
         # The count starts at 1, so that it cannot reach 0 before all requests are sent.
-        self._awaited_replies[flight] = 1
-        keys = keys_of(flight.batch)
+        self._awaited_replies[pending] = 1
+        keys = keys_of(pending.batch)
         timeout_ms = max((self._batches.deadline_ns() - self._batches.now_ns()) // 1_000_000, 1)
-        for node, index in self._rival_primaries(flight, routes).items():
+        for node, index in self._rival_primaries(pending, routes).items():
             request = ConflictsRequest(keys[index].tobytes(), routes.view.layout.mark)
-            self._awaited_replies[flight] += 1
-            callback = partial(self._on_answer, flight, node, index)
+            self._awaited_replies[pending] += 1
+            callback = partial(self._on_answer, pending, node, index)
             try:
                 self._peers.ask(node, Kind.CONFLICTS, encode(request), timeout_ms, callback)
             except SadikError as error:
                 callback(error)
-        self._count_reply(flight)
+        self._count_reply(pending)
 
-    def _rival_primaries(self, flight: Flight, routes: Routes) -> dict[NodeId, list[int]]:
+    def _rival_primaries(self, pending: PendingBatch, routes: Routes) -> dict[NodeId, list[int]]:
         """Return the other primaries of a batch's updates, each with the indices of its operations.
 
         A node is left out if it has been demoted all the time and no node reaches it, because it has
         coordinated nothing. In the scope of a site, only the nodes of that site can be rival coordinators.
         """
         view, current, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
-        for i in _updates_of(flight.batch):
-            bucket, partition = flight.bucket(i), view.partition_of(flight.batch.digest(i))
+        for i in _updates_of(pending.batch):
+            bucket, partition = pending.bucket(i), view.partition_of(pending.batch.digest(i))
             scope = routes.of(bucket)
             epochs = (current if scope is routes else current.site or current).epochs
             for node in () if bucket.is_strong else view.owners(partition, bucket.properties.n, bucket.name):
@@ -112,23 +112,25 @@ class EarlierUpdates:
                     rivals.setdefault(node, []).append(i)
         return rivals
 
-    def _on_answer(self, flight: Flight, node: NodeId, index: list[int], outcome: bytes | Exception) -> None:
+    def _on_answer(
+        self, pending: PendingBatch, node: NodeId, index: list[int], outcome: bytes | Exception
+    ) -> None:
         text = f"node {node} may have taken the key over meanwhile; may have been applied"
         for i in index:
-            if not isinstance(outcome, bytes) or flight.batch.digest(i)[:8] in outcome:
-                refusals.end(flight.batch, i, Unavailable(text, maybe_applied=True))
-        if self._count_reply(flight):
+            if not isinstance(outcome, bytes) or pending.batch.digest(i)[:8] in outcome:
+                refusals.end(pending.batch, i, Unavailable(text, maybe_applied=True))
+        if self._count_reply(pending):
             self._on_checked()
 
-    def _count_reply(self, flight: Flight) -> bool:
+    def _count_reply(self, pending: PendingBatch) -> bool:
         """Count one reply to CONFLICTS. After the last one, release the client replies and return True."""
-        self._awaited_replies[flight] -= 1
-        if self._awaited_replies[flight]:
+        self._awaited_replies[pending] -= 1
+        if self._awaited_replies[pending]:
             return False
-        del self._awaited_replies[flight]
-        runs, flight.held_runs = flight.held_runs, None
+        del self._awaited_replies[pending]
+        runs, pending.held_runs = pending.held_runs, None
         if runs:
-            self._batches.quorums.deliver(flight, runs)
+            self._batches.quorums.deliver(pending, runs)
         return True
 
     def _serve(self, node: NodeId, payload: bytes) -> bytes:

@@ -28,7 +28,7 @@ from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.routing import Routes, RoutingInputs, RoutingMode
 from sadik.node.coordinator.waking import PROBE, TICK_NS, Waking
 from sadik.node.data.fence import FencedBackdating
@@ -463,10 +463,10 @@ class Takeover:
             self._earlier.look()
         epoch, present = scope.agreement.terms.epochs.get(self._me, 0), self._batches.routes
 
-        def is_doubted(flight: Flight) -> bool:
-            if (routes := flight.routes) is None or routes is present:
+        def is_doubted(pending: PendingBatch) -> bool:
+            if (routes := pending.routes) is None or routes is present:
                 return False
-            used = [routes.of(span.bucket) for span in flight.batch.spans] if routes.site else [routes]
+            used = [routes.of(span.bucket) for span in pending.batch.spans] if routes.site else [routes]
             own_epochs = [
                 scope_routes.epochs.get(self._me, 0)
                 for scope_routes in used

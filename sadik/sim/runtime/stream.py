@@ -192,10 +192,10 @@ class SimulatedStream:
     def arrive(self) -> None:
         """Give the protocol all bytes that have arrived from the other end."""
         other = self.other
-        flight = other._in_flight
+        pending = other._in_flight
         if self.is_gone:
             # TCP answers bytes for an unknown connection with a reset.
-            if flight and not other.is_gone:
+            if pending and not other.is_gone:
                 self._send_reset()
             return
         if self._protocol is None or not self._reading or other._path.closed:
@@ -203,8 +203,8 @@ class SimulatedStream:
         now_s = self._loop.now_s
         pieces: list[bytes] = []
         ended = False
-        while flight and flight[0][0] <= now_s:
-            data = flight.popleft()[1]
+        while pending and pending[0][0] <= now_s:
+            data = pending.popleft()[1]
             if data:
                 pieces.append(data)
             else:

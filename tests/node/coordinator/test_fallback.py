@@ -157,13 +157,13 @@ def kept(store: HintStore) -> list[Hint]:
 def test_hint_names_the_key_or_has_the_set_where_that_is_nowhere_else(stands_in: bool) -> None:
     """A primary has the set among its own data; who stands in for one has not."""
     store, lost = HintStore(MemoryEngine(), HandClock(), bytes_max=1 << 20, age_ms=1 << 30), CounterChild()
-    flight = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
-    flight.is_fallback = stands_in
+    pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
+    pending.is_fallback = stands_in
     writes = MissedWrites(store, lost)
-    writes.keep(flight, OWNER, b"")
+    writes.keep(pending, OWNER, b"")
     assert kept(store) == []
-    writes.keep(flight, OWNER, INDEX)
-    wanted = {flight.batch.digest(index): flight.batch.set(index) if stands_in else b"" for index in (0, 2)}
+    writes.keep(pending, OWNER, INDEX)
+    wanted = {pending.batch.digest(index): pending.batch.set(index) if stands_in else b"" for index in (0, 2)}
     assert {hint.digest: hint.set for hint in kept(store)} == wanted
     assert lost.value == 0
 
@@ -172,9 +172,9 @@ def test_hint_names_the_key_or_has_the_set_where_that_is_nowhere_else(stands_in:
 def test_full_store_does_not_fail_the_batch(stands_in: bool, caplog: pytest.LogCaptureFixture) -> None:
     """The client already has its answer. The exchange between replicas finds the missing write later."""
     store, lost = HintStore(MemoryEngine(), HandClock(), bytes_max=1, age_ms=1 << 30), CounterChild()
-    flight = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
-    flight.is_fallback = stands_in
-    MissedWrites(store, lost).keep(flight, OWNER, INDEX)
+    pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
+    pending.is_fallback = stands_in
+    MissedWrites(store, lost).keep(pending, OWNER, INDEX)
     assert lost.value == 2
     assert "hints for n3 are not kept" in caplog.text
 

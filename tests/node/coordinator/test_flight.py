@@ -11,16 +11,16 @@ def payloads(one: bytes) -> list[bytes]:
 
 
 def test_each_read_has_the_set_of_its_moment() -> None:
-    flight = flight_of((GET, b"a"), (SET, b"a"), (GET, b"a"), (SET, b"a"), (GET, b"b"), stored=(b"a",))
-    assert [payloads(flight.after(index)) for index in range(5)] == [[b"before"], [b"1"], [b"1"], [b"3"], []]
+    pending = flight_of((GET, b"a"), (SET, b"a"), (GET, b"a"), (SET, b"a"), (GET, b"b"), stored=(b"a",))
+    assert [payloads(pending.after(index)) for index in range(5)] == [[b"before"], [b"1"], [b"1"], [b"3"], []]
 
 
 def test_replicas_compare_with_the_set_from_before_the_batch() -> None:
-    flight = flight_of((GET, b"a"), (SET, b"a"), (GET, b"a"), (GET, b"b"), stored=(b"a",))
-    assert [payloads(flight.before(index)) for index in (0, 2, 3)] == [[b"before"], [b"before"], []]
+    pending = flight_of((GET, b"a"), (SET, b"a"), (GET, b"a"), (GET, b"b"), stored=(b"a",))
+    assert [payloads(pending.before(index)) for index in (0, 2, 3)] == [[b"before"], [b"before"], []]
 
 
 def test_node_without_the_key_compares_with_nothing() -> None:
-    flight = flight_of((GET, b"a"), stored=(b"a",))
-    flight.stored = None
-    assert flight.after(0) == flight.before(0) == b""
+    pending = flight_of((GET, b"a"), stored=(b"a",))
+    pending.stored = None
+    assert pending.after(0) == pending.before(0) == b""

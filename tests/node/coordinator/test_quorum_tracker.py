@@ -21,28 +21,31 @@ INDEX = array("i", [1, 2]).tobytes()
 
 def test_primary_and_fallback_get_the_sets() -> None:
     """A fallback learns whose they are, and keeps them apart from its own."""
-    flight = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
+    pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
     for what, owner, wanted in ((quorum.WRITE, None, (WRITE, b"")), (quorum.HINT, "n3", (HINT, b"n3"))):
-        payload = encode_share(flight, what, INDEX, owner and NodeId(owner), 0, 7)
+        payload = encode_share(pending, what, INDEX, owner and NodeId(owner), 0, 7)
         batch, stops, (reason,), (sender,) = packets.decode_sets([payload])
         assert (stops, (reason, sender)) == ([2], wanted)
-        assert [batch.digest(index) for index in range(2)] == [flight.batch.digest(1), flight.batch.digest(2)]
+        assert [batch.digest(index) for index in range(2)] == [
+            pending.batch.digest(1),
+            pending.batch.digest(2),
+        ]
 
 
 def test_reader_gets_fingerprints_instead_of_values() -> None:
-    flight = flight_of((GET, b"a"), (GET, b"b"), (GET, b"c"), stored=(b"b",))
-    count, digests, prints, _ = packets.decode_reads([encode_share(flight, quorum.READ, INDEX, None, 0, 7)])
-    assert (count, bytes(digests)) == (2, flight.batch.digest(1) + flight.batch.digest(2))
-    held = versions.fingerprint(flight.batch.digest(1), flight.before(1))
+    pending = flight_of((GET, b"a"), (GET, b"b"), (GET, b"c"), stored=(b"b",))
+    count, digests, prints, _ = packets.decode_reads([encode_share(pending, quorum.READ, INDEX, None, 0, 7)])
+    assert (count, bytes(digests)) == (2, pending.batch.digest(1) + pending.batch.digest(2))
+    held = versions.fingerprint(pending.batch.digest(1), pending.before(1))
     assert bytes(prints) == held.to_bytes(8, "little") + bytes(8)
 
 
 @pytest.mark.parametrize(("left_ns", "timeout_ms"), [(5_000_000, 5), (-1, 1), (1, 1), (1 << 62, 0xFFFFFFFF)])
 def test_forward_has_the_time_that_is_left(left_ns: int, timeout_ms: int) -> None:
     """A little, where there is none: the other side must not take 0 for "for ever"."""
-    flight = flight_of((SET, b"a"), (SET, b"b"), (GET, b"c"))
-    flight.deadline_ns = 10 + left_ns
-    found = packets.decode_operations([encode_share(flight, quorum.FORWARD, INDEX, None, 10, 7)])
+    pending = flight_of((SET, b"a"), (SET, b"b"), (GET, b"c"))
+    pending.deadline_ns = 10 + left_ns
+    found = packets.decode_operations([encode_share(pending, quorum.FORWARD, INDEX, None, 10, 7)])
     assert found[2:] == ([timeout_ms], [7])
     assert (bytes(found[0].kinds[:2]), found[0].payload(0)) == (bytes((SET, GET)), b"1")
 
@@ -54,18 +57,18 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
 
     async def story() -> None:
         async with cluster(1) as one:
-            quorums, flight = one.node("n1").batches.quorums, flight_of((GET, b"a"))
-            quorums._defer_spare_reads(flight, nodes, shares)
-            assert flight.deferred == (FIRST_NS, nodes, [(quorum.READ, 2, -1, 1, INDEX)])
+            quorums, pending = one.node("n1").batches.quorums, flight_of((GET, b"a"))
+            quorums._defer_spare_reads(pending, nodes, shares)
+            assert pending.deferred == (FIRST_NS, nodes, [(quorum.READ, 2, -1, 1, INDEX)])
             for _ in range(50):
                 quorums.near_hedge.observe(nodes[0], 1000)
-            quorums._defer_spare_reads(flight, nodes, shares)
-            assert flight.deferred.due_ns == LEAST_NS
-            quorums._defer_spare_reads(flight, nodes, [*shares, (quorum.READ, 1, -1, 1, b"")])
-            assert flight.deferred.due_ns == FIRST_NS
+            quorums._defer_spare_reads(pending, nodes, shares)
+            assert pending.deferred.due_ns == LEAST_NS
+            quorums._defer_spare_reads(pending, nodes, [*shares, (quorum.READ, 1, -1, 1, b"")])
+            assert pending.deferred.due_ns == FIRST_NS
             # No read of this batch waits, so nobody is asked, now or later.
-            assert not quorums.send_deferred_reads(flight)
-            assert flight.deferred is None
+            assert not quorums.send_deferred_reads(pending)
+            assert pending.deferred is None
 
     run(story())
 

@@ -14,7 +14,7 @@ from sadik.kernels import versions
 from sadik.members.view import View
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.read_repair import find_stale
 from sadik.node.data.batch_store import BatchSpan
 from tests.api.resp_node import command
@@ -40,12 +40,12 @@ def test_a_stand_in_is_not_repaired_for_keys_that_it_is_asked_for_in_anothers_pl
     batch.link()
     bucket = Bucket(b"b", 1, 0, BucketProperties(), True, None)
     batch.spans = [BatchSpan(0, 2, bucket, True)]
-    flight = Flight(batch, [2], lambda batch, runs: None, 0, 0)
-    flight.merged = {0: SET, 1: SET}
-    flight.theirs = {other: {0: b"", 1: b""}}
-    flight.answered = [(other, array("i", (0,)).tobytes())]
+    pending = PendingBatch(batch, [2], lambda batch, runs: None, 0, 0)
+    pending.merged = {0: SET, 1: SET}
+    pending.theirs = {other: {0: b"", 1: b""}}
+    pending.answered = [(other, array("i", (0,)).tobytes())]
     counted: Any = {what: SimpleNamespace(value=0) for what in ("unreadable", "stale", "missing", "own")}
-    own, stale = find_stale(flight, view, counted, 0)
+    own, stale = find_stale(pending, view, counted, 0)
     assert own == []
     assert [name for _, name, _ in stale[other]] == [b"k0"]
     assert counted["missing"].value == 1

@@ -186,11 +186,11 @@ async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again(monkeyp
         ask, counts = node.batches.updates.ask, []
 
         def leave_out_the_last(batch, deadline_ns, options, then):
-            def on_read(flight, news):
+            def on_read(pending, news):
                 counts.append(batch.count)
                 if len(counts) == 1:
                     batch.status[batch.count - 1] = columns.AGAIN
-                then(flight, news)
+                then(pending, news)
 
             return ask(batch, deadline_ns, options, on_read)
 

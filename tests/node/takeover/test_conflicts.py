@@ -31,13 +31,13 @@ class Coordinator:
         view = view_of("abc", mark=5)
         view.partition_of, view.owners = lambda digest: 0, lambda *_: "abc"
         routes = SimpleNamespace(view=view, epochs={"c": epochs[0]}, of=lambda bucket: routes)
-        self.flight = FakeFlight(routes, batch, is_strong=is_strong)
+        self.pending = FakeFlight(routes, batch, is_strong=is_strong)
         batches = SimpleNamespace(
             node="a",
             view=view,
             routes=SimpleNamespace(epochs={"c": epochs[1]}, indirect=indirect),
             quorums=SimpleNamespace(
-                in_flight=[self.flight], deliver=lambda _, runs: self.answered.append(runs)
+                in_flight=[self.pending], deliver=lambda _, runs: self.answered.append(runs)
             ),
             touched=SimpleNamespace(among=lambda node, keys: keys[:8]),
             now_ns=lambda: 100 * MS,
@@ -48,9 +48,9 @@ class Coordinator:
     def reach_quorum_in_doubt(self):
         """Return the keys for which each rival is asked."""
         self.updates.doubt(lambda routes: True)
-        self.flight.held_runs.append(0)
+        self.pending.held_runs.append(0)
         self.updates.doubt(lambda routes: True)
-        self.flight.tally.waiting = 0
+        self.pending.tally.waiting = 0
         self.updates.look()
         return {call.node: decoded(call.payload, ConflictsRequest).keys for call in self.peers.calls}
 
@@ -71,7 +71,7 @@ def test_a_conflict_or_a_missing_answer_makes_the_outcome_unknown(answer, unknow
     assert not (node.updates.is_empty)
     node.peers.answer("c")
     assert [i for i, error in node.errors.items() if error.maybe_applied] == unknown
-    assert (node.answered, node.checks, node.flight.held_runs) == ([[0]], [True], None)
+    assert (node.answered, node.checks, node.pending.held_runs) == ([[0]], [True], None)
     assert node.updates.is_empty
 
 
@@ -116,7 +116,7 @@ def test_an_update_without_doubt_is_awaited_once_and_not_checked():
     node.updates.doubt(lambda routes: False)
     node.updates.look()
     assert not node.updates.is_empty
-    node.flight.tally.waiting = 0
+    node.pending.tally.waiting = 0
     node.updates.look()
     node.updates.add()
     assert node.updates.is_empty

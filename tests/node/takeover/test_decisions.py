@@ -385,7 +385,7 @@ async def test_replies_that_precede_the_news_of_a_demotion_count():
     update = node.begin_update()
     node.peers.deliver = lambda: (setattr(update.tally, "waiting", 0), node.begin_update())
     node.hear("b", {"a": 3})
-    assert [flight.held_runs for flight in node.in_flight] == [None, None]
+    assert [pending.held_runs for pending in node.in_flight] == [None, None]
 
 
 @in_virtual_time
