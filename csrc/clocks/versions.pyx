@@ -471,7 +471,7 @@ cpdef uint64_t fingerprint(digest, data) except? 0:
 
 
 def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, bytes sets not None, bytes key not None,
-                    uint64_t bottom):
+                    uint64_t cleared_at):
     cdef bytes packed_digests = bytes(digests), name_sizes = bytes(name_lengths)
     cdef bytes set_sizes = bytes(set_lengths)
     cdef Py_ssize_t i, name_at = 0, set_at = 0, count = len(packed_digests) // 16
@@ -491,7 +491,7 @@ def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, by
                 and memcmp(PyBytes_AS_STRING(names) + name_at, PyBytes_AS_STRING(key), len(key)) == 0:
             if open_checked(<const uint8_t*>PyBytes_AS_STRING(sets) + set_at, set_bytes, &source) != FAULT_NONE:
                 raise CorruptRecord(f"number {i} is not a version set")
-            if greatest_timestamp(source.entries, source.entry_count) <= bottom:
+            if greatest_timestamp(source.entries, source.entry_count) <= cleared_at:
                 digest = <const uint8_t*>PyBytes_AS_STRING(packed_digests) + 16 * i
                 store64(<uint8_t*>PyByteArray_AS_STRING(prints) + 8 * len(found), fingerprint_of(digest, &source))
                 found.append(PyBytes_FromStringAndSize(<const char*>digest, 16))

@@ -49,7 +49,7 @@ cdef inline bint look_at(const Set* source, uint64_t low, uint64_t floor, int64_
             out.print = mix(step(out.print ^ actor_of(head)))
             out.print = mix(step(out.print ^ timestamp_of(head)))
             since = since_of(head, source.bodies + offset) if is_total(head) else 0
-            if since > out.view.bottom:
+            if since > out.view.cleared_at:
                 out.oldest = since if out.newest == 0 else min(out.oldest, since)
                 out.newest = max(out.newest, since)
         offset += body_bytes(head)

@@ -1,8 +1,8 @@
 # Inline functions that read and increment version sets with typed values: the totals of counters, and the
 # heads of collections.
 #
-# sadik/kernels/reference/typed.py states the rules and defines the terms. A first pass finds `bottom`, the
-# timestamp up to which all values are hidden. A second pass reads the values above it. A variable named
+# sadik/kernels/reference/typed.py states the rules and defines the terms. A first pass finds `cleared_at`,
+# the timestamp up to which all values are hidden. A second pass reads the values above it. A variable named
 # `head` is the fixed-width header of any value (version_set.pxd), whereas `is_head` tests for a value of the
 # kind HEAD.
 
@@ -43,7 +43,7 @@ cdef enum:
 cdef struct View:
     int kind                # of the elements; 0: no collection
     int64_t expires
-    uint64_t bottom         # values that began at or below this timestamp are hidden
+    uint64_t cleared_at         # values that began at or below this timestamp are hidden
     const uint8_t* value    # head of the string that is shown, or NULL
     Py_ssize_t body_start
     uint64_t written        # of an element: the timestamp at which that value was first written
@@ -64,8 +64,8 @@ cdef inline uint64_t since_of(const uint8_t* head, const uint8_t* body) noexcept
     return load64(body + metadata_bytes(head))
 
 
-cdef inline int kind_above(const Set* source, uint64_t bottom) noexcept nogil:
-    """The kind of the newest collection above `bottom`, or 0.
+cdef inline int kind_above(const Set* source, uint64_t cleared_at) noexcept nogil:
+    """The kind of the newest collection above `cleared_at`, or 0.
 
     The greater kind wins a tie. An unknown kind is no collection.
     """
@@ -77,7 +77,7 @@ cdef inline int kind_above(const Set* source, uint64_t bottom) noexcept nogil:
     for i in range(source.value_count):
         if is_head(head):
             body = source.bodies + offset + metadata_bytes(head)
-            if 0 < body[16] <= KIND_LAST and load64(body + 8) > bottom and (
+            if 0 < body[16] <= KIND_LAST and load64(body + 8) > cleared_at and (
                 load64(body + 8) > created or (load64(body + 8) == created and body[16] > kind)
             ):
                 created = load64(body + 8)
@@ -88,16 +88,16 @@ cdef inline int kind_above(const Set* source, uint64_t bottom) noexcept nogil:
 
 
 cdef inline bint sets_expiry(
-    const uint8_t* head, const uint8_t* body, int kind, uint64_t bottom
+    const uint8_t* head, const uint8_t* body, int kind, uint64_t cleared_at
 ) noexcept nogil:
     """Whether a head sets the expiry of a key of this kind.
 
     A head that only creates a collection does not, because other replicas may know an expiry.
     """
     cdef uint64_t created = load64(body + 8)
-    if body[16] != kind or timestamp_of(head) <= bottom:
+    if body[16] != kind or timestamp_of(head) <= cleared_at:
         return False
-    return kind == 0 or (created > bottom and (created != timestamp_of(head) or expires_of(head) >= 0))
+    return kind == 0 or (created > cleared_at and (created != timestamp_of(head) or expires_of(head) >= 0))
 
 
 cdef inline uint64_t end_of(const uint8_t* head) noexcept nogil:
@@ -124,7 +124,9 @@ cdef inline bint is_renewed(const Set* source, const uint8_t* dead) noexcept nog
     return False
 
 
-cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expired, int kind, uint64_t bottom) noexcept nogil:
+cdef inline uint64_t end_before_creation(
+    const Set* source, const uint8_t* expired, int kind, uint64_t cleared_at
+) noexcept nogil:
     """A value's expiry as a timestamp if the key was created again after it, and not renewed; else 0.
 
     A newer head renews the key if it sets an expiry, and its creation timestamp is not after this expiry.
@@ -139,14 +141,16 @@ cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expir
         if is_head(head) and payload[16] == kind and timestamp_of(head) > timestamp_of(expired):
             if load64(payload + 8) > end:
                 result = end
-            elif sets_expiry(head, payload, kind, bottom):
+            elif sets_expiry(head, payload, kind, cleared_at):
                 return 0
         body += body_bytes(head)
         head += HEAD_BYTES
     return result
 
 
-cdef inline uint64_t earlier_end(const Set* source, const uint8_t* value, int kind, uint64_t bottom, int64_t now_ms) noexcept nogil:
+cdef inline uint64_t earlier_end(
+    const Set* source, const uint8_t* value, int kind, uint64_t cleared_at, int64_t now_ms
+) noexcept nogil:
     """Return the latest expiry that passed before the key was created again, among the heads and `value` (or NULL)."""
     cdef Py_ssize_t i
     cdef uint64_t result = 0
@@ -154,9 +158,11 @@ cdef inline uint64_t earlier_end(const Set* source, const uint8_t* value, int ki
     cdef const uint8_t* body = source.bodies
     for i in range(source.value_count):
         if 0 <= expires_of(head) <= now_ms and (
-            head == value or (is_head(head) and sets_expiry(head, body + metadata_bytes(head), kind, bottom))
+            head == value or (
+                is_head(head) and sets_expiry(head, body + metadata_bytes(head), kind, cleared_at)
+            )
         ):
-            result = max(result, end_before_creation(source, head, kind, bottom))
+            result = max(result, end_before_creation(source, head, kind, cleared_at))
         body += body_bytes(head)
         head += HEAD_BYTES
     return result
@@ -185,7 +191,7 @@ cdef inline bint has_times(const Set* source) noexcept nogil:
 
 
 cdef inline bint take_expiry(const uint8_t* head, const uint8_t* body, uint64_t began, int64_t now_ms, View* out) noexcept nogil:
-    """Give a field the expiry of a value. If it has passed, raise `bottom` instead, and return False."""
+    """Give a field the expiry of a value. If it has passed, raise `cleared_at` instead, and return False."""
     cdef bint is_dead = flags_of(head) & FLAG_TOMBSTONE
     cdef uint64_t end = load64(body + FIELD_METADATA) if is_dead else <uint64_t>expires_of(head)
     end = min(end, UINT64_MAX >> TIMESTAMP_SHIFT) << TIMESTAMP_SHIFT
@@ -194,28 +200,28 @@ cdef inline bint take_expiry(const uint8_t* head, const uint8_t* body, uint64_t 
         # that it has seen.
         end = max(end, timestamp_of(head))
     if is_dead or (expires_of(head) >= 0 and (expires_of(head) <= now_ms or began > end)):
-        out.bottom = max(out.bottom, end)
+        out.cleared_at = max(out.cleared_at, end)
         return False
     out.expires = expires_of(head)
     return True
 
 
 cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, View* out) noexcept nogil:
-    """Find the value, the expiry and `bottom` of an element whose set has an expiry or a head."""
+    """Find the value, the expiry and `cleared_at` of an element whose set has an expiry or a head."""
     cdef Py_ssize_t i
     cdef uint64_t deleted = 0, began = 0, written
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body = source.bodies
     cdef const uint8_t* counter_head = NULL
     cdef const uint8_t* bare_body = NULL
-    out.bottom, out.value = floor, NULL
+    out.cleared_at, out.value = floor, NULL
     for i in range(source.value_count):
         if is_total(head):
             began = max(began, since_of(head, body))
         elif is_field_head(head):
-            out.bottom = max(out.bottom, load64(body))
+            out.cleared_at = max(out.cleared_at, load64(body))
         else:
-            out.bottom = max(out.bottom, timestamp_of(head))
+            out.cleared_at = max(out.cleared_at, timestamp_of(head))
             if flags_of(head) & FLAG_TOMBSTONE:
                 deleted = max(deleted, timestamp_of(head))
         body += body_bytes(head)
@@ -241,7 +247,7 @@ cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, V
         head += HEAD_BYTES
     if out.value != NULL and not take_expiry(out.value, source.bodies + out.body_start, began, now_ms, out):
         out.value = NULL
-    if out.value == NULL and counter_head != NULL and load64(bare_body + 8) > out.bottom:
+    if out.value == NULL and counter_head != NULL and load64(bare_body + 8) > out.cleared_at:
         take_expiry(counter_head, bare_body, began, now_ms, out)
 
 
@@ -283,7 +289,7 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
     if element and has_times(source):
         view_field(source, floor, now_ms, out)
     elif element:
-        out.bottom = reset
+        out.cleared_at = reset
     else:
         if out.value != NULL and timestamp_of(out.value) < reset:
             out.value = NULL
@@ -309,21 +315,23 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
             reset = max(reset, earlier_end(source, expiring, out.kind, reset, now_ms))
             if out.value != NULL and timestamp_of(out.value) < reset:
                 out.value = NULL
-        out.bottom = reset
+        out.cleared_at = reset
         if 0 <= out.expires <= now_ms:
             # A fast clock may have given the key timestamps after its expiry. The head's timestamp is above
             # all that it has seen.
-            out.bottom = max(reset, expiry_set_at, <uint64_t>out.expires << TIMESTAMP_SHIFT)
+            out.cleared_at = max(reset, expiry_set_at, <uint64_t>out.expires << TIMESTAMP_SHIFT)
             out.expires = -1
             out.value = NULL
-            out.kind = kind_above(source, out.bottom)
+            out.kind = kind_above(source, out.cleared_at)
     head = source.heads
     offset = 0
     for i in range(source.value_count):
         body = source.bodies + offset
         if is_total(head):
             # The folded total already includes all series that ended before it.
-            if since_of(head, body) > out.bottom and (timestamp_of(head) > folded or actor_of(head) == FOLD):
+            if since_of(head, body) > out.cleared_at and (
+                timestamp_of(head) > folded or actor_of(head) == FOLD
+            ):
                 memcpy(&part, body + metadata_bytes(head) + 8, 16)
                 out.total += part
                 out.counts = True
@@ -340,7 +348,7 @@ cdef inline uint64_t series_name(uint64_t actor, uint64_t since) noexcept nogil:
 
 @cython.overflowcheck(False)
 cdef inline Py_ssize_t own_series(
-    const Set* source, uint64_t bottom, uint64_t actor, uint64_t timestamp, Py_ssize_t* body_start
+    const Set* source, uint64_t cleared_at, uint64_t actor, uint64_t timestamp, Py_ssize_t* body_start
 ) noexcept nogil:
     """The index of the value with the series that this actor may extend, or -1."""
     cdef Py_ssize_t i, offset = 0
@@ -349,7 +357,7 @@ cdef inline Py_ssize_t own_series(
     for i in range(source.value_count):
         if is_total(head):
             since = since_of(head, source.bodies + offset)
-            if since > bottom and actor_of(head) == series_name(
+            if since > cleared_at and actor_of(head) == series_name(
                 actor, since
             ) and timestamp - timestamp_of(head) < QUIET_TIMESTAMPS:
                 body_start[0] = offset + metadata_bytes(head)
@@ -366,7 +374,8 @@ cdef inline Py_ssize_t increment_bytes_max(Py_ssize_t length) noexcept nogil:
 
 @cython.overflowcheck(False)
 cdef inline Py_ssize_t put_increment(
-    uint8_t* out, const Set* source, uint64_t bottom, uint64_t actor, uint64_t* dot, int128 delta, uint64_t earliest,
+    uint8_t* out, const Set* source, uint64_t cleared_at, uint64_t actor, uint64_t* dot, int128 delta,
+    uint64_t earliest,
     uint64_t dot_earliest,
 ) noexcept nogil:
     """Write a copy of `source` after an increment, without its hidden totals; returns the length.
@@ -377,14 +386,14 @@ cdef inline Py_ssize_t put_increment(
     """
     cdef Py_ssize_t i, at = 0, own, offset = 0, entry_count, kept = 0
     cdef uint64_t timestamp = dot[0], since = dot[0], name
-    cdef uint64_t known = max(greatest_timestamp(source.entries, source.entry_count), bottom)
+    cdef uint64_t known = max(greatest_timestamp(source.entries, source.entry_count), cleared_at)
     cdef const uint8_t* head
     cdef const uint8_t* body
     cdef uint8_t* out_head
     cdef uint8_t* out_body
     cdef int128 total
     cdef bint pending = True
-    own = own_series(source, bottom, actor, timestamp, &at)
+    own = own_series(source, cleared_at, actor, timestamp, &at)
     if own >= 0:
         since = load64(source.bodies + at)
         memcpy(&total, source.bodies + at + 8, 16)
@@ -397,7 +406,7 @@ cdef inline Py_ssize_t put_increment(
     name = series_name(actor, since)
     head = source.heads
     for i in range(source.value_count):
-        kept += i != own and not (is_total(head) and since_of(head, source.bodies + offset) <= bottom)
+        kept += i != own and not (is_total(head) and since_of(head, source.bodies + offset) <= cleared_at)
         offset += body_bytes(head)
         head += HEAD_BYTES
     kept += 1
@@ -417,7 +426,7 @@ cdef inline Py_ssize_t put_increment(
             out_body += TOTAL_BYTES
         if i == source.value_count:
             break
-        if i != own and not (is_total(head) and since_of(head, body) <= bottom):
+        if i != own and not (is_total(head) and since_of(head, body) <= cleared_at):
             memcpy(out_head, head, HEAD_BYTES)
             memcpy(out_body, body, body_bytes(head))
             out_head += HEAD_BYTES

@@ -23,7 +23,7 @@ from sadik.errors import CorruptRecord, InvalidRequest
 EXPIRED, TOTAL, HEAD, FOLD = KIND_EXPIRED, KIND_TOTAL, KIND_HEAD, FOLD_ACTOR
 
 Value = namedtuple("Value", "actor stamp flags kind expires_at_ms metadata payload", module=__name__)
-View = namedtuple("View", "kind expires_at_ms bottom value total", module=__name__)
+View = namedtuple("View", "kind expires_at_ms cleared_at value total", module=__name__)
 cdef object VALUE = Value, VIEW = View
 
 
@@ -55,7 +55,7 @@ def look(data, uint64_t floor, int64_t now_ms, bint element=False):
         named = new_named(VIEW, 5)
         put_field(named, 0, found.kind)
         put_field(named, 1, found.expires)
-        put_field(named, 2, found.bottom)
+        put_field(named, 2, found.cleared_at)
         put_field(named, 3, None if found.value == NULL else make_value(VALUE, found.value, source.bodies + found.body_start))
         put_field(named, 4, number_of(found.total) if found.counts else None)
         return named
@@ -76,7 +76,7 @@ cpdef (int, int64_t, uint64_t, Py_ssize_t, Py_ssize_t, Py_ssize_t, bint) glance(
     if found.value != NULL:
         start = source.bodies - source.base + found.body_start
         middle, stop = start + metadata_bytes(found.value), start + body_bytes(found.value)
-    return found.kind, found.expires, found.bottom, start, middle, stop, found.counts
+    return found.kind, found.expires, found.cleared_at, start, middle, stop, found.counts
 
 
 cpdef bytes head_payload(uint64_t floor, uint64_t created, unsigned char kind):
@@ -113,7 +113,7 @@ cpdef bint may_lapse(bytes data) except -1:
 
 
 cpdef bytes increment(
-    data, uint64_t bottom, uint64_t actor, uint64_t timestamp, delta, uint64_t earliest=0,
+    data, uint64_t cleared_at, uint64_t actor, uint64_t timestamp, delta, uint64_t earliest=0,
     uint64_t dot_earliest=0
 ):
     cdef Py_buffer view
@@ -129,11 +129,11 @@ cpdef bytes increment(
     acquire(data, &view, 0, "data")
     try:
         open_set(&view, &source)
-        if timestamp <= greatest_timestamp(source.entries, source.entry_count) or timestamp <= bottom:
+        if timestamp <= greatest_timestamp(source.entries, source.entry_count) or timestamp <= cleared_at:
             raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
         result = PyBytes_FromStringAndSize(NULL, increment_bytes_max(view.len))
         length = put_increment(
-            <uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, &timestamp, units, earliest,
+            <uint8_t*>PyBytes_AS_STRING(result), &source, cleared_at, actor, &timestamp, units, earliest,
             dot_earliest
         )
         return PyBytes_AS_STRING(result)[:length]

@@ -348,11 +348,11 @@ cdef inline bint hides_more(const Set* new_set, const View* before, const View* 
     cdef Py_ssize_t i, offset = 0
     cdef const uint8_t* head = new_set.heads
     for i in range(new_set.value_count):
-        if is_total(head) and since_of(head, new_set.bodies + offset) <= after.bottom:
+        if is_total(head) and since_of(head, new_set.bodies + offset) <= after.cleared_at:
             return True
         offset += body_bytes(head)
         head += HEAD_BYTES
-    return before.kind != 0 and after.bottom > before.bottom
+    return before.kind != 0 and after.cleared_at > before.cleared_at
 
 
 cdef inline int64_t due_of(
@@ -363,7 +363,7 @@ cdef inline int64_t due_of(
     if not space >> 31 and (has_types(base) or has_types(new_set)):
         view_set(base, 0, 0, False, &before)
         view_set(new_set, 0, 0, False, &after)
-        if not before.kind and after.kind and after.bottom < before.bottom:
+        if not before.kind and after.kind and after.cleared_at < before.cleared_at:
             # A collection has reappeared whose elements a tombstone had hidden.
             return 0
         if hides_more(new_set, &before, &after):

@@ -267,7 +267,7 @@ cdef inline uint64_t backdated(const Work* work, const Set* source, const View* 
     cdef Py_ssize_t at
     for at in range(source.value_count):
         if kind_of(source.heads + at * HEAD_BYTES):
-            floor = view.bottom
+            floor = view.cleared_at
     return max(
         max(greatest_timestamp(source.entries, source.entry_count), floor) + 1, work.timestamp_earliest
     )
@@ -277,7 +277,7 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
     """Replace all siblings with one value: a string, the head of a collection, or a tombstone."""
     cdef bint deletes = work.kinds[i] == DELETE_KIND, makes = work.kinds[i] == MAKE_KIND
     cdef bint keeps = work.kinds[i] == APPEND_KIND and view.value != NULL
-    cdef uint64_t timestamp, actor = work.actor, cleared_at = view.bottom
+    cdef uint64_t timestamp, actor = work.actor, cleared_at = view.cleared_at
     cdef Py_ssize_t entry_count, cursor = 0
     # An APPEND keeps the metadata, the payload and the expiry of the old value.
     cdef Py_ssize_t metadata = metadata_bytes(view.value) if keeps else 0
@@ -360,17 +360,17 @@ cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* 
     # A SCORE is not backdated, because no blind write competes with it.
     cdef bint is_backdated = work.kinds[i] == ADD_KIND
     cdef uint64_t timestamp = timestamp_for(
-        work, i, max(greatest_timestamp(source.entries, source.entry_count), view.bottom)
+        work, i, max(greatest_timestamp(source.entries, source.entry_count), view.cleared_at)
     )
     if timestamp == 0:
         return CLOCK_STATUS
-    if own_series(source, view.bottom, work.actor, timestamp, &at) >= 0:
+    if own_series(source, view.cleared_at, work.actor, timestamp, &at) >= 0:
         growth = 0
     if source.length + growth > work.slots[i].bytes_max:
         # An earlier write was refused, so the set is longer than was estimated.
         return AGAIN_STATUS
     work.set_offsets[i + 1] += put_increment(
-        work.sets + work.set_offsets[i], source, view.bottom, work.actor, &timestamp, units,
+        work.sets + work.set_offsets[i], source, view.cleared_at, work.actor, &timestamp, units,
         work.series_earliest if is_backdated else 0, work.timestamp_earliest if is_backdated else 0,
     )
     work.timestamp_last = max(work.timestamp_last, timestamp)
@@ -478,7 +478,7 @@ cdef inline bint is_timestamped_after(
 ) noexcept nogil:
     """Whether the timestamp of write i would lie after an expiry, so that the write would survive it."""
     return expires >= 0 and <uint64_t>expires <= timestamp_for(
-        work, i, max(greatest_timestamp(source.entries, source.entry_count), view.bottom)
+        work, i, max(greatest_timestamp(source.entries, source.entry_count), view.cleared_at)
     ) >> TIMESTAMP_SHIFT
 
 
@@ -504,14 +504,14 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
         ):
             return AGAIN_STATUS
         if work.key_status == NOTHING_STATUS:
-            view.value, view.counts, view.bottom = NULL, False, work.floors[i]
+            view.value, view.counts, view.cleared_at = NULL, False, work.floors[i]
             # The command's handler creates the collection.
             return AGAIN_STATUS if work.kinds[i] in (SET_KIND, ADD_KIND, SCORE_KIND) else OK_STATUS
         if work.kinds[i] == DELETE_KIND and work.key.expires != -1:
             # A collection loses its expiry with its last element. Only the handler can tell whether this is the last
             # one.
             return AGAIN_STATUS
-        view_set(source, max(work.floors[i], work.key.bottom), work.now_ms, True, view)
+        view_set(source, max(work.floors[i], work.key.cleared_at), work.now_ms, True, view)
         if work.kinds[i] in (SET_KIND, ADD_KIND, SCORE_KIND) and is_timestamped_after(
             work, i, source, view, work.key.expires
         ):
@@ -526,7 +526,7 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
         if work.kinds[i] == ADD_KIND and (view.expires >= 0 or has_types(source)) and meets_expiry(work, i, source, view):
             return AGAIN_STATUS
         return AGAIN_STATUS if view.kind and work.kinds[i] not in (KEY_KIND, MAKE_KIND) else OK_STATUS
-    view.kind, view.counts, view.bottom, view.expires = 0, False, work.floors[i], -1
+    view.kind, view.counts, view.cleared_at, view.expires = 0, False, work.floors[i], -1
     view.value = newest_head(source, work.floors[i], &view.body_start)
     if view.value != NULL:
         view.expires = expires_of(view.value)

@@ -78,7 +78,7 @@ class BackedUpKey(NamedTuple):
             record for record in self.read(*range_of(self.item[0]), ELEMENTS) if record[1].startswith(prefix)
         )
         for _, name, stored in self._by_name(records) if view.kind >= typed.LIST else records:
-            element_view = typed.look(stored, view.bottom, now_ms, True)
+            element_view = typed.look(stored, view.cleared_at, now_ms, True)
             if (value := amounts.shown(element_view, view.kind)) is not None:
                 yield Element(name[len(prefix) :], value, element_view.expires_at_ms)
 

@@ -177,7 +177,7 @@ def pieces_in(read: Reader, after: bytes, last: bytes) -> Iterator[tuple[Piece, 
         size = _size([key])
         view = typed.look(stored, 0, 0)
         for item in read(*range_of(digest), ELEMENTS) if view.kind else ():
-            element_view = typed.look(item[2], view.bottom, 0, True)
+            element_view = typed.look(item[2], view.cleared_at, 0, True)
             is_gone = element_view.value is None and element_view.total is None
             if is_gone or not item[1].startswith(name + bytes((view.kind,))):
                 continue

@@ -317,7 +317,7 @@ _BY_NAMES: Final = {
     "ltrim": EventRule(_ltrim, asks_existence=True),
     "blmpop bzmpop lmpop zmpop sadik.pop": EventRule(_popped),
     "blmove brpoplpush lmove rpoplpush": EventRule(_lmove),
-    "xadd": EventRule(_xadd, lambda effect: effect.record().view.bottom),
+    "xadd": EventRule(_xadd, lambda effect: effect.record().view.cleared_at),
     "xackdel xdelex": EventRule(lambda effect: [(effect.keys[0], "xdel")] * _has_lost_entries(effect)),
     "xsetid": _always("xsetid"),
     "xgroup|create": _always("xgroup-create"),

@@ -127,4 +127,4 @@ def test_hints_bring_nothing_back_that_a_flush_has_hidden() -> None:
 def test_a_field_with_a_new_expiry_reads_the_same_without_its_floor(field, floor):
     stored = with_expiry(field, typed.look(field, 0, 0, True), 2, 200, 9000, 0)
     before, after = typed.look(stored, floor, 0, True), typed.look(above(stored, floor), 0, 0, True)
-    assert after._replace(bottom=0) == before._replace(bottom=0)
+    assert after._replace(cleared_at=0) == before._replace(cleared_at=0)

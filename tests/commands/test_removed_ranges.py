@@ -98,8 +98,8 @@ def test_stamp_that_ends_members_is_older_than_writes_under_way() -> None:
             await one.pass_s(2)
             await client.call(*add_words(9, 9))
             assert await client.call(b"ZREMRANGEBYSCORE", b"z", b"-inf", b"+inf") == b":18\r\n"
-            bottom = typed.look(one.holds("n1", b"z"), 0, clock.wall_ms()).bottom
-            assert 0 < bottom <= stamp_at(first_ms + 1)
+            cleared_at = typed.look(one.holds("n1", b"z"), 0, clock.wall_ms()).cleared_at
+            assert 0 < cleared_at <= stamp_at(first_ms + 1)
             await one.settle()
             for name in one.names:
                 assert await one.connect(name).call(b"EXISTS", b"z") == b":0\r\n"

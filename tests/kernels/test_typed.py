@@ -36,12 +36,14 @@ def test_twins_read_alike(data: bytes, floor: int, element: bool) -> None:
     st.integers(-(2**80), 2**80),
     st.tuples(*[st.just(0) | st.integers(-3, 6).map(timestamp)] * 2),
 )
-def test_twins_count_alike(data: bytes, bottom: int, actor: int, delta: int, limits: tuple[int, int]) -> None:
-    arguments = data, bottom, actor, timestamp(4), delta, *limits
+def test_twins_count_alike(
+    data: bytes, cleared_at: int, actor: int, delta: int, limits: tuple[int, int]
+) -> None:
+    arguments = data, cleared_at, actor, timestamp(4), delta, *limits
     counted = native.increment(*arguments)
     assert counted == reference.increment(*arguments)
-    again = native.increment(counted, bottom, actor, timestamp(5), delta)
-    assert again == reference.increment(counted, bottom, actor, timestamp(5), delta)
+    again = native.increment(counted, cleared_at, actor, timestamp(5), delta)
+    assert again == reference.increment(counted, cleared_at, actor, timestamp(5), delta)
     # The node's own series goes on.
     assert len(versions.decode(again)[1]) == len(versions.decode(counted)[1])
 
@@ -72,7 +74,7 @@ def test_a_write_ends_the_increments_that_began_before_it() -> None:
     view = native.look(merged, 0, NOW)
     assert (view.value.payload, view.total) == (b"10", None)
     # The next increment begins a new series: it counts, and the old one does not come back.
-    counted = native.increment(merged, view.bottom, 1, timestamp(3), 2)
+    counted = native.increment(merged, view.cleared_at, 1, timestamp(3), 2)
     view = native.look(versions.merge(counted, merged), 0, NOW)
     assert (view.value.payload, view.total) == (b"10", 2)
 
@@ -114,9 +116,9 @@ def test_bad_input_is_refused(twin: Any) -> None:
     with pytest.raises(CorruptRecord):
         twin.look(b"garbage", 0, NOW)
     counted = twin.increment(b"", 0, 1, timestamp(1), 7)
-    for bottom, at in ((0, timestamp(1)), (timestamp(2), timestamp(2))):
+    for cleared_at, at in ((0, timestamp(1)), (timestamp(2), timestamp(2))):
         with pytest.raises(InvalidRequest, match="greater than every stamp"):
-            twin.increment(counted, bottom, 1, at, 1)
+            twin.increment(counted, cleared_at, 1, at, 1)
     with pytest.raises(OverflowError):
         twin.increment(counted, 0, 1, timestamp(2), 2**127)
 

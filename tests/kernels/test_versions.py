@@ -237,16 +237,16 @@ def test_fingerprints_are_those_of_each(rows: list[tuple[bytes, bytes]]) -> None
 
 
 @given(st.lists(st.tuples(st.sampled_from((b"k", b"key", b"key1", b"kex1")), sets), max_size=6), stamps)
-def test_hidden_elements_are_the_old_ones_of_one_key(rows, bottom):
+def test_hidden_elements_are_the_old_ones_of_one_key(rows, cleared_at):
     digests = [bytes([number]) * 16 for number in range(len(rows))]
     lengths = [struct.pack(f"<{len(rows)}I", *(len(row[at]) for row in rows)) for at in (0, 1)]
     names, data = (b"".join(row[at] for row in rows) for at in (0, 1))
     hidden = {
         digest: native.fingerprint(digest, stored)
         for digest, (name, stored) in zip(digests, rows, strict=True)
-        if name == b"key1" and stored and native.stamp_max(stored) <= bottom
+        if name == b"key1" and stored and native.stamp_max(stored) <= cleared_at
     }
-    found = same("hidden_elements", b"".join(digests), *lengths, names, data, b"key", bottom)
+    found = same("hidden_elements", b"".join(digests), *lengths, names, data, b"key", cleared_at)
     assert found == (list(hidden), struct.pack(f"<{len(hidden)}Q", *hidden.values()))
 
 

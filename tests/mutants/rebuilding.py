@@ -39,7 +39,7 @@ def an_element_outlives_the_delete_of_its_key() -> Iterator[None]:
 
     def bottomless(handler: Handler, call: Call) -> Any:
         if call.record.readable and call.record.kind == call.elements[0].element_kind:
-            call.record.bottom = call.record.floor
+            call.record.cleared_at = call.record.floor
         try:
             return handler(call)
         finally:

@@ -36,22 +36,22 @@ class Key:
     elements: dict = field(default_factory=dict)  # Element: {actor: seen}, {(actor, stamp): is an add}.
     heard: frozenset = frozenset()
 
-    def bottom(self, now):
+    def cleared_at(self, now):
         """What began at or below it is gone."""
         called, at = self.expiry
         return max(self.floor, max(at, called) if called >= self.floor and 0 < at <= now else 0)
 
     def count(self, now):
-        bottom = self.bottom(now)
-        series = [all_ for (_, first), (_, all_) in self.series.items() if first > bottom]
-        return sorted(sum(series, self.fold[1] if self.fold[0] > bottom else ()))
+        cleared_at = self.cleared_at(now)
+        series = [all_ for (_, first), (_, all_) in self.series.items() if first > cleared_at]
+        return sorted(sum(series, self.fold[1] if self.fold[0] > cleared_at else ()))
 
     def members(self, now):
-        bottom = self.bottom(now)
+        cleared_at = self.cleared_at(now)
         return {
             name
             for name, (_, dots) in self.elements.items()
-            if any(is_add and timestamp > bottom for (_, timestamp), is_add in dots.items())
+            if any(is_add and timestamp > cleared_at for (_, timestamp), is_add in dots.items())
         }
 
     def began(self):
@@ -182,7 +182,7 @@ class Cluster:
                 self.events[number] = event
             event.stamp = first = self.stamp(node)
             key = self.keys[node]
-            live, event.known = key.bottom(first), key.heard
+            live, event.known = key.cleared_at(first), key.heard
             if what == "increment":
                 first = self.increment(node, number, event.stamp)
             elif what in ("add", "remove"):
@@ -195,7 +195,9 @@ class Cluster:
                 if not (key.count(first) or key.members(first)):
                     del self.events[number]
                     return
-                shorter = key.bottom(first) == key.expiry[1] or not key.expiry[1] or detail < key.expiry[1]
+                shorter = (
+                    key.cleared_at(first) == key.expiry[1] or not key.expiry[1] or detail < key.expiry[1]
+                )
                 self.take(node, Key(expiry=(event.stamp, detail), lasting=shorter))
             elif what == "create":
                 if key.kind[0] > live:
@@ -207,10 +209,10 @@ class Cluster:
             key = self.keys[node]
             if is_set and key.began() > event.stamp and self.bug != "a SET stays below what it replaces":
                 continue
-            if is_set or not is_blind or first > key.bottom(event.stamp):
+            if is_set or not is_blind or first > key.cleared_at(event.stamp):
                 break
             # Dead on arrival: what has expired becomes a floor, so that nothing can revive this attempt.
-            self.take(node, Key(floor=key.bottom(event.stamp)))
+            self.take(node, Key(floor=key.cleared_at(event.stamp)))
             self.events[-number] = Event("floor", event.stamp, frozenset())
         else:
             return
@@ -227,7 +229,7 @@ class Cluster:
         young = [
             name
             for name, (last, _) in key.series.items()
-            if name[0] == actor and name[1] > key.bottom(timestamp)
+            if name[0] == actor and name[1] > key.cleared_at(timestamp)
             if timestamp - last < QUIET or self.bug == "a series may be extended for ever"
         ]
         name = max(young, default=(actor, timestamp))
@@ -261,11 +263,11 @@ class Cluster:
         if self.bug == "a fold takes what is young":
             upto = self.now
         if upto > key.fold[0]:
-            bottom = key.bottom(upto)
+            cleared_at = key.cleared_at(upto)
             ended = {name: value for name, value in key.series.items() if value[0] <= upto}
-            all_ = sum((value[1] for name, value in sorted(ended.items()) if name[1] > bottom), ())
+            all_ = sum((value[1] for name, value in sorted(ended.items()) if name[1] > cleared_at), ())
             if ended:
-                old = key.fold[1] if key.fold[0] > bottom else ()
+                old = key.fold[1] if key.fold[0] > cleared_at else ()
                 key = replace(key, fold=(upto, tuple(sorted(old + all_))))
                 key = replace(
                     key, series={name: key.series[name] for name in key.series.keys() - ended.keys()}
@@ -401,7 +403,7 @@ def test_laws_notice(bug, law):
 
 
 def view(key, now):
-    return key.count(now), key.members(now), key.kind if key.kind[0] > key.bottom(now) else None
+    return key.count(now), key.members(now), key.kind if key.kind[0] > key.cleared_at(now) else None
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -87,7 +87,9 @@ class ConsumerGroup:
         name = records.GROUPS + self.name
         values = {self.members.get(name) or b""}
         if self.call.transaction.asks and (stored := self.record(name).stored):
-            values.update([sibling.payload for sibling in versions.siblings(stored, self.owner.bottom, 0)])
+            values.update(
+                [sibling.payload for sibling in versions.siblings(stored, self.owner.cleared_at, 0)]
+            )
         if len(values) == 1:
             return GroupProgress(*records.numbers_in(values.pop()))
         progress = records.merged_progress(sorted(values))

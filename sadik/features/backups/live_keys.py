@@ -59,4 +59,4 @@ def completes_live_key(piece: Piece, now_ms: int) -> bool:
 
 
 def _is_live_element(stored: bytes, head: typed.View, now_ms: int) -> bool:
-    return has_value(typed.look(stored, head.bottom, now_ms, True))
+    return has_value(typed.look(stored, head.cleared_at, now_ms, True))

@@ -129,7 +129,7 @@ class CacheEntry:
     def view(self, flushed_at: int, now_ms: int) -> typed.View:
         """The cached view of the key's own record, which must be loaded."""
         record, view = self.collection.record, self._view
-        if record is not self._record or 0 <= view.expires_at_ms <= now_ms or view.bottom < flushed_at:
+        if record is not self._record or 0 <= view.expires_at_ms <= now_ms or view.cleared_at < flushed_at:
             assert record is not None
             self._record, self._view = record, typed.look(record, flushed_at, now_ms)
         return self._view
@@ -243,9 +243,9 @@ class CollectionCache(WriteObserver):
         if cached is None or (cached.collection.key, cached.collection.kind) != (record.name, view.kind):
             return None
         collection = cached.collection
-        if collection.floor < view.bottom:
-            collection.raise_floor(view.bottom)
-        if collection.floor != view.bottom or collection.expired_at_ms > record.now_ms:
+        if collection.floor < view.cleared_at:
+            collection.raise_floor(view.cleared_at)
+        if collection.floor != view.cleared_at or collection.expired_at_ms > record.now_ms:
             return None
         return len(collection) > collection.count_expired(record.now_ms)
 
@@ -320,7 +320,7 @@ class CollectionCache(WriteObserver):
         if collection.record is None and not self._read_record(key, collection):
             return None
         view = cached.view(key.bucket.floor, now_ms)
-        if view.kind != kind or not self._raise_floor(collection, view.bottom):
+        if view.kind != kind or not self._raise_floor(collection, view.cleared_at):
             return None
         self._touch(key.digest, cached)
         return cached
@@ -511,7 +511,7 @@ def search_elements(
         for entry in engine.entries(bytes(page.digests)):
             is_live = False
             if entry.value is not None and entry.name.startswith(start) and bucket.has(entry.space):
-                element = typed.look(entry.value, view.bottom, now_ms, True)
+                element = typed.look(entry.value, view.cleared_at, now_ms, True)
                 is_live = element.value is not None or element.total is not None
             yield entry.name[len(start) :] if is_live else None
         after, count = page.last, _SEARCH_KEYS

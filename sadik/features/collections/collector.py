@@ -42,14 +42,14 @@ class _ParentKey(NamedTuple):
     """The key of the elements that the collector is examining.
 
     Attributes:
-        bottom: Elements with a timestamp up to this one are hidden.
+        cleared_at: Elements with a timestamp up to this one are hidden.
         is_ended: The key has a record, but no live value.
         confirmed: The same limit, but ignoring an expiry that the other replicas have yet to confirm.
     """
 
     name: bytes
     now_ms: int
-    bottom: int
+    cleared_at: int
     is_ended: bool
     confirmed: int
 
@@ -177,7 +177,7 @@ class CollectionCollector(Collector):
                 self._parent_of(entry.name[:key_length], bucket, now_ms),
                 versions.stamp_max(stored),
             )
-            is_hidden = parent.is_ended or timestamp <= parent.bottom
+            is_hidden = parent.is_ended or timestamp <= parent.cleared_at
             if is_hidden and timestamp > parent.confirmed and not versions.is_dead(stored):
                 self._left_to_expiry[digest_in(bucket, parent.name)] = None
             return versions.is_lasting_value(stored, parent.confirmed)
@@ -202,8 +202,10 @@ class CollectionCollector(Collector):
             oldest, past, _ = self._horizons((), now_ms, by_age)
             is_timed = pruning.is_timed(decoded[1])
             prune = partial(pruning.prune_field, now_ms=now_ms) if is_timed else pruning.prune_element
-            bottom = self._parent_of(name[:key_length], bucket, now_ms).confirmed
-            return prune(stored, *decoded, bottom=bottom, tombstone_horizon=oldest, entry_horizon=past)
+            cleared_at = self._parent_of(name[:key_length], bucket, now_ms).confirmed
+            return prune(
+                stored, *decoded, cleared_at=cleared_at, tombstone_horizon=oldest, entry_horizon=past
+            )
         pruned = super()._prune_set(bucket, name, stored, decoded, now_ms, by_age)
         if typed.is_typed(stored):
             oldest, past, aged = self._horizons(decoded[1], now_ms, by_age)
@@ -216,7 +218,7 @@ class CollectionCollector(Collector):
         if pruned == stored or versions.all_gone_at(stored) > 0:
             return pruned
         # A value that hides elements stays until they are gone, or a new collection would show them.
-        before, after = (typed.look(version, bucket.floor, now_ms).bottom for version in (stored, pruned))
+        before, after = (typed.look(version, bucket.floor, now_ms).cleared_at for version in (stored, pruned))
         return stored if after < before and self._store.may_have_elements(bucket, name) else pruned
 
     def _parent_of(self, key: bytes, bucket: Bucket, now_ms: int) -> _ParentKey:
@@ -224,10 +226,10 @@ class CollectionCollector(Collector):
             (stored,) = self._store.sets([digest_in(bucket, key)])
             view = typed.look(stored or b"", bucket.floor, now_ms)
             is_ended = bool(stored) and not has_value(view)
-            confirmed = view.bottom
+            confirmed = view.cleared_at
             if self._has_replicas(bucket) and pruning.is_unconfirmed(stored or b"", bucket.floor, now_ms):
-                confirmed = typed.look(stored or b"", bucket.floor, 0).bottom
-            self._parent = _ParentKey(key, now_ms, view.bottom, is_ended, confirmed)
+                confirmed = typed.look(stored or b"", bucket.floor, 0).cleared_at
+            self._parent = _ParentKey(key, now_ms, view.cleared_at, is_ended, confirmed)
         return self._parent
 
     def _write(self, changes: Changes, now_ms: int) -> Changes:

@@ -60,4 +60,4 @@ class Preloader(BackgroundWorker):
             (record,) = store.records([(bucket, key)]).values()
             if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):
                 named = HashedKey.of(bucket, key)
-                await self._reader.indexed(named, record.view.kind, record.view.bottom)
+                await self._reader.indexed(named, record.view.kind, record.view.cleared_at)

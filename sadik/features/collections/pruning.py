@@ -1,9 +1,9 @@
 """Pure functions that prune the version sets of elements, and detect or undo the end of their key.
 
 ``collector.py``, ``sweeping.py`` and ``revival.py`` call them. ``kernels/reference/typed.py`` defines heads,
-totals and the clear timestamp (``bottom``). A *dead head* is the tombstone that replaces an expired value of
-a hash field. Tombstones below ``tombstone_horizon``, and vector clock entries below ``entry_horizon``, may be
-purged.
+totals and the clear timestamp (``cleared_at``). A *dead head* is the tombstone that replaces an expired value
+of a hash field. Tombstones below ``tombstone_horizon``, and vector clock entries below ``entry_horizon``, may
+be purged.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def is_unconfirmed(stored: bytes, flushed_at: int, now_ms: int) -> bool:
     return not versions.is_dead(stored) and is_expired(stored, flushed_at, now_ms)
 
 
-def reopen(stored: bytes, bottom: int, kind: int, ttl_ms: int | None = None) -> bytes:
+def reopen(stored: bytes, cleared_at: int, kind: int, ttl_ms: int | None = None) -> bytes:
     """Revive a deleted collection whose elements are newer than the delete; returns its version set.
 
     Every node computes the same head. It is dated right after the delete, so any real creation wins.
@@ -47,10 +47,10 @@ def reopen(stored: bytes, bottom: int, kind: int, ttl_ms: int | None = None) -> 
     Args:
         ttl_ms: The time to live of the bucket, which counts from the delete.
     """
-    expires_at_ms = -1 if ttl_ms is None else stamp_ms(bottom) + ttl_ms
-    payload = typed.head_payload(bottom, bottom + 1, kind)
-    head = versions.Value(kind, bottom + 1, 0, typed.HEAD, expires_at_ms, b"", payload)
-    return versions.merge(stored, versions.encode([(kind, bottom + 1)], [head]))
+    expires_at_ms = -1 if ttl_ms is None else stamp_ms(cleared_at) + ttl_ms
+    payload = typed.head_payload(cleared_at, cleared_at + 1, kind)
+    head = versions.Value(kind, cleared_at + 1, 0, typed.HEAD, expires_at_ms, b"", payload)
+    return versions.merge(stored, versions.encode([(kind, cleared_at + 1)], [head]))
 
 
 def prune_element(
@@ -58,14 +58,14 @@ def prune_element(
     entries: versions.Entries,
     values: Sequence[versions.Value],
     *,
-    bottom: int,
+    cleared_at: int,
     tombstone_horizon: int,
     entry_horizon: int,
 ) -> bytes:
-    """Prune an element's version set. The result is empty if all of it is at or below ``bottom``."""
-    if versions.stamp_max(stored) <= bottom:
+    """Prune an element's version set. The result is empty if all of it is at or below ``cleared_at``."""
+    if versions.stamp_max(stored) <= cleared_at:
         return b""
-    ends = max([bottom, *(value.stamp for value in values if value.kind != typed.TOTAL)])
+    ends = max([cleared_at, *(value.stamp for value in values if value.kind != typed.TOTAL)])
     counted = live_totals(values, ends)
     kept = [
         value
@@ -73,7 +73,7 @@ def prune_element(
         if value in counted
         or (
             value.kind != typed.TOTAL
-            and value.stamp > bottom
+            and value.stamp > cleared_at
             and (not value.flags & versions.TOMBSTONE or value.stamp >= tombstone_horizon)
         )
     ]
@@ -106,38 +106,38 @@ def prune_field(
     entries: versions.Entries,
     values: Sequence[versions.Value],
     *,
-    bottom: int,
+    cleared_at: int,
     now_ms: int,
     tombstone_horizon: int,
     entry_horizon: int,
 ) -> bytes:
     """Prune the version set of a field with an expiry. Dead heads replace the expired values."""
-    if versions.stamp_max(stored) <= bottom:
+    if versions.stamp_max(stored) <= cleared_at:
         return b""
     if len(entries) == 1 and 0 < versions.all_gone_at(stored) <= now_ms:
         return b""
-    _, expires_at_ms, bottom, _, _, has_value, has_total = typed.glance(stored, bottom, now_ms, True)
+    _, expires_at_ms, cleared_at, _, _, has_value, has_total = typed.glance(stored, cleared_at, now_ms, True)
     if has_value or (has_total and expires_at_ms >= 0):
         return versions.forget(stored, entry_horizon)
     known, kept = dict(entries), []
     for value in values:
         if value.kind != typed.TOTAL:
             is_kept = value.flags & versions.TOMBSTONE or (has_total and value.expires_at_ms < 0)
-            kept.append(value if is_kept else _dead_head(value, bottom))
-        elif series_start(value) > bottom:
+            kept.append(value if is_kept else _dead_head(value, cleared_at))
+        elif series_start(value) > cleared_at:
             kept.append(value)
         else:
             # Drop the vector clock entry, so that a replica that knows a later expiry can restore the total.
             known.pop(value.actor, None)
-            known[_EXPIRY_ACTOR] = max(bottom, known.get(_EXPIRY_ACTOR, 0))
+            known[_EXPIRY_ACTOR] = max(cleared_at, known.get(_EXPIRY_ACTOR, 0))
     if not has_total and max(known.values()) < tombstone_horizon:
         return b""
     return versions.encode(sorted(known.items()), kept)
 
 
-def _dead_head(value: versions.Value, bottom: int) -> versions.Value:
+def _dead_head(value: versions.Value, cleared_at: int) -> versions.Value:
     """The tombstone that replaces a value which has expired, or has lost to an expired one."""
-    expiry = value.expires_at_ms if 0 <= value.expires_at_ms << 16 <= bottom else 0
+    expiry = value.expires_at_ms if 0 <= value.expires_at_ms << 16 <= cleared_at else 0
     # Use the greatest reach, so that no tombstone ends an ordinary value that it has not seen.
     metadata = metadata_of(value, (1 << 64) - 1) + expiry.to_bytes(8, "little")
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.HEAD, -1, metadata, b"")

@@ -443,8 +443,8 @@ class CollectionReader(Feature):
         bucket = self._buckets.get(request.bucket)
         named = HashedKey.of(bucket, request.key)
         (record,) = self._store.records([(bucket, request.key)]).values()
-        if record.readable and record.view.bottom > request.floor:
-            return CollectionReply(record.view.bottom)
+        if record.readable and record.view.cleared_at > request.floor:
+            return CollectionReply(record.view.cleared_at)
         local = await self._local_copy(named, request.kind, request.floor)
         collection = local.shown
         if not collection.is_whole:

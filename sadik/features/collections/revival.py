@@ -29,13 +29,13 @@ _SEARCHED_MAX: Final = 32_768
 """The most elements that one merge reads. The removal of hidden elements finds newer ones among the rest."""
 
 
-def newer_kind(page: PackedScan, key: bytes, bottom: int, now_ms: int) -> int:
-    """The kind of a key's element that is live above ``bottom``; 0 if the page has no such element."""
+def newer_kind(page: PackedScan, key: bytes, cleared_at: int, now_ms: int) -> int:
+    """The kind of a key's element that is live above ``cleared_at``; 0 if the page has no such element."""
     columns = zip(bounds(page.name_lengths), bounds(page.value_lengths), strict=True)
     for (first, last), (start, stop) in columns:
         stored = page.values[start:stop]
-        if versions.stamp_max(stored) > bottom and page.names.startswith(key, first, last - 1):
-            view = typed.look(stored, bottom, now_ms, True)
+        if versions.stamp_max(stored) > cleared_at and page.names.startswith(key, first, last - 1):
+            view = typed.look(stored, cleared_at, now_ms, True)
             if view.value is not None or view.total is not None:
                 return page.names[first + len(key)]
     return 0
@@ -51,10 +51,10 @@ class Reviver(Feature):
         # For each flushed bucket that is being searched, the digest of the last element that was read.
         self._flushed: dict[bytes, bytes] = {}
 
-    def revive(self, digest: bytes, name: bytes, stored: bytes, bottom: int, kind: int) -> None:
+    def revive(self, digest: bytes, name: bytes, stored: bytes, cleared_at: int, kind: int) -> None:
         """Give an ended key the head of a collection. Raises ``StorageError``."""
         ttl_ms = self._store.buckets.of(name).properties.ttl_ms
-        item = digest, name, pruning.reopen(stored, bottom, kind, ttl_ms)
+        item = digest, name, pruning.reopen(stored, cleared_at, kind, ttl_ms)
         self._store.merge_items([item])
         self._share(item)
 
@@ -69,11 +69,11 @@ class Reviver(Feature):
             for digest, _, _, name, stored in store.engine.entries(b"".join(digests)):
                 if not stored or not _is_deleted(stored, bucket := store.buckets.of(name), now_ms):
                     continue
-                bottom = typed.glance(stored, bucket.floor, now_ms, False)[2]
+                cleared_at = typed.glance(stored, bucket.floor, now_ms, False)[2]
                 for page in self._pages(digest, bucket):
-                    hidden, _ = versions.hidden_elements(*page[1:6], name, bottom)
-                    if len(hidden) < page.taken and (kind := newer_kind(page, name, bottom, now_ms)):
-                        self.revive(digest, name, stored, bottom, kind)
+                    hidden, _ = versions.hidden_elements(*page[1:6], name, cleared_at)
+                    if len(hidden) < page.taken and (kind := newer_kind(page, name, cleared_at, now_ms)):
+                        self.revive(digest, name, stored, cleared_at, kind)
                         break
                     if (budget := budget - page.taken) <= 0:
                         break
@@ -106,7 +106,7 @@ class Reviver(Feature):
         for key, kind in kinds.items():
             (stored,) = store.sets([digest := digest_in(bucket, key)])
             view = typed.look(stored or b"", bucket.floor, now_ms)
-            if stored is not None and view.bottom == bucket.floor and not has_value(view):
+            if stored is not None and view.cleared_at == bucket.floor and not has_value(view):
                 self.revive(digest, key, stored, bucket.floor, kind)
         self._flushed[name] = page[-1].digest
         return True

@@ -1,7 +1,7 @@
 """Removes the hidden elements of ended collections, and keeps a key's tombstone until they are gone.
 
 Deleting, overwriting or expiring a collection *ends* it: this only raises the key's clear timestamp
-(``bottom``), which hides the elements up to it. ``collector.py`` queues such keys in ``HiddenElements``,
+(``cleared_at``), which hides the elements up to it. ``collector.py`` queues such keys in ``HiddenElements``,
 which removes their elements page by page.
 """
 
@@ -50,7 +50,7 @@ class _EndedKey:
     Attributes:
         since_ms: It hid none of them before this time.
         after: The digest of the last element that was read; empty before the first page.
-        bottom: The key's clear timestamp when the first page was read.
+        cleared_at: The key's clear timestamp when the first page was read.
         again_ms: If the key was queued again after the first page, the ``since_ms`` of a second pass.
         confirmed_ms: When the other replicas confirmed the key's record; 0 if they were not asked.
     """
@@ -58,7 +58,7 @@ class _EndedKey:
     name: bytes
     since_ms: int
     after: bytes = b""
-    bottom: int = 0
+    cleared_at: int = 0
     again_ms: int | None = None
     confirmed_ms: int = 0
 
@@ -123,11 +123,11 @@ class HiddenElements:
             stored, at_ms = head or b"", now_ms
             if not bucket.is_strong and is_unconfirmed(stored, bucket.floor, now_ms):
                 at_ms = min(now_ms, ended.confirmed_ms)
-            if not (bottom := self._bottom_of(digest, stored, bucket, at_ms)):
+            if not (cleared_at := self._cleared_at_of(digest, stored, bucket, at_ms)):
                 reached.append((digest, b""))
                 continue
             if not ended.after:
-                ended.bottom = bottom
+                ended.cleared_at = cleared_at
             first, last = range_of(digest)
             scan = partial(engine.scan_packed, ended.after or first, last, _PAGE_KEYS, _PAGE_BYTES, flushed)
             try:
@@ -139,8 +139,8 @@ class HiddenElements:
             count, size = count - page.taken, size - len(page.values)
             reached.append((digest, b"" if page.last == last else page.last))
             if not bucket.is_strong:
-                bottom = self._settle_newer(digest, ended, stored, bottom, page, at_ms)
-            digests, fingerprints = versions.hidden_elements(*page[1:6], ended.name, bottom)
+                cleared_at = self._settle_newer(digest, ended, stored, cleared_at, page, at_ms)
+            digests, fingerprints = versions.hidden_elements(*page[1:6], ended.name, cleared_at)
             if digests and bucket.is_strong:
                 self._to_leaders(
                     [entry for entry in engine.entries(b"".join(digests)) if entry.value], now_ms
@@ -157,27 +157,31 @@ class HiddenElements:
         return bool(reached)
 
     def _settle_newer(
-        self, digest: bytes, ended: _EndedKey, stored: bytes, bottom: int, page: PackedScan, now_ms: int
+        self, digest: bytes, ended: _EndedKey, stored: bytes, cleared_at: int, page: PackedScan, now_ms: int
     ) -> int:
         """Revive an ended key if the page has a newer element. Returns the timestamp to remove up to."""
         flushed_at = self._store.buckets.of(ended.name).floor
         if has_value(typed.look(stored, flushed_at, now_ms)):
-            return bottom
+            return cleared_at
         has_expired = is_expired(stored, flushed_at, now_ms)
         if has_expired and not is_expired(stored, flushed_at, ended.confirmed_ms or -1):
             # Do not revive yet: the head would end the older elements on a replica that knows a later expiry.
-            return bottom
+            return cleared_at
         # A node with a fast clock that had not seen the expiry may have timestamped an element after it.
-        last = bottom + self._skew if has_expired else bottom
+        last = cleared_at + self._skew if has_expired else cleared_at
         if kind := newer_kind(page, ended.name, last, now_ms):
-            self._reviver.revive(digest, ended.name, stored, bottom, kind)
-            return bottom
+            self._reviver.revive(digest, ended.name, stored, cleared_at, kind)
+            return cleared_at
         return last
 
-    def _bottom_of(self, digest: bytes, head: bytes, bucket: Bucket, now_ms: int) -> int:
+    def _cleared_at_of(self, digest: bytes, head: bytes, bucket: Bucket, now_ms: int) -> int:
         """Return the timestamp up to which a key hides elements; 0 if none is left to remove."""
-        kind, _, bottom = typed.glance(head, bucket.floor, now_ms, False)[:3]
-        return 0 if bottom <= bucket.floor or (kind and self._cleared.get(digest) == bottom) else bottom
+        kind, _, cleared_at = typed.glance(head, bucket.floor, now_ms, False)[:3]
+        return (
+            0
+            if cleared_at <= bucket.floor or (kind and self._cleared.get(digest) == cleared_at)
+            else cleared_at
+        )
 
     def _advance(self, digest: bytes, after: bytes) -> None:
         """Record the scan position of a key. An unfinished key moves to the back of the queue."""
@@ -188,7 +192,7 @@ class HiddenElements:
             return
         self._store.observer.forget_empty(digest)
         if ended.after:
-            _remember(self._cleared, digest, ended.bottom)
+            _remember(self._cleared, digest, ended.cleared_at)
         if ended.again_ms is not None:
             self._keys[digest] = _EndedKey(ended.name, ended.again_ms, confirmed_ms=ended.confirmed_ms)
 

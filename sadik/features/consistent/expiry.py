@@ -34,7 +34,7 @@ def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
     (key_set,) = term.hard_state.store.sets([digest_in(term.hard_state.bucket, key)])
     if key_set is None:
         return False
-    return 0 <= typed.look(stored, typed.look(key_set, 0, 0).bottom, 0, True).expires_at_ms <= now_ms
+    return 0 <= typed.look(stored, typed.look(key_set, 0, 0).cleared_at, 0, True).expires_at_ms <= now_ms
 
 
 def packet_of(batch: columns.Batch) -> bytes:
@@ -124,7 +124,7 @@ def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
             (key_set,) = store.sets([digest_in(bucket, key)])
             key_views[key] = None if key_set is None else typed.look(key_set, 0, 0)
         if (key_view := key_views[key]) is not None:
-            view = typed.look(stored, key_view.bottom, 0, True)
+            view = typed.look(stored, key_view.cleared_at, 0, True)
             if key_view.kind != name[len(key)] or (view.value is None and view.total is None):
                 hidden.append(digest)
             elif 0 <= view.expires_at_ms <= now_ms:

@@ -202,11 +202,11 @@ class StrongRecords:
                     raise WrongType
                 return None
             if (
-                cached := self._local.cache.find(named.name, named.digest, kind, record.view.bottom)
+                cached := self._local.cache.find(named.name, named.digest, kind, record.view.cleared_at)
             ) is not None:
                 record.dot_source.expire_fields(named.digest, cached.collection, record.now_ms)
                 return cached.collection
-            loaded = await self._load(named, kind, record.view.bottom)
+            loaded = await self._load(named, kind, record.view.cleared_at)
             if not loaded.is_whole:
                 self.mark_unverified(term, named.bucket.name, named.digest)
                 raise CorruptRecord("a record of this collection cannot be read")

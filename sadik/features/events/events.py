@@ -128,7 +128,7 @@ class KeyEvents:
         ):
             return None
         may_have_ended = before.kind == typed.HASH and typed.may_lapse(stored)
-        if may_have_ended and not self._stores_fields(bucket, entry.digest, before.bottom):
+        if may_have_ended and not self._stores_fields(bucket, entry.digest, before.cleared_at):
             # The expiry of the hash's last field has already caused a ``del`` event.
             return None
         announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
@@ -146,13 +146,13 @@ class KeyEvents:
             self._store.clock.wall_ms(),
         )
         head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.floor, now_ms)
-        before, now = (typed.look(stored, head.bottom, at_ms, True) for at_ms in (0, now_ms))
+        before, now = (typed.look(stored, head.cleared_at, at_ms, True) for at_ms in (0, now_ms))
         if head.kind != typed.HASH or has_value(now) or not has_value(before):
             return None
 
         def announce(is_empty: bool) -> None:
             self._announce_once(bucket.name, key, "hexpired", before.expires_at_ms)
-            if is_empty and not self._stores_fields(bucket, head_digest, head.bottom):
+            if is_empty and not self._stores_fields(bucket, head_digest, head.cleared_at):
                 self._announce_once(bucket.name, key, "del", before.expires_at_ms)
 
         def after_write() -> None:
@@ -162,7 +162,9 @@ class KeyEvents:
                 field = entry.name[key_bytes(entry.name) + 1 :]
                 # Check for remaining fields now, because later writes may expire them before this one is
                 # announced.
-                on_confirmed = partial(announce, not self._stores_fields(bucket, head_digest, head.bottom))
+                on_confirmed = partial(
+                    announce, not self._stores_fields(bucket, head_digest, head.cleared_at)
+                )
                 event, timestamp = (
                     event_id(bucket.name, key, "hexpired", this_field[0]),
                     versions.stamp_max(stored),
@@ -213,13 +215,13 @@ class KeyEvents:
         writer = max(versions.context(stored), key=lambda entry: entry[1])[0]
         return any(writer in (actor, versions.ephemeral(actor)) for actor in (self._store.actor, *others))
 
-    def _stores_fields(self, bucket: Bucket, head_digest: bytes, bottom: int) -> bool:
+    def _stores_fields(self, bucket: Bucket, head_digest: bytes, cleared_at: int) -> bool:
         """Whether a hash has a field that is live, or whose expiry is still to be announced."""
         (after, last), engine = range_of(head_digest), self._store.engine
         while after < last:
             page = engine.scan_packed(after, last, _PAGE_FIELDS, _PAGE_BYTES, (bucket.space,), dead=False)
             for entry in engine.entries(bytes(page.digests)):
-                if has_value(typed.look(entry.value or b"", bottom, 0, True)):
+                if has_value(typed.look(entry.value or b"", cleared_at, 0, True)):
                     return True
             after = page.last
         return False

@@ -54,7 +54,9 @@ cdef class Transaction(RecordOwner):
     cpdef CollectionIndex members(self, Record owner, int kind)
     @cython.locals(record=Record, elements=UsedElements, collection=CollectionIndex, kind=int)
     cdef CollectionIndex _visible_collection(self, Record owner)
-    @cython.locals(collection=CollectionIndex, first_kind=int, bottom=uint64_t, is_compared=bint, is_whole=bint)
+    @cython.locals(
+        collection=CollectionIndex, first_kind=int, cleared_at=uint64_t, is_compared=bint, is_whole=bint
+    )
     cdef CollectionIndex _unmodified(self, Record owner, UsedElements elements, int kind)
     @cython.locals(cached=CacheEntry)
     cdef CollectionIndex _own_collection(

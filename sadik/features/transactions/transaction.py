@@ -12,7 +12,7 @@ is a *run*. ``commands/loop.py`` takes it through these stages:
 4. Validate and commit. If nothing that the run read has changed (``is_valid``), its ``changes`` are stored.
 
 In this file ``owner`` is the record of a collection's key, as opposed to the records of its elements.
-Deleting or overwriting the key *ends* the collection: it raises the key's ``bottom``, which hides all
+Deleting or overwriting the key *ends* the collection: it raises the key's ``cleared_at``, which hides all
 elements up to that timestamp. A *backdated* write gets a timestamp before the present, so that it loses to a
 concurrent blind write that it has not seen.
 
@@ -299,9 +299,9 @@ class Transaction(RecordOwner):
             if self.is_dependent and record.is_current and not record.is_foreign:
                 if deletes and self.store.may_have_elements(self.bucket, record.name):
                     return fresh
-                if record.bottom > known and _has_kinds(record.stored):
+                if record.cleared_at > known and _has_kinds(record.stored):
                     # A counter or collection has expired.
-                    known = record.bottom
+                    known = record.cleared_at
                 is_backdated = True
         else:
             if self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
@@ -394,15 +394,15 @@ class Transaction(RecordOwner):
             elements.is_shared = collection is not None
             if collection is None:
                 collection = kernel.CollectionIndex(
-                    owner.name, kind, owner.bottom, amounts.add_up, self._hasher
+                    owner.name, kind, owner.cleared_at, amounts.add_up, self._hasher
                 )
             for record in elements.records:
                 if record.changed:
                     elements.note_change(record)
             elements.shown = collection
-        if owner.changed and collection.floor < owner.bottom:
+        if owner.changed and collection.floor < owner.cleared_at:
             # The transaction has ended elements. Use a private copy, as other clients must not see that yet.
-            collection = elements.shown = collection.above(owner.bottom)
+            collection = elements.shown = collection.above(owner.cleared_at)
             elements.is_shared = False
         if elements.unshown:
             for record in elements.unshown:
@@ -414,21 +414,21 @@ class Transaction(RecordOwner):
 
     def _unmodified(self, owner: Record, elements: UsedElements, kind: int) -> kernel.CollectionIndex | None:
         """The collection of a key before the transaction; None if it has ended, or was of another kind."""
-        first_kind, bottom = kind, owner.bottom
+        first_kind, cleared_at = kind, owner.cleared_at
         if owner.changed:
             first = typed.glance(owner.first, owner.floor, owner.now_ms, False)
-            first_kind, bottom = first[0], first[2]
+            first_kind, cleared_at = first[0], first[2]
         if elements.is_ended or first_kind != kind:
             return None
-        is_compared = bool(self.copies.compared) and (owner.digest, kind, bottom) in self.copies.compared
+        is_compared = bool(self.copies.compared) and (owner.digest, kind, cleared_at) in self.copies.compared
         collection = self.copies.collections.get(owner.digest) if is_compared else None
         if not owner.is_foreign:
-            collection = self._own_collection(owner, kind, bottom, collection)
+            collection = self._own_collection(owner, kind, cleared_at, collection)
         if collection is not None and collection.count_expired(owner.now_ms):
             owner.dot_source.expire_fields(owner.digest, collection, owner.now_ms)
         is_whole = collection is not None and collection.is_whole
         if (self.asks or not is_whole) and not is_compared:
-            reference = owner.digest, kind, bottom
+            reference = owner.digest, kind, cleared_at
             self._check_failed(reference)
             self.uncompared[reference] = owner
             self.blanks += collection is None
@@ -611,7 +611,7 @@ class Transaction(RecordOwner):
                 elements.shown = None
                 if elements.is_ended:
                     first = typed.look(record.first, record.floor, record.now_ms)
-                    elements.is_ended = record.readable and record.view.bottom > first.bottom
+                    elements.is_ended = record.readable and record.view.cleared_at > first.cleared_at
                 for element in elements.records:
                     if element in self._applied_to_cache:
                         elements.note_change(element)

@@ -18,6 +18,6 @@ cpdef bytes head_payload(uint64_t floor, uint64_t created, unsigned char kind)
 cpdef uint64_t created(bytes data, int kind) except? 0
 cpdef bint may_lapse(bytes data) except -1
 cpdef bytes increment(
-    data, uint64_t bottom, uint64_t actor, uint64_t timestamp, delta, uint64_t earliest=*,
+    data, uint64_t cleared_at, uint64_t actor, uint64_t timestamp, delta, uint64_t earliest=*,
     uint64_t dot_earliest=*
 )

@@ -288,7 +288,7 @@ class CollectionIndex:
             if value.flags != TOMBSTONE:
                 state = _mixed(state, value[:2])
                 since = int.from_bytes(value.payload[:8], "little") if value.kind == TOTAL else 0
-                timestamps += [since] * (since > view.bottom)
+                timestamps += [since] * (since > view.cleared_at)
         if view.total is not None:
             payload = self._add_up(self.kind, payload, view.total)
         assert payload is not None

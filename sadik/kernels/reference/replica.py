@@ -7,7 +7,7 @@ I/O: the caller reads ``stored`` from the engine first, and stores the batch's `
 
 ``stored`` is the result of the engine's ``read_batch``, which may cover only the first operations of a batch.
 ``versions`` defines version sets (*sets*), their encoding and fingerprints, and ``typed`` defines counters,
-collections and ``bottom``. An operation that a kernel cannot complete gets the status AGAIN, and its
+collections and ``cleared_at``. An operation that a kernel cannot complete gets the status AGAIN, and its
 command's handler runs instead.
 
 Cost: tens of nanoseconds per operation plus a copy of the result, and no Python object per operation.
@@ -217,8 +217,8 @@ def apply(
 
     An ADD extends the actor's counter total (``typed.increment``), and a GET returns the sum as text.
     Operations on elements must follow a KEY operation for their key, and see only what is above its
-    ``bottom``. Anything more complex is AGAIN, such as a key of another type or a sum that is not a 64-bit
-    integer.
+    ``cleared_at``. Anything more complex is AGAIN, such as a key of another type or a sum that is not a
+    64-bit integer.
 
     An update runs on the local version set, so the caller must have read the key from the other replicas
     before. An APPEND keeps the value's expiry and metadata. It is AGAIN for a counter, for a result longer
@@ -405,7 +405,7 @@ class _Clock(NamedTuple):
 
 def _is_timestamped_after(current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
     """Whether a write's timestamp would lie after an expiry, so that the write would survive it."""
-    return 0 <= expires_at_ms <= clock.stamp(max(stamp_max(current), view.bottom)) >> 16
+    return 0 <= expires_at_ms <= clock.stamp(max(stamp_max(current), view.cleared_at)) >> 16
 
 
 def _meets_expiry(current: bytes, view: View, clock: _Clock) -> bool:
@@ -427,7 +427,7 @@ def _view_for(
     if is_key:
         view = view_of(current, flushed_at, now_ms)
         if not is_typed(current) and batch.kinds[i] in (GET, SET, LOOK, DELETE):
-            view = view._replace(bottom=flushed_at)
+            view = view._replace(cleared_at=flushed_at)
         may_meet = batch.kinds[i] == ADD and (view.expires_at_ms >= 0 or is_typed(current))
         if may_meet and _meets_expiry(current, view, clock):
             return columns.AGAIN, None
@@ -446,7 +446,7 @@ def _view_for(
     if batch.kinds[i] == DELETE and key.view.expires_at_ms != -1:
         # A collection loses its expiry with its last element. Only the handler can tell which that is.
         return columns.AGAIN, None
-    view = view_of(current, max(flushed_at, key.view.bottom), now_ms, element=True)
+    view = view_of(current, max(flushed_at, key.view.cleared_at), now_ms, element=True)
     adds = batch.kinds[i] in (SET, ADD, SCORE)
     if adds and _is_timestamped_after(current, view, clock, key.view.expires_at_ms):
         return columns.AGAIN, None
@@ -484,12 +484,12 @@ def _add(
     (amount,) = numbers(payload, "q")
     if not -(2**63) <= int(text) + amount < 2**63:
         return columns.AGAIN, b""
-    timestamp = clock.stamp(max(stamp_max(current), view.bottom))
+    timestamp = clock.stamp(max(stamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     return columns.OK, increment(
         current,
-        view.bottom,
+        view.cleared_at,
         clock.actor,
         timestamp,
         amount * _UNIT,
@@ -509,11 +509,11 @@ def _score(
     (score,), total = struct.unpack("<d", base), view.total or 0
     if not (abs(total) < 2**50 * _UNIT and abs(score) < 2**51):
         return columns.AGAIN, b""
-    timestamp = clock.stamp(max(stamp_max(current), view.bottom))
+    timestamp = clock.stamp(max(stamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     batch.answer(i, columns.OK, score_text(score + (total + units) / _UNIT))
-    return columns.OK, increment(current, view.bottom, clock.actor, timestamp, units)
+    return columns.OK, increment(current, view.cleared_at, clock.actor, timestamp, units)
 
 
 def _replace(
@@ -532,18 +532,18 @@ def _replace(
     writer = ephemeral(clock.actor) if 0 <= gone_at_ms <= expires_at_ms and not makes else clock.actor
     if len({writer, *(known for known, _ in context(current))}) > ENTRIES_MAX:
         return columns.LIMIT, b""
-    timestamp = clock.stamp(max(stamp_max(current), view.bottom))
+    timestamp = clock.stamp(max(stamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     if clock.timestamp_earliest and batch.kinds[i] & UPDATES:
         has_kinds = any(value.kind for value in decode(current)[1])
-        lower_bound = view.bottom if has_kinds else item(batch.floors, "Q", i)
+        lower_bound = view.cleared_at if has_kinds else item(batch.floors, "Q", i)
         timestamp = min(timestamp, max(stamp_max(current) + 1, lower_bound + 1, clock.timestamp_earliest))
     flags = 0
     if deletes:
         flags, payload, batch.flags[i] = TOMBSTONE, b"", FLAG_DEAD
     elif makes:
-        kind, payload = HEAD, struct.pack("<QQB", view.bottom, timestamp, payload[0])
+        kind, payload = HEAD, struct.pack("<QQB", view.cleared_at, timestamp, payload[0])
     new_set = event(current, None, writer, timestamp, flags, kind, expires_at_ms, metadata, payload)
     put(batch.due, "q", i, due(new_set, current, clock.now_ms))
     return columns.OK, new_set
@@ -555,15 +555,15 @@ def _hides_more(new_set: bytes, base: bytes) -> bool:
     totals = [
         value.payload for value in decode(new_set)[1] if value.kind == TOTAL and len(value.payload) == 24
     ]
-    if any(int.from_bytes(total[:8], "little") <= after.bottom for total in totals):
+    if any(int.from_bytes(total[:8], "little") <= after.cleared_at for total in totals):
         return True
-    return before.kind != 0 and after.bottom > before.bottom
+    return before.kind != 0 and after.cleared_at > before.cleared_at
 
 
 def _revives_collection(new_set: bytes, base: bytes) -> bool:
     """Whether a write makes a collection reappear whose elements a tombstone had hidden."""
     before, after = view_of(base, 0, 0), view_of(new_set, 0, 0)
-    return not before.kind and after.kind != 0 and after.bottom < before.bottom
+    return not before.kind and after.kind != 0 and after.cleared_at < before.cleared_at
 
 
 def _due_of(batch: Batch, i: int, new_set: bytes, base: bytes, now_ms: int) -> int:

@@ -15,21 +15,21 @@ kinds of values:
 Reading the version set of a key:
 
 * Strings, tombstones and the clear timestamps of heads each supersede what began before them. The greatest of
-  these timestamps is ``bottom``. Totals, collections and elements that began at or below it are hidden.
+  these timestamps is ``cleared_at``. Totals, collections and elements that began at or below it are hidden.
 * The key's expiry is that of its newest string or head. For a collection, only heads count. A head that only
   creates a collection sets no expiry, so a concurrent EXPIRE still applies. Once the expiry has passed, it
-  becomes ``bottom``. If the timestamp of its head is greater, that is used instead, because a fast clock may
-  have given the key's writes timestamps after the expiry.
+  becomes ``cleared_at``. If the timestamp of its head is greater, that is used instead, because a fast clock
+  may have given the key's writes timestamps after the expiry.
 * A head renews a key (replaces an earlier expiry) only if its creation timestamp precedes that expiry.
-  Otherwise the earlier expiry becomes ``bottom``. The tombstone of a counter's expired head keeps the head's
-  clear timestamp as its metadata. If another head renews the counter, only this clear timestamp counts, and
-  not the tombstone itself.
-* A counter's value is the string plus the totals above ``bottom``. A collection wins over both, and of two
-  collections the one created later wins.
+  Otherwise the earlier expiry becomes ``cleared_at``. The tombstone of a counter's expired head keeps the
+  head's clear timestamp as its metadata. If another head renews the counter, only this clear timestamp
+  counts, and not the tombstone itself.
+* A counter's value is the string plus the totals above ``cleared_at``. A collection wins over both, and of
+  two collections the one created later wins.
 
-Reading the version set of an element: its ``floor`` is the ``bottom`` of its key. The newest string that no
-tombstone has replaced is shown, so an add survives a remove that has not seen it (add-wins). Totals count if
-they began after the newest string or tombstone.
+Reading the version set of an element: its ``floor`` is the ``cleared_at`` of its key. The newest string that
+no tombstone has replaced is shown, so an add survives a remove that has not seen it (add-wins). Totals count
+if they began after the newest string or tombstone.
 
 A field of a hash expires with the value that it shows. Changing its expiry writes a HEAD into the field's own
 set. That head's metadata is a ``floor`` (u64), a ``reach`` (u64), and whether the head has a value (u8):
@@ -37,10 +37,10 @@ set. That head's metadata is a ``floor`` (u64), a ``reach`` (u64), and whether t
 * A head with a value repeats the string as its payload. Its ``floor`` is the timestamp of that string, and
   the head competes with other values under that timestamp. So a concurrent write wins, and so does a
   tombstone above ``reach``.
-* A head without a value belongs to a counter. Its ``floor`` is the field's ``bottom``, and its ``reach`` is
-  the start of the newest series. The newest such head sets the expiry, if no value is shown and that series
-  counts.
-* An expiry that has passed becomes ``bottom``, or the timestamp of its value does if that is greater. A
+* A head without a value belongs to a counter. Its ``floor`` is the field's ``cleared_at``, and its ``reach``
+  is the start of the newest series. The newest such head sets the expiry, if no value is shown and that
+  series counts.
+* An expiry that has passed becomes ``cleared_at``, or the timestamp of its value does if that is greater. A
   series that began after both proves that the expiry has passed. So the passage of time can only remove a
   field, and never changes its value.
 * A *dead head* has the tombstone flag, and replaces a value or head that has expired. Its metadata ends with
@@ -98,14 +98,14 @@ class View(NamedTuple):
     Attributes:
         kind: The kind of the collection, or 0 for none.
         expires_at_ms: -1 for never.
-        bottom: Values that began at or below this timestamp are hidden.
+        cleared_at: Values that began at or below this timestamp are hidden.
         value: The string that is shown.
         total: Sum of the totals that count, in units of 10**-17; None where there are none.
     """
 
     kind: int
     expires_at_ms: int
-    bottom: int
+    cleared_at: int
     value: Value | None
     total: int | None
 
@@ -131,21 +131,21 @@ def _head(value: Value) -> tuple[int, int, int] | None:
     return cleared_at, created, kind
 
 
-def _kind_above(heads: Sequence[tuple[Value, tuple[int, int, int]]], bottom: int) -> int:
-    """The kind of the most recently created collection, or 0 if none was created above ``bottom``."""
-    created = [head[1:] for _, head in heads if 0 < head[2] <= STREAM and head[1] > bottom]
+def _kind_above(heads: Sequence[tuple[Value, tuple[int, int, int]]], cleared_at: int) -> int:
+    """The kind of the most recently created collection, or 0 if none was created above ``cleared_at``."""
+    created = [head[1:] for _, head in heads if 0 < head[2] <= STREAM and head[1] > cleared_at]
     return max(created, default=(0, 0))[1]
 
 
-def _sets_expiry(value: Value, head: tuple[int, int, int], kind: int, bottom: int) -> bool:
+def _sets_expiry(value: Value, head: tuple[int, int, int], kind: int, cleared_at: int) -> bool:
     """Whether a head sets the expiry of a key of this kind.
 
     A head that only creates a collection does not, because other replicas may know an expiry.
     """
     _, created, head_kind = head
-    if head_kind != kind or value.stamp <= bottom:
+    if head_kind != kind or value.stamp <= cleared_at:
         return False
-    return not kind or (created > bottom and (created != value.stamp or value.expires_at_ms >= 0))
+    return not kind or (created > cleared_at and (created != value.stamp or value.expires_at_ms >= 0))
 
 
 def _end_of(value: Value) -> int:
@@ -216,21 +216,21 @@ def _look_at_element(values: Sequence[Value], key_cleared_at: int, now_ms: int) 
     untyped = [value for value in values if not _series(value) and not _field_head(value)]
     series_start = max((series[0] for value in values if (series := _series(value))), default=0)
     deleted = max((value.stamp for value in untyped if value.flags == TOMBSTONE), default=0)
-    bottom = max([key_cleared_at, *(written_at(value) for value in values if not _series(value))])
+    cleared_at = max([key_cleared_at, *(written_at(value) for value in values if not _series(value))])
     candidates = [value for value in untyped if value.flags != TOMBSTONE]
     candidates += [value for value, (_, reach, has_value) in heads if has_value and reach >= deleted]
     winner = max(candidates, key=lambda value: (written_at(value), age(value)), default=None)
     if winner is not None and written_at(winner) > key_cleared_at:
         if (end := _passed(winner, series_start, now_ms)) is None:
-            return View(0, winner.expires_at_ms, bottom, winner, None)
-        bottom = max(bottom, end)
+            return View(0, winner.expires_at_ms, cleared_at, winner, None)
+        cleared_at = max(cleared_at, end)
     counter_heads = [(age(value), value, reach) for value, (_, reach, has_value) in heads if not has_value]
     for _, newest, reach in sorted(counter_heads)[-1:]:
-        if reach > bottom:
+        if reach > cleared_at:
             if (end := _passed(newest, series_start, now_ms)) is None:
-                return View(0, newest.expires_at_ms, bottom, None, None)
-            bottom = max(bottom, end)
-    return View(0, -1, bottom, None, None)
+                return View(0, newest.expires_at_ms, cleared_at, None, None)
+            cleared_at = max(cleared_at, end)
+    return View(0, -1, cleared_at, None, None)
 
 
 def _look_at_key(values: Sequence[Value], flushed_at: int, now_ms: int) -> View:
@@ -242,13 +242,13 @@ def _look_at_key(values: Sequence[Value], flushed_at: int, now_ms: int) -> View:
     clears = [head[0] for value, head in heads if value.stamp > flushed_at]
     clears += [int.from_bytes(value.metadata, "little") for value in untyped if _is_renewed(value, heads)]
     untyped = [value for value in untyped if not _is_renewed(value, heads)]
-    bottom = max([flushed_at, *clears, *(value.stamp for value in untyped)])
+    cleared_at = max([flushed_at, *clears, *(value.stamp for value in untyped)])
     expires_at_ms = -1
     value = max(untyped, key=age, default=None)
-    if value is not None and value.stamp < bottom:
+    if value is not None and value.stamp < cleared_at:
         value = None
-    kind = _kind_above(heads, bottom)
-    expiry_heads = [sibling for sibling, head in heads if _sets_expiry(sibling, head, kind, bottom)]
+    kind = _kind_above(heads, cleared_at)
+    expiry_heads = [sibling for sibling, head in heads if _sets_expiry(sibling, head, kind, cleared_at)]
     newest = max(expiry_heads, key=age, default=None if kind else value)
     if newest and (newest.flags != TOMBSTONE or newest.kind == EXPIRED):
         expires_at_ms = newest.expires_at_ms
@@ -256,22 +256,22 @@ def _look_at_key(values: Sequence[Value], flushed_at: int, now_ms: int) -> View:
     if value is not None and (value.kind == EXPIRED or not (kind or value.flags == TOMBSTONE)):
         expiring.append(value)
     creations = [(sibling, head[1]) for sibling, head in heads if head[2] == kind]
-    bottom = max(bottom, _earlier_end(expiring, creations, now_ms))
-    if value is not None and (value.flags == TOMBSTONE or value.stamp < bottom):
+    cleared_at = max(cleared_at, _earlier_end(expiring, creations, now_ms))
+    if value is not None and (value.flags == TOMBSTONE or value.stamp < cleared_at):
         value = None
     if 0 <= expires_at_ms <= now_ms:
-        bottom = max(bottom, expires_at_ms << 16, *(sibling.stamp for sibling in expiry_heads))
+        cleared_at = max(cleared_at, expires_at_ms << 16, *(sibling.stamp for sibling in expiry_heads))
         expires_at_ms, value = -1, None
-        kind = _kind_above(heads, bottom)
+        kind = _kind_above(heads, cleared_at)
     if value is not None and not is_live(value, now_ms):
         value = None
-    return View(kind, expires_at_ms, bottom, value, None)
+    return View(kind, expires_at_ms, cleared_at, value, None)
 
 
 def look(data: Buffer, floor: int, now_ms: int, element: bool = False) -> View:
     """Compute the visible state of a version set, ignoring everything at or below ``floor``.
 
-    For a key, ``floor`` is the bucket's flush timestamp. For an element, it is the ``bottom`` of its key.
+    For a key, ``floor`` is the bucket's flush timestamp. For an element, it is the ``cleared_at`` of its key.
     """
     values = decode(data)[1]
     view = (_look_at_element if element else _look_at_key)(values, floor, now_ms)
@@ -283,7 +283,7 @@ def look(data: Buffer, floor: int, now_ms: int, element: bool = False) -> View:
     counted = [
         total
         for value, (since, total) in totals
-        if since > view.bottom and (value.stamp > folded or value.actor == FOLD)
+        if since > view.cleared_at and (value.stamp > folded or value.actor == FOLD)
     ]
     return view._replace(total=sum(counted) if counted else None)
 
@@ -292,8 +292,8 @@ def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, in
     """Read a version set like ``look``, but return only numbers.
 
     Returns:
-        The view's kind, expiry and ``bottom``. Then the offsets in ``data`` of its value's metadata, of the
-        payload, and of the payload's end, all 0 without a value. Then whether the view has a total.
+        The view's kind, expiry and ``cleared_at``. Then the offsets in ``data`` of its value's metadata, of
+        the payload, and of the payload's end, all 0 without a value. Then whether the view has a total.
     """
     view, values = look(data, floor, now_ms, element), decode(data)[1]
     start = middle = stop = 0
@@ -304,7 +304,7 @@ def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, in
         )
         middle = start + len(view.value.metadata)
         stop = middle + len(view.value.payload)
-    return view.kind, view.expires_at_ms, view.bottom, start, middle, stop, view.total is not None
+    return view.kind, view.expires_at_ms, view.cleared_at, start, middle, stop, view.total is not None
 
 
 def head_payload(floor: int, created: int, kind: int) -> bytes:
@@ -320,7 +320,7 @@ def created(data: bytes, kind: int) -> int:
 
 def increment(
     data: Buffer,
-    bottom: int,
+    cleared_at: int,
     actor: int,
     timestamp: int,
     delta: int,
@@ -339,7 +339,7 @@ def increment(
         OverflowError: ``delta`` has more than 128 bits.
     """
     entries, values = decode(data)
-    known = max([bottom, *(seen for _, seen in entries)])
+    known = max([cleared_at, *(seen for _, seen in entries)])
     if timestamp <= known:
         raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
     since = min(timestamp, max(known, earliest) + _SERIES_GAP) if earliest else timestamp
@@ -347,7 +347,7 @@ def increment(
         series = _series(value)
         if (
             series
-            and series[0] > bottom
+            and series[0] > cleared_at
             and value.actor == mix(actor ^ series[0])
             and timestamp - value.stamp < _SERIES_IDLE_MAX
         ):
@@ -355,7 +355,7 @@ def increment(
             delta += series[1]
             values.remove(value)
             break
-    values = [value for value in values if not (series := _series(value)) or series[0] > bottom]
+    values = [value for value in values if not (series := _series(value)) or series[0] > cleared_at]
     if dot_earliest:
         timestamp = min(timestamp, max(known + 1, since, dot_earliest))
     name = mix(actor ^ since)

@@ -535,9 +535,10 @@ def hidden_elements(
     names: bytes,
     sets: bytes,
     key: bytes,
-    bottom: int,
+    cleared_at: int,
 ) -> tuple[list[bytes], bytes]:
-    """Return the digests and fingerprints (uint64 each) of a key's elements that ``bottom`` hides entirely.
+    """Return the digests and fingerprints (uint64 each) of a key's elements that ``cleared_at`` hides
+    entirely.
 
     Args:
         digests, name_lengths, set_lengths, names, sets: The columns of a packed scan.
@@ -557,7 +558,7 @@ def hidden_elements(
         if name_bytes > len(names) or set_bytes > len(sets):
             raise ValueError("the lengths reach beyond the records")
         name, names, stored, sets = names[:name_bytes], names[name_bytes:], sets[:set_bytes], sets[set_bytes:]
-        if stored and name != key and name.startswith(key) and stamp_max(stored) <= bottom:
+        if stored and name != key and name.startswith(key) and stamp_max(stored) <= cleared_at:
             hidden.append(bytes(digests)[16 * i : 16 * i + 16])
             prints += fingerprint(hidden[-1], stored).to_bytes(8, "little")
     return hidden, prints

@@ -111,7 +111,7 @@ class _Read:
         self._pending_batch, self._batch, self._i, self._now_ms = pending, batch, i, now_ms
         self.kind = element[0] if element else 0
         self._key, self._may_be_hidden = key, bool(self.kind) and key_at in pending.merged
-        self._hidden_through = key.bottom if self.kind else pending.bucket(i).floor
+        self._hidden_through = key.cleared_at if self.kind else pending.bucket(i).floor
         self._view = typed.look(_visible_set(pending, i), self._hidden_through, now_ms, bool(self.kind))
         if batch.kinds[i] == columns.GET:
             other, kinds = i - 1, [columns.ADD]
@@ -153,7 +153,7 @@ class _Read:
         if self._write_kind != columns.ADD or self._view.kind:
             return False
         is_number = amounts.units_of(amounts.shown(self._view) or b"") is not None
-        return is_number and _series_begins(self._batch.set(self.write)) > self._view.bottom
+        return is_number and _series_begins(self._batch.set(self.write)) > self._view.cleared_at
 
     def _is_first_write(self) -> bool:
         """Return True if the element's only other writes are concurrent, and are ordered after this one.

@@ -225,7 +225,7 @@ class Updates:
                 stored = store.engine.get(digest) or b""
                 known = max(versions.stamp_max(stored), bucket.floor)
                 if any(value.kind for value in versions.decode(stored)[1]):
-                    known = max(known, typed.look(stored, bucket.floor, now_ms).bottom)
+                    known = max(known, typed.look(stored, bucket.floor, now_ms).cleared_at)
                 if backdating.least(digest, stored, known, store.actor, bucket.evicts) > max(
                     known + 1, earliest
                 ):

@@ -45,12 +45,12 @@ def with_expiry(
     Args:
         forgotten: This replica may have purged the tombstones below this timestamp.
     """
-    totals = [] if view.total is None else _totals_above(versions.decode(stored)[1], view.bottom)
+    totals = [] if view.total is None else _totals_above(versions.decode(stored)[1], view.cleared_at)
     if view.value is None:
-        metadata, payload = _METADATA.pack(view.bottom, max(map(series_start, totals)), False), b""
+        metadata, payload = _METADATA.pack(view.cleared_at, max(map(series_start, totals)), False), b""
     else:
         written, reach, _ = _METADATA.unpack_from(metadata_of(view.value, 0))
-        reach = max(reach, view.bottom, min(forgotten, timestamp))
+        reach = max(reach, view.cleared_at, min(forgotten, timestamp))
         metadata, payload = _METADATA.pack(written, reach, True), view.value.payload
     if 0 <= versions.all_gone_at(stored) <= expires_at_ms:
         actor = versions.ephemeral(actor)
@@ -68,5 +68,5 @@ def metadata_of(value: versions.Value, reach: int) -> bytes:
     return value.metadata if is_head else _METADATA.pack(value.stamp, reach, True)
 
 
-def _totals_above(values: Sequence[versions.Value], bottom: int) -> list[versions.Value]:
-    return [value for value in values if value.kind == typed.TOTAL and series_start(value) > bottom]
+def _totals_above(values: Sequence[versions.Value], cleared_at: int) -> list[versions.Value]:
+    return [value for value in values if value.kind == typed.TOTAL and series_start(value) > cleared_at]

@@ -6,7 +6,7 @@ counters and the keys of collections. ``kernels/reference/typed.py`` defines the
 - A *head* holds a key's kind, creation time, expiry and clear timestamp. Its payload is the clear timestamp
   (u64), the creation (u64) and the kind (byte 16, which is 0 for a counter).
 - A *total* is the running sum of one actor's *series* of increments.
-- ``bottom`` is the timestamp at or below which a key's totals and elements are hidden.
+- ``cleared_at`` is the timestamp at or below which a key's totals and elements are hidden.
 
 A value that hides other values stays until the horizon, like a tombstone, so that a stale replica cannot
 resurrect them. The totals of series that ended long ago are summed into one *fold*, which every node computes
@@ -164,8 +164,8 @@ def expired_head(
     _, timestamp, _, kind, expires_at_ms, _, _ = others[0]
     if kind != typed.HEAD or timestamp <= flushed_at or not 0 <= expires_at_ms <= now_ms:
         return None
-    visible_kind, _, bottom, _, _, _, has_total = typed.glance(stored, flushed_at, now_ms, False)
-    if visible_kind or has_total or bottom != max(timestamp, expires_at_ms << 16):
+    visible_kind, _, cleared_at, _, _, _, has_total = typed.glance(stored, flushed_at, now_ms, False)
+    if visible_kind or has_total or cleared_at != max(timestamp, expires_at_ms << 16):
         return None
     tombstone = _tombstone_of(others[0], others)
     return versions.encode(_without_entries_of(entries, values) if len(values) > 1 else entries, [tombstone])
@@ -212,31 +212,33 @@ def prune_key(
         created = [head for head in heads if head.payload[16]]
         kept |= {max(created, key=_creation)} if created else set()
         # Keep the last expiry of each kind. Otherwise an expired collection would reappear.
-        bottom = typed.look(stored, floor, 0).bottom
+        cleared_at = typed.look(stored, floor, 0).cleared_at
         expiries = [
             head
             for head in heads
-            if not head.payload[16] or (_sets_expiry(head) and _creation(head)[0] > bottom)
+            if not head.payload[16] or (_sets_expiry(head) and _creation(head)[0] > cleared_at)
         ]
         kept.update({head.payload[16]: head for head in sorted(expiries, key=_age)}.values())
         # Keep concurrent expiries. Together they decide whether an earlier expiry has hidden what was written
         # before the creation.
-        kept.update(head for head in expiries if head.stamp > bottom)
-        # Keep the string or tombstone that defines ``bottom``. Only the tombstone of a renewed counter lies
-        # above that, and it holds a clear timestamp.
-        kept.update(value for value in untyped if value.stamp >= bottom)
+        kept.update(head for head in expiries if head.stamp > cleared_at)
+        # Keep the string or tombstone that defines ``cleared_at``. Only the tombstone of a renewed counter
+        # lies above that, and it holds a clear timestamp.
+        kept.update(value for value in untyped if value.stamp >= cleared_at)
         if (last_untyped := max(untyped, key=_age, default=None)) and last_untyped.stamp >= tombstone_horizon:
             kept.add(last_untyped)
     elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
         is_deleted = newest.flags & versions.TOMBSTONE
         kept = {newest if is_deleted else _tombstone_of(newest, values)}
         alone = typed.look(_set_of(newest), floor, now_ms)
-        reach = min([view.bottom, *(_creation(head)[0] for head in heads if head.payload[16])])
+        reach = min([view.cleared_at, *(_creation(head)[0] for head in heads if head.payload[16])])
         is_ended_by_write = any(value.stamp >= reach for value in untyped)
-        if newest.kind == typed.HEAD and (is_ended_by_write or alone.kind or alone.bottom < view.bottom):
+        if newest.kind == typed.HEAD and (
+            is_ended_by_write or alone.kind or alone.cleared_at < view.cleared_at
+        ):
             # Keep the value that has ended the key, or an unpruned replica would resurrect the key.
             kept = {*heads, *untyped}
-    totals = live_totals(values, view.bottom)
+    totals = live_totals(values, view.cleared_at)
     fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
     fold_end = max(0, fold_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP
     ended = [value for value in totals if value.stamp <= fold_end]
@@ -251,9 +253,9 @@ def prune_key(
     remaining = sorted({*kept, *totals})
     if remaining == list(values):
         return versions.forget(stored, entry_horizon)
-    if typed.look(stored, floor, 0).bottom < view.bottom:
+    if typed.look(stored, floor, 0).cleared_at < view.cleared_at:
         actors = {value.actor for value in remaining}
-        hidden = [value for value in values if value.stamp <= view.bottom and value.actor not in actors]
+        hidden = [value for value in values if value.stamp <= view.cleared_at and value.actor not in actors]
         entries = _without_entries_of(entries, hidden)
     return versions.forget(versions.encode(entries, remaining), entry_horizon)
 
@@ -262,9 +264,9 @@ def _set_of(value: versions.Value) -> bytes:
     return versions.encode([(value.actor, value.stamp)], [value])
 
 
-def live_totals(values: Sequence[versions.Value], bottom: int) -> list[versions.Value]:
-    """Return the totals that count: those that began above ``bottom``, and are not part of a fold."""
-    totals = [value for value in values if value.kind == typed.TOTAL and series_start(value) > bottom]
+def live_totals(values: Sequence[versions.Value], cleared_at: int) -> list[versions.Value]:
+    """Return the totals that count: those that began above ``cleared_at``, and are not part of a fold."""
+    totals = [value for value in values if value.kind == typed.TOTAL and series_start(value) > cleared_at]
     folded = max((value.stamp for value in totals if value.actor == typed.FOLD), default=0)
     return [value for value in totals if value.stamp > folded or value.actor == typed.FOLD]
 

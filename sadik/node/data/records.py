@@ -6,8 +6,8 @@ stores it later (``features/transactions/transaction.py``). The terms come from
 
 - A *view* is the visible state of a version set at a given time.
 - A *head* is a special value that holds a key's kind, creation time, expiry and clear timestamp.
-- ``bottom`` is the timestamp at or below which a key's totals and elements are hidden, after a flush, delete,
-  overwrite or expiry.
+- ``cleared_at`` is the timestamp at or below which a key's totals and elements are hidden, after a flush,
+  delete, overwrite or expiry.
 - A counter is an optional base value plus *totals*, each the running sum of one actor's *series* of
   increments.
 - To *backdate* a write is to give it a timestamp just above what it read, so that a concurrent blind write
@@ -148,7 +148,7 @@ class Record:
         journal: The transaction or store that the record belongs to. Without one, its collection counts as
             empty.
         collection: The journal's state for the elements of a key.
-        seen_kind, bottom: The collection kind and clear timestamp, as of the latest ``_look``.
+        seen_kind, cleared_at: The collection kind and clear timestamp, as of the latest ``_look``.
         changed: ``stored`` has changes that must be written.
         is_current: The transaction need not validate the record against other replicas.
         is_foreign: This node is not a replica of the record.
@@ -187,7 +187,7 @@ class Record:
         self._view: typed.View | None = None
         self._payload: bytes | None = None
         self._is_seen = self._has_total = False
-        self._seen_above = self.seen_kind = self.bottom = 0
+        self._seen_above = self.seen_kind = self.cleared_at = 0
         self._expires_at_ms = -1
         # The offsets of the visible value in ``stored`` (``typed.glance``).
         self._metadata_at = self._payload_at = self._value_stop = 0
@@ -215,24 +215,24 @@ class Record:
     def _look(self) -> None:
         """Cache the kind, expiry and value offsets of ``stored``. This is cheaper than building a view."""
         if self.owner is None:
-            bottom = self.floor
+            cleared_at = self.floor
         else:
             self.owner._look()
             # Elements of another kind than the key's are hidden.
             is_visible = self.owner.seen_kind == self.element_kind
-            bottom = max(self.floor, self.owner.bottom) if is_visible else _HIDDEN
-        if not self._is_seen or self._seen_above != bottom:
+            cleared_at = max(self.floor, self.owner.cleared_at) if is_visible else _HIDDEN
+        if not self._is_seen or self._seen_above != cleared_at:
             self._require_readable()
             (
                 self.seen_kind,
                 self._expires_at_ms,
-                self.bottom,
+                self.cleared_at,
                 self._metadata_at,
                 self._payload_at,
                 self._value_stop,
                 self._has_total,
-            ) = typed.glance(self.stored, bottom, self.now_ms, self.owner is not None)
-            self._seen_above, self._is_seen = bottom, True
+            ) = typed.glance(self.stored, cleared_at, self.now_ms, self.owner is not None)
+            self._seen_above, self._is_seen = cleared_at, True
             self._view = self._payload = None
 
     def _string_payload(self) -> bytes | None:
@@ -376,12 +376,14 @@ class Record:
             if resolved != self.stored[self._payload_at : self._value_stop]:
                 self._write(None, 0, resolved or b"", self._expires_at_ms, self._metadata())
         self._look()
-        timestamp = self._timestamp_above(max(versions.stamp_max(self.stored), self.bottom))
+        timestamp = self._timestamp_above(max(versions.stamp_max(self.stored), self.cleared_at))
         earliest = dot_earliest = 0
         if self.journal is not None and (earliest := self.journal.series_earliest(self, timestamp)):
             dot_earliest = self.journal.update_earliest()
         actor = self.dot_source.actor
-        written = typed.increment(self.stored, self.bottom, actor, timestamp, units, earliest, dot_earliest)
+        written = typed.increment(
+            self.stored, self.cleared_at, actor, timestamp, units, earliest, dot_earliest
+        )
         if len(written) > _FEW_TOTALS_BYTES:
             entries, values = versions.decode(written)
             if len(values) > SERIES_MAX:
@@ -419,12 +421,12 @@ class Record:
             raise WrongType
         # The key may have been created as two kinds concurrently. The losing elements must not reappear.
         ends_all = self.seen_kind and self.journal is not None and self.journal.has_hidden(self, kind)
-        self._write_head(kind, 0, expires_at_ms, self._timestamp_above(self.bottom) if ends_all else 0)
+        self._write_head(kind, 0, expires_at_ms, self._timestamp_above(self.cleared_at) if ends_all else 0)
 
     def end_elements(self, cleared_through: int) -> None:
         """Hide all elements of a collection with timestamps up to ``cleared_through``. Raises as ``put``."""
         self._look()
-        if cleared_through > self.bottom:
+        if cleared_through > self.cleared_at:
             self._write_head(self.seen_kind, 0, self._expires_at_ms, cleared_through)
 
     def forget_expiry(self) -> None:
@@ -460,7 +462,7 @@ class Record:
             proven: The timestamp below which the record's tombstones may be purged (``Store.proven_for``).
         """
         view, dot_source = self._whole_view(), self.dot_source
-        timestamp = self._ttl_timestamp(max(versions.stamp_max(self.stored), self.bottom))
+        timestamp = self._ttl_timestamp(max(versions.stamp_max(self.stored), self.cleared_at))
         forgotten = max(proven, dot_source.horizon)
         written = field_heads.with_expiry(
             self.stored, view, dot_source.actor, timestamp, expires_at_ms, forgotten
@@ -494,7 +496,7 @@ class Record:
         """
         self._look()
         current = self.stored
-        clear_timestamp = max(clear_timestamp, self.bottom)
+        clear_timestamp = max(clear_timestamp, self.cleared_at)
         # Skip the timestamp right above a delete, which ``features/collections/pruning.reopen`` uses.
         known = max(versions.stamp_max(current), clear_timestamp) + 1
         timestamp = self._timestamp_above(known) if kind else self._ttl_timestamp(known)
@@ -512,7 +514,7 @@ class Record:
         kept = [
             value
             for value in values
-            if value.kind == typed.TOTAL and amounts.series_start(value) > view.bottom
+            if value.kind == typed.TOTAL and amounts.series_start(value) > view.cleared_at
         ]
         starts = [amounts.series_start(total) for total in kept]
         clock = dict(entries) | {actor: timestamp}
@@ -581,7 +583,7 @@ class Record:
         hidden_through = self.floor
         if self.owner is not None:
             self.owner._look()
-            hidden_through = max(hidden_through, self.owner.bottom)
+            hidden_through = max(hidden_through, self.owner.cleared_at)
         newest = max(versions.stamp_max(current), hidden_through) if current else hidden_through
         covered = max([seen for _, seen in covers]) if covers else 0
         timestamp = self._timestamp_above(newest, covered)

@@ -34,7 +34,7 @@ def shown_elements(node: FullNode, now_ms: int) -> dict[bytes, tuple[bytes, type
                 (stored,) = node.store.sets([digest_in(bucket, key)])
                 keys[key] = typed.look(stored or b"", bucket.floor, now_ms)
             if keys[key].kind == entry.name[own]:
-                view = typed.look(entry.value, keys[key].bottom, now_ms, True)
+                view = typed.look(entry.value, keys[key].cleared_at, now_ms, True)
                 if view.value is not None or view.total is not None:
-                    elements[entry.name] = entry.digest, view._replace(bottom=0)
+                    elements[entry.name] = entry.digest, view._replace(cleared_at=0)
     return elements

@@ -28,7 +28,7 @@ def few_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def has_floor(nodes: Nodes, key: str) -> bool:
     stored = [nodes.holds(name, key.encode()) for name in nodes.lives]
-    return any(typed.look(one, 0, 0).bottom for one in stored if one)
+    return any(typed.look(one, 0, 0).cleared_at for one in stored if one)
 
 
 @pytest.mark.parametrize(("count", "bucket"), [(1, "plain"), (3, "plain"), (5, "plain"), (3, "exact")])

@@ -19,8 +19,8 @@ def delete(stored: bytes, actor: int, ms: int) -> bytes:
 
 
 def add(stored: bytes, actor: int, ms: int, amount: int) -> bytes:
-    bottom = typed.look(stored, 0, ms, True).bottom
-    return typed.increment(stored, bottom, actor, ms << 16, amount * amounts.UNIT)
+    cleared_at = typed.look(stored, 0, ms, True).cleared_at
+    return typed.increment(stored, cleared_at, actor, ms << 16, amount * amounts.UNIT)
 
 
 def expire(stored: bytes, actor: int, ms: int, when: int, forgotten_ms: int = 0) -> bytes:
@@ -29,7 +29,7 @@ def expire(stored: bytes, actor: int, ms: int, when: int, forgotten_ms: int = 0)
 
 def reduced(stored: bytes, ms: int, proven_ms: int = 0) -> bytes:
     ages = {"tombstone_horizon": proven_ms << 16, "entry_horizon": proven_ms << 16}
-    return prune_field(stored, *versions.decode(stored), bottom=0, now_ms=ms, **ages)
+    return prune_field(stored, *versions.decode(stored), cleared_at=0, now_ms=ms, **ages)
 
 
 def shown(left: bytes, right: bytes, ms: int, floor_ms: int = 0) -> tuple[bytes | None, int]:

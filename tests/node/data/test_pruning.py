@@ -55,7 +55,10 @@ def test_a_reduced_key_reads_as_before(data: bytes) -> None:
     left = reduced(data)
     assert shown(left) == shown(data)
     assert reduced(left) == left
-    assert typed.look(left, 0, NOW).bottom >= typed.look(data, 0, NOW).bottom or not versions.decode(data)[1]
+    assert (
+        typed.look(left, 0, NOW).cleared_at >= typed.look(data, 0, NOW).cleared_at
+        or not versions.decode(data)[1]
+    )
     # A replica that has reduced nothing yet brings nothing back.
     assert shown(versions.merge(left, data)) == shown(data)
 
@@ -76,36 +79,36 @@ def test_the_expiry_of_an_older_head_stays_beside_a_concurrent_creation(later: i
 
 
 @given(typed_sets(), st.integers(-4, 4).map(timestamp))
-def test_a_reduced_element_reads_as_before(data: bytes, bottom: int) -> None:
+def test_a_reduced_element_reads_as_before(data: bytes, cleared_at: int) -> None:
     """Elements with a head or an expiry are pruned by ``prune_field``."""
     entries, values = versions.decode(data)
     lasting = [value._replace(expires_at_ms=-1) for value in values if value.kind != typed.HEAD]
     data = versions.encode(entries, lasting)
     ages = {"tombstone_horizon": 0, "entry_horizon": 0}
-    left = prune_element(data, *versions.decode(data), bottom=bottom, **ages)
-    before, after = (typed.look(one, bottom, NOW, True) for one in (data, left))
+    left = prune_element(data, *versions.decode(data), cleared_at=cleared_at, **ages)
+    before, after = (typed.look(one, cleared_at, NOW, True) for one in (data, left))
     assert (after.value, after.total) == (before.value, before.total)
-    merged = typed.look(versions.merge(left, data), bottom, NOW, True)
+    merged = typed.look(versions.merge(left, data), cleared_at, NOW, True)
     assert (merged.value, merged.total) == (before.value, before.total)
 
 
 @given(typed_sets(), st.sampled_from([typed.SET, typed.HASH, typed.SORTED]))
 def test_a_reopened_key_gives_way_to_all_that_is_newer(data: bytes, kind: int) -> None:
-    last = max(versions.stamp_max(data), typed.look(data, 0, NOW).bottom)
+    last = max(versions.stamp_max(data), typed.look(data, 0, NOW).cleared_at)
     deleted = versions.event(data, None, 99, last + 1, flags=versions.TOMBSTONE)
-    bottom = typed.look(deleted, 0, NOW).bottom
-    again = reopen(deleted, bottom, kind)
+    cleared_at = typed.look(deleted, 0, NOW).cleared_at
+    again = reopen(deleted, cleared_at, kind)
     view = typed.look(again, 0, NOW)
-    assert (view.kind, view.bottom, view.value, view.total) == (kind, bottom, None, None)
-    assert reopen(again, bottom, kind) == again
+    assert (view.kind, view.cleared_at, view.value, view.total) == (kind, cleared_at, None, None)
+    assert reopen(again, cleared_at, kind) == again
     # Others may not have done it yet, or do it at the same time.
     assert versions.merge(again, deleted) == versions.merge(deleted, again) == again
     assert shown(reduced(again)) == shown(again)
-    created = struct.pack("<QQB", bottom, bottom + 2, typed.SET)
+    created = struct.pack("<QQB", cleared_at, cleared_at + 2, typed.SET)
     for newer in (
-        versions.event(deleted, None, 5, bottom + 2, payload=b"v"),
-        versions.event(deleted, None, 5, bottom + 2, flags=versions.TOMBSTONE),
-        versions.event(deleted, None, 5, bottom + 2, kind=typed.HEAD, payload=created),
+        versions.event(deleted, None, 5, cleared_at + 2, payload=b"v"),
+        versions.event(deleted, None, 5, cleared_at + 2, flags=versions.TOMBSTONE),
+        versions.event(deleted, None, 5, cleared_at + 2, kind=typed.HEAD, payload=created),
     ):
         assert shown(versions.merge(again, newer)) == shown(newer)
 
@@ -145,7 +148,7 @@ def test_an_expired_counter_stays_expired() -> None:
     assert versions.is_dead(left)
     assert typed.look(versions.merge(left, late), 0, NOW + 11).total is None
     # What is added after that counts.
-    again = typed.increment(left, typed.look(left, 0, NOW + 11).bottom, 2, timestamp(12), 1)
+    again = typed.increment(left, typed.look(left, 0, NOW + 11).cleared_at, 2, timestamp(12), 1)
     assert typed.look(versions.merge(again, late), 0, NOW + 13).total == 1
 
 
@@ -158,7 +161,7 @@ def test_a_delete_is_forgotten_once_it_is_older_than_the_horizon() -> None:
     element = versions.event(b"", None, 1, timestamp(5), flags=versions.TOMBSTONE)
     for horizon, kept in ((timestamp(5), 1), (timestamp(5) + 1, 0)):
         ages = {"tombstone_horizon": horizon, "entry_horizon": 0}
-        left = prune_element(element, *versions.decode(element), bottom=timestamp(0), **ages)
+        left = prune_element(element, *versions.decode(element), cleared_at=timestamp(0), **ages)
         assert len(versions.decode(left)[1]) == kept
 
 
@@ -281,7 +284,7 @@ def test_a_collection_that_is_created_after_an_unseen_expiry_renews_no_old_eleme
     for data in (merged, reduced(merged)):
         assert twin.look(data, 0, NOW)[:3] == (typed.HASH, NOW + DAY, bottom_ms << 16)
     # Until the replicas have confirmed the expiry, the old elements are only hidden.
-    assert twin.look(merged, 0, 0).bottom == 0
+    assert twin.look(merged, 0, 0).cleared_at == 0
 
 
 @pytest.mark.parametrize("twin", [typed, reference_typed])
@@ -301,7 +304,7 @@ def test_the_tombstone_of_an_expiry_ends_as_much_beside_a_later_creation(twin, k
     for old in (expired, reduced(expired)):
         merged = versions.merge(old, new)
         for data in (merged, reduced(merged)):
-            assert twin.look(data, 0, NOW).bottom >= timestamp(-100)
+            assert twin.look(data, 0, NOW).cleared_at >= timestamp(-100)
             assert twin.look(data, 0, NOW).kind == kind
 
 
@@ -357,4 +360,4 @@ def test_concurrent_expiries_read_alike_in_both_kernels_and_after_pruning(kind):
         for now_ms in (NOW, NOW + 4):
             assert typed.look(data, 0, now_ms) == reference_typed.look(data, 0, now_ms)
             assert shown(reduced(data), now_ms) == shown(data, now_ms)
-            assert typed.look(reduced(data), 0, now_ms).bottom >= typed.look(data, 0, NOW).bottom
+            assert typed.look(reduced(data), 0, now_ms).cleared_at >= typed.look(data, 0, NOW).cleared_at

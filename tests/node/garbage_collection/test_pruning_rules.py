@@ -130,7 +130,7 @@ def test_a_fold_covers_the_totals_up_to_its_stamp_once():
     ],
 )
 def test_an_element_loses_what_is_hidden_or_purgeable(values, left):
-    limits = {"bottom": stamp_at(10), "tombstone_horizon": stamp_at(20), "entry_horizon": 0}
+    limits = {"cleared_at": stamp_at(10), "tombstone_horizon": stamp_at(20), "entry_horizon": 0}
     stored = collection_pruning.prune_element(*decoded(values), **limits)
     assert (values_of(stored) if stored else None) == left
 

@@ -34,8 +34,10 @@ def merge(data, other):
     for name, record in other.items():
         data[name] = data.get(name, Record()).merged(record)
     if element := data.get("element"):
-        bottom = data.get("key", Record()).deleted_at
-        data["element"] = element._replace(values=frozenset(one for one in element.values if one > bottom))
+        cleared_at = data.get("key", Record()).deleted_at
+        data["element"] = element._replace(
+            values=frozenset(one for one in element.values if one > cleared_at)
+        )
         if not any(data["element"]):
             del data["element"]
     return data
