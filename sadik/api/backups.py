@@ -17,7 +17,7 @@ from sadik.features.backups.newer_keys import NewerKeys
 from sadik.features.backups.relay import BackupRelay
 from sadik.features.backups.restoring import RestoreService
 from sadik.ids import NodeId
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 
 
 def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy, worker: Worker) -> Backups:
@@ -30,7 +30,7 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
         clock=node.clock,
         entropy=entropy,
         worker=worker,
-        pace=Pace(node.admission),
+        throttle=Throttle(node.admission),
         conversions=node.pauses.mark,
     )
     restoring = RestoreService(
@@ -39,7 +39,7 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
         view=lambda: node.members.view,
         peers=node.peers,
         sync=node.sync,
-        pace=Pace(node.admission),
+        throttle=Throttle(node.admission),
         writing=node.pauses.writing,
         exact=node.strong_records,
         proofs=node.proofs,

@@ -176,7 +176,9 @@ class FullNode(Node):
         )
         self._add_pauses()
         flusher = BucketFlusher(members, store, sync, peers, self.pauses, timeout_ms)
-        participant = ConversionParticipant(lambda: batches.view, store, sync, peers, strong, self.moves_pace)
+        participant = ConversionParticipant(
+            lambda: batches.view, store, sync, peers, strong, self.rebalancing_throttle
+        )
         self.conversions: Conversions = Conversions(
             members, store, self.pauses, participant, flusher, records, peers
         )

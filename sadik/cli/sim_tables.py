@@ -113,9 +113,9 @@ def _statistics(document: Document) -> RenderableType:
     again = f"; {document['checked_twice']:,} ran twice" if document["checked_twice"] else ""
     rows.add_row("seeds", f"{document['seeds']:,} (from {document['first_seed']} on{again})")
     rows.add_row("operations", f"{document['operations']:,}")
-    pace = document["virtual_s"] / document["cpu_s"] if document["cpu_s"] else 0.0
+    throttle = document["virtual_s"] / document["cpu_s"] if document["cpu_s"] else 0.0
     rows.add_row(
-        "virtual time", f"{document['virtual_s']:,.0f} s, {pace:.1f} times as fast as a real clock's"
+        "virtual time", f"{document['virtual_s']:,.0f} s, {throttle:.1f} times as fast as a real clock's"
     )
     speed = f"{counted(round(document['seeds_per_minute']), 'seed')} a minute"
     if document["jobs"] > 1:

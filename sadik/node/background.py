@@ -20,7 +20,7 @@ from sadik.env.backoff import Backoff
 from sadik.env.clock import Clock
 from sadik.env.worker import Done, Work
 from sadik.errors import SadikError
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.storage.cold_reads import WAITS_MAX, ColdRead, ColdReads
 
 log = logging.getLogger("sadik.background")
@@ -39,7 +39,7 @@ class BackgroundJob:
             tasks see only the states between steps. If it raises ``ColdRead``, it is called again once the
             data is in the page cache.
         idle_s: The wait after a step that has found nothing more to do.
-        pace: The throttle, which sets the sleep between two steps.
+        throttle: The throttle, which sets the sleep between two steps.
         step_bytes: The bytes that one step moves, for a throttle with a rate limit.
         part_done: Returns the progress from 0 to 1, if operators should see it.
     """
@@ -47,7 +47,7 @@ class BackgroundJob:
     name: str
     step: Callable[[], bool]
     idle_s: float
-    pace: Pace
+    throttle: Throttle
     step_bytes: int = 0
     part_done: Callable[[], float] | None = None
 
@@ -139,14 +139,14 @@ class _JobWorker(BackgroundWorker):
             try:
                 more = self._cold_reads.run_step(job.step)
             except ColdRead as cold:
-                job.pace.count(self._now_ns() - started_ns)
+                job.throttle.count(self._now_ns() - started_ns)
                 await result_of(partial(self._cold_reads.fetch, cold))
                 continue
             took_ns = self._now_ns() - started_ns
             status.steps += 1
             status.seconds += took_ns / 1e9
             self._failures, self._busy_since_ns = 0, (self._busy_since_ns or started_ns) if more else None
-            await (job.pace.rest(took_ns, job.step_bytes) if more else asyncio.sleep(job.idle_s))
+            await (job.throttle.rest(took_ns, job.step_bytes) if more else asyncio.sleep(job.idle_s))
 
     def _on_error(self, error: Exception) -> float:
         self._failures += 1

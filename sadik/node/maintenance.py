@@ -10,7 +10,7 @@ from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
 from sadik.node.full_scans import FullScans
 from sadik.node.garbage_collection.collector import Collector
-from sadik.node.pace import AdmissionController, Pace
+from sadik.node.pace import AdmissionController, Throttle
 from sadik.node.repair.hints import HintStore
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import cold_reads_of
@@ -62,12 +62,12 @@ class Compaction:
         self._engine, self._sync, self._now_ns = engine, sync, admission.clock.monotonic_ns
         self._rate, self._segment_bytes = rate, segment_bytes
         self._cold_reads = cold_reads_of(engine)
-        self._pace = Pace(admission, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate)
+        self._throttle = Throttle(admission, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate)
         self._debt = self._peak_bytes = 0.0
         self._measured_ns = self._ended_ns = 0
 
     def job(self, name: str) -> BackgroundJob:
-        return BackgroundJob(name, self.step, _MAINTENANCE_IDLE_S, self._pace, _MAINTENANCE_STEP_BYTES)
+        return BackgroundJob(name, self.step, _MAINTENANCE_IDLE_S, self._throttle, _MAINTENANCE_STEP_BYTES)
 
     def step(self) -> bool:
         """Do one step, or several in a row while in debt; True if there is more to do."""
@@ -92,7 +92,7 @@ class Compaction:
             self._sync.sync_soon()
             if self._debt and not has_work:
                 # In debt there is no rate limit, so the job would otherwise poll without sleeping.
-                self._pace.pause(_SYNC_POLL_NS)
+                self._throttle.pause(_SYNC_POLL_NS)
             has_work = True
         return has_work
 
@@ -104,9 +104,9 @@ class Compaction:
         start = _DEBT_START * self._peak_bytes + self._segment_bytes
         span = (_DEBT_FULL - _DEBT_START) * self._peak_bytes + self._segment_bytes
         self._debt, self._measured_ns = min(1.0, max(0.0, (statistics.stored_bytes - start) / span)), now_ns
-        self._pace.share_min = max(_MAINTENANCE_SHARE_MIN, self._debt * _DEBT_SHARE_MAX)
-        if (rate := 0 if self._debt else self._rate) != self._pace.bytes_per_second_max:
-            self._pace.limit(rate)
+        self._throttle.share_min = max(_MAINTENANCE_SHARE_MIN, self._debt * _DEBT_SHARE_MAX)
+        if (rate := 0 if self._debt else self._rate) != self._throttle.bytes_per_second_max:
+            self._throttle.limit(rate)
 
 
 def scan_jobs(
@@ -127,18 +127,18 @@ def scan_jobs(
         # Flushed spaces must leave the disk even if no tree is needed.
         return trees.subtract_step(store.engine, store.cold_reads) or with_horizon(scans.step_trees)
 
-    slow_pace = Pace(admission, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
-    expiry_pace = Pace(admission, share_min=_EXPIRED_SHARE_MIN)
-    walk_pace = Pace(admission, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
-    for name, step, idle_s, pace in (
-        ("collection", lambda: scans.step(), _GARBAGE_IDLE_S, slow_pace),
-        ("expiry", lambda: collector.expire(), _EXPIRED_IDLE_S, expiry_pace),
-        ("first walk", scans.step_first, _EXPIRED_IDLE_S, walk_pace),
+    slow_throttle = Throttle(admission, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
+    expiry_throttle = Throttle(admission, share_min=_EXPIRED_SHARE_MIN)
+    walk_throttle = Throttle(admission, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
+    for name, step, idle_s, throttle in (
+        ("collection", lambda: scans.step(), _GARBAGE_IDLE_S, slow_throttle),
+        ("expiry", lambda: collector.expire(), _EXPIRED_IDLE_S, expiry_throttle),
+        ("first walk", scans.step_first, _EXPIRED_IDLE_S, walk_throttle),
     ):
-        yield BackgroundJob(name, partial(with_horizon, step), idle_s, pace)
-    tree_pace = Pace(admission, busy_share_max=CATCH_UP_SHARE)
-    yield BackgroundJob("Merkle trees", build_trees, _TREES_IDLE_S, tree_pace, part_done=trees.part_built)
+        yield BackgroundJob(name, partial(with_horizon, step), idle_s, throttle)
+    tree_throttle = Throttle(admission, busy_share_max=CATCH_UP_SHARE)
+    yield BackgroundJob("Merkle trees", build_trees, _TREES_IDLE_S, tree_throttle, part_done=trees.part_built)
 
 
 def hint_expiry_job(hints: HintStore, admission: AdmissionController) -> BackgroundJob:
-    return BackgroundJob("hint expiry", hints.expire, _EXPIRY_IDLE_S, Pace(admission))
+    return BackgroundJob("hint expiry", hints.expire, _EXPIRY_IDLE_S, Throttle(admission))

@@ -61,7 +61,7 @@ from sadik.node.keyspace.failback import Failback
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.keyspace.stand_in_repair import FallbackSiteRepair
 from sadik.node.load import REWRITE_BYTES, LoadMonitor
-from sadik.node.pace import AdmissionController, Pace
+from sadik.node.pace import AdmissionController, Throttle
 from sadik.node.purging.doubted_keys import accept_lost_regions
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.leader import ProofLeader
@@ -285,7 +285,7 @@ class Node:
             local_sets=delivery.local_sets,
             primaries_of=delivery.primaries_of,
             clock=self.clock,
-            pace=Pace(self.admission, busy_share_max=maintenance.CATCH_UP_SHARE),
+            throttle=Throttle(self.admission, busy_share_max=maintenance.CATCH_UP_SHARE),
         )
         self.collector = self._make_collector(delivery)
         self.scans = FullScans(store, self.collector)
@@ -311,10 +311,10 @@ class Node:
             hints=hints,
             copies=self.buckets.copies,
             secure=lambda: self.sync.secure(store.ticket_last),
-            pace=Pace(self.admission),
+            throttle=Throttle(self.admission),
             refill=self._refill,
             accept_lost_regions=lambda: accept_lost_regions(
-                store, members.proofs, self.proofs, Pace(self.admission)
+                store, members.proofs, self.proofs, Throttle(self.admission)
             ),
         )
         self.takeover = Takeover(
@@ -337,14 +337,16 @@ class Node:
 
     def _build_rebalancing(self) -> None:
         clock, members, peers, bits = self.clock, self.members, self.peers, self.trees.partition_bits
-        self.moves_pace = pace = Pace(self.admission, bytes_per_second_max=self.config.peers.move_rate_max)
+        self.rebalancing_throttle = throttle = Throttle(
+            self.admission, bytes_per_second_max=self.config.peers.move_rate_max
+        )
         self.copies = CopySource(
             self.engine,
             self.buckets,
             bits,
             bytes_max=self.oversized.bytes_max,
             peers=peers,
-            pace=pace,
+            throttle=throttle,
             clock=clock,
         )
         self._fetcher = PartitionFetcher(
@@ -353,7 +355,7 @@ class Node:
             holdings=self._holdings,
             sync=self.sync,
             peers=peers,
-            pace=pace,
+            throttle=throttle,
             clock=clock,
             begin=self.exchange.begin,
         )
@@ -362,7 +364,7 @@ class Node:
             store=self.store,
             partition_bits=bits,
             peers=peers,
-            pace=pace,
+            throttle=throttle,
             clock=clock,
             entropy=self.entropy,
             layout=lambda: members.state.layout.mark,
@@ -373,7 +375,7 @@ class Node:
             buckets=self.buckets,
             fetcher=self._fetcher,
             cleanup=cleanup,
-            pace=pace,
+            throttle=throttle,
             oldest_view=self.batches.oldest_view,
             sync_layout=self.cluster_state.sync_layout,
             live_bytes=lambda: self.engine.statistics().live_bytes,
@@ -392,7 +394,7 @@ class Node:
 
     def _build_purging(self) -> None:
         self._horizon = Horizon(self.config.limits.horizon_ms, self.config.peers.exchange_interval_ms)
-        pace = Pace(self.admission, share_min=maintenance.CATCH_UP_SHARE)
+        throttle = Throttle(self.admission, share_min=maintenance.CATCH_UP_SHARE)
         records = self.store, self.hints, self._delivery.primaries_of, self.collector.without_purgeable
         self.proofs: ProofParticipant = ProofParticipant(
             members=self.members,
@@ -405,7 +407,7 @@ class Node:
             has_cleared=self.collector.has_cleared,
             sync=self.sync_all,
             purges=self.purges,
-            make_partial=partial(PartialProofs, *records, pace),
+            make_partial=partial(PartialProofs, *records, throttle),
         )
         margin_ms = self.config.limits.clock_offset_max_ms + self.store.backdating.reach_ms
         self.proof_leader = ProofLeader(self.members, self.proofs, margin_ms)

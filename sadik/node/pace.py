@@ -5,7 +5,7 @@ rest equals the delay that a request arriving then would see. The greater the la
 without any request does not count, so an idle node gives nearly all of its time to background work.
 
 A node has one ``AdmissionController``, which turns the lag into a *share* of the time. Each kind of
-background work has a ``Pace``, which applies that share within its own bounds.
+background work has a ``Throttle``, which applies that share within its own bounds.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class AdmissionController:
         self.share = _HALF_SHARE_LAG_NS / (_HALF_SHARE_LAG_NS + self._lag_ns)
 
 
-class Pace:
+class Throttle:
     """Throttles one or several background tasks, by making them sleep between their steps.
 
     Args:

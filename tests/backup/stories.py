@@ -19,7 +19,7 @@ from sadik.features.backups.restoring import RestoreService
 from sadik.kernels import digest, versions
 from sadik.node import identity
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.log_engine import LogEngine
@@ -55,7 +55,7 @@ def restoring_at(one: Cluster, name: str) -> RestoreService:
         view=lambda: node.members.view,
         peers=node.peers,
         sync=node.sync,
-        pace=Pace(node.admission),
+        throttle=Throttle(node.admission),
         exact=node.strong_records,
         proofs=node.proofs,
         newer=Mock(count=AsyncMock(return_value=0)),

@@ -22,7 +22,7 @@ from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
-from sadik.node.pace import AdmissionController, Pace
+from sadik.node.pace import AdmissionController, Throttle
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
 from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison, PageCopier
@@ -376,7 +376,7 @@ class ExchangeCluster:
                 facts=lambda side=side: side.facts,
                 hints=self.hints,
                 secure=partial(asyncio.sleep, 0),
-                pace=Pace(AdmissionController(HandClock(), lambda: 0)),
+                throttle=Throttle(AdmissionController(HandClock(), lambda: 0)),
                 refill=lambda *exchange: None,
                 accept_lost_regions=partial(_accept_loss, side.engine),
                 **options,

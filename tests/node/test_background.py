@@ -9,7 +9,7 @@ from sadik.env.clock import SystemClock
 from sadik.errors import StorageFull
 from sadik.node import background
 from sadik.node.background import BackgroundJob, BackgroundRunner
-from sadik.node.pace import AdmissionController, Pace
+from sadik.node.pace import AdmissionController, Throttle
 
 
 def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
@@ -32,7 +32,10 @@ def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
         runner = BackgroundRunner(clock)
         runner.start(
             BackgroundJob(
-                name="weeding", step=step, idle_s=60.0, pace=Pace(AdmissionController(clock, lambda: 0))
+                name="weeding",
+                step=step,
+                idle_s=60.0,
+                throttle=Throttle(AdmissionController(clock, lambda: 0)),
             )
         )
         await asyncio.wait_for(worked.wait(), 10)

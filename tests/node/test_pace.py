@@ -10,7 +10,7 @@ from typing import TypeVar
 import pytest
 
 from sadik.env.awaiting import woken
-from sadik.node.pace import AdmissionController, Pace
+from sadik.node.pace import AdmissionController, Throttle
 
 MS = 1_000_000
 T = TypeVar("T")
@@ -54,12 +54,12 @@ class World:
         """Keep the loop busy."""
         self.hours.now_s += ms / 1000
 
-    async def work(self, pace: Pace, step_ms: float, step_bytes: int = 0) -> None:
+    async def work(self, throttle: Throttle, step_ms: float, step_bytes: int = 0) -> None:
         """A background task without an end."""
         while True:
             self.spend(step_ms)
             self.worked_ms += step_ms
-            await pace.rest(round(step_ms * MS), step_bytes)
+            await throttle.rest(round(step_ms * MS), step_bytes)
 
     async def serve(self, every_ms: float, for_ms: float) -> None:
         """Clients: requests at even intervals, served as soon as the loop comes to it."""
@@ -92,12 +92,12 @@ def run(story: Callable[[World], Coroutine[None, None, T]]) -> T:
 
 
 def test_an_idle_node_belongs_to_background_work() -> None:
-    assert run(lambda world: world.share(world.work(Pace(world.controller), 1))) > 0.95
+    assert run(lambda world: world.share(world.work(Throttle(world.controller), 1))) > 0.95
 
 
 def test_several_tasks_do_not_take_each_other_for_clients() -> None:
     def story(world: World) -> Coroutine[None, None, float]:
-        return world.share(*(world.work(Pace(world.controller), 1) for _ in range(3)))
+        return world.share(*(world.work(Throttle(world.controller), 1) for _ in range(3)))
 
     assert run(story) > 0.95
 
@@ -105,7 +105,7 @@ def test_several_tasks_do_not_take_each_other_for_clients() -> None:
 def test_busy_clients_leave_less_and_never_nothing() -> None:
     """Their requests take the given part of the time; what is left over keeps them from queueing."""
     shares = [
-        run(lambda world, ms=ms: world.share(world.work(Pace(world.controller), 1), world.serve(2, ms)))
+        run(lambda world, ms=ms: world.share(world.work(Throttle(world.controller), 1), world.serve(2, ms)))
         for ms in (0.2, 1, 1.6, 3)
     ]
     assert shares == sorted(shares, reverse=True)
@@ -118,7 +118,7 @@ def test_the_share_follows_the_clients_and_settles() -> None:
     """They come: it falls within a tenth of a second. They stay: it does not swing. They go: it is back."""
 
     async def main(world: World) -> None:
-        task = asyncio.ensure_future(world.work(Pace(world.controller), 1))
+        task = asyncio.ensure_future(world.work(Throttle(world.controller), 1))
         await world.pass_s(0.5)
         assert world.controller.share > 0.95
         clients = asyncio.ensure_future(world.serve(2, 1))
@@ -142,10 +142,10 @@ def test_bounds_of_a_share() -> None:
     """Compaction keeps up with busy clients; what nobody waits for leaves an idle node alone."""
 
     def busy(world: World) -> Coroutine[None, None, float]:
-        return world.share(world.work(Pace(world.controller, share_min=0.2), 1), world.serve(4, 3))
+        return world.share(world.work(Throttle(world.controller, share_min=0.2), 1), world.serve(4, 3))
 
     def idle(world: World) -> Coroutine[None, None, float]:
-        return world.share(world.work(Pace(world.controller, share_max=0.02), 1))
+        return world.share(world.work(Throttle(world.controller, share_max=0.02), 1))
 
     assert run(busy) == pytest.approx(0.2, rel=0.2)
     assert run(idle) == pytest.approx(0.02, rel=0.1)
@@ -155,14 +155,14 @@ def test_bytes_are_limited_and_the_limit_can_change() -> None:
     """A limit by mistake too low is taken back at once, not after the rest that it asked for."""
 
     async def main(world: World) -> None:
-        pace = Pace(world.controller, bytes_per_second_max=10_000_000)
-        moving = asyncio.ensure_future(world.work(pace, 1, 1_000_000))
+        throttle = Throttle(world.controller, bytes_per_second_max=10_000_000)
+        moving = asyncio.ensure_future(world.work(throttle, 1, 1_000_000))
         await world.pass_s(10)
         assert world.worked_ms == pytest.approx(100, abs=3)
-        pace.limit(1000)
+        throttle.limit(1000)
         await world.pass_s(10)
         assert world.worked_ms == pytest.approx(100, abs=5)
-        pace.limit(0)
+        throttle.limit(0)
         await world.pass_s(2)
         assert world.worked_ms > 900
         moving.cancel()
@@ -174,10 +174,10 @@ def test_time_waited_for_others_is_rest() -> None:
     """A limit of bytes is reached although each parcel takes its time on the network."""
 
     async def main(world: World) -> None:
-        pace = Pace(world.controller, bytes_per_second_max=10_000_000)
+        throttle = Throttle(world.controller, bytes_per_second_max=10_000_000)
         for _ in range(100):
             await world.pass_s(0.08)
-            await pace.rest(MS, 1_000_000)
+            await throttle.rest(MS, 1_000_000)
         assert world.hours.now_s == pytest.approx(1000 + 10, abs=0.2)
 
     run(main)
@@ -186,7 +186,7 @@ def test_time_waited_for_others_is_rest() -> None:
 @pytest.mark.parametrize(("every_ms", "least", "most"), [(50, 0.7, 1), (2, 0.05, 0.11)])
 def test_catch_up_work_is_bounded_only_under_many_requests(every_ms: int, least: float, most: float) -> None:
     def story(world: World) -> Coroutine[None, None, float]:
-        pace = Pace(world.controller, busy_share_max=0.1)
-        return world.share(world.work(pace, 1), world.serve(every_ms, 0.1))
+        throttle = Throttle(world.controller, busy_share_max=0.1)
+        return world.share(world.work(throttle, 1), world.serve(every_ms, 0.1))
 
     assert least < run(story) < most

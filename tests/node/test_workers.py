@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sadik.node.background import BackgroundJob, BackgroundRunner, BackgroundWorker, computed, wait_all
-from sadik.node.pace import AdmissionController, Pace
+from sadik.node.pace import AdmissionController, Throttle
 from sadik.sim.runtime.outside import NodeClock
 from tests.api.resp_node import HandWorker
 from tests.network import in_virtual_time, pass_ms
@@ -16,16 +16,16 @@ from tests.network import in_virtual_time, pass_ms
 
 def limited(bytes_per_second):
     clock = NodeClock(asyncio.get_running_loop(), 0)
-    return clock, Pace(AdmissionController(clock, lambda: 0), bytes_per_second_max=bytes_per_second)
+    return clock, Throttle(AdmissionController(clock, lambda: 0), bytes_per_second_max=bytes_per_second)
 
 
 @in_virtual_time
 async def test_a_job_reports_progress_only_while_it_has_work():
-    (clock, pace), step = limited(1000), Mock(return_value=True)
+    (clock, throttle), step = limited(1000), Mock(return_value=True)
     runner = BackgroundRunner(clock)
     await pass_ms(1000)
-    runner.start(BackgroundJob("shown", step, 60, pace, 1000, lambda: 0.25))
-    runner.start(BackgroundJob("hidden", step, 60, pace, 1000))
+    runner.start(BackgroundJob("shown", step, 60, throttle, 1000, lambda: 0.25))
+    runner.start(BackgroundJob("hidden", step, 60, throttle, 1000))
     await pass_ms(10_000)
     assert runner.progress() == [("shown", 25, pytest.approx(30_000, abs=10))]
     step.return_value = False
@@ -62,8 +62,8 @@ async def test_an_error_is_raised_once_all_concurrent_work_has_ended():
 @pytest.mark.parametrize(("size", "rest_s"), [(5000, 5), (1 << 20, 30)])
 @in_virtual_time
 async def test_a_throttled_reply_leaves_before_its_caller_times_out(size, rest_s):
-    clock, pace = limited(1000)
+    clock, throttle = limited(1000)
     began_ms = clock.wall_ms()
-    pace.count(0, size)
-    await pace.rest_before_reply()
+    throttle.count(0, size)
+    await throttle.rest_before_reply()
     assert round((clock.wall_ms() - began_ms) / 1000) == rest_s

@@ -53,7 +53,7 @@ def test_simulated_repair_takes_the_calculated_time(placement, monkeypatch):
         dead.kill()
         await bed.sleep(40)
         for one in bed.cluster.up():
-            one.node.moves_pace.limit(bytes_per_s)
+            one.node.rebalancing_throttle.limit(bytes_per_s)
 
         async def remove(node):
             plan = await node.administration.stage({"action": "leave", "node": dead.name})

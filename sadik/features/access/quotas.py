@@ -34,7 +34,7 @@ from sadik.node.background import BackgroundJob
 from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.node import Node
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 
 log = logging.getLogger("sadik.quotas")
 
@@ -313,8 +313,8 @@ class Quotas:
 
     def start(self) -> None:
         """Start the job that exchanges usage with the other nodes."""
-        pace = Pace(self._node.admission, share_min=_SHARE_MIN)
-        self._node.background.start(BackgroundJob("quotas", self.exchange, EXCHANGE_S, pace))
+        throttle = Throttle(self._node.admission, share_min=_SHARE_MIN)
+        self._node.background.start(BackgroundJob("quotas", self.exchange, EXCHANGE_S, throttle))
 
     def exchange(self) -> bool:
         """Send this node's usage to the others, and recompute its shares. Runs as a background job."""

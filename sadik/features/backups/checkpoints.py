@@ -31,7 +31,7 @@ from sadik.node.backup_mark import MARK_TEXT
 from sadik.node.identity import FILE_NAME as BIRTH
 from sadik.node.identity import FROM_BACKUP, IdentityRecord
 from sadik.node.identity import encode as encode_identity
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.storage.checkpoint import Checkpoint, CheckpointFile
 from sadik.storage.engine import Engine
 from sadik.storage.key_value_engine import KeyValueEngine
@@ -111,7 +111,7 @@ class Checkpoints:
         clock: Clock,
         entropy: Entropy,
         worker: Worker,
-        pace: Pace,
+        throttle: Throttle,
         conversions: Callable[[], str] = str,
     ) -> None:
         self._conversions = conversions
@@ -122,7 +122,7 @@ class Checkpoints:
         self._clock = clock
         self._entropy = entropy
         self._worker = worker
-        self._pace = pace
+        self._throttle = throttle
         self._pinned: dict[str, _PinnedCheckpoint] = {}
         self._timer: asyncio.TimerHandle | None = None
         if any(isinstance(part.engine, KeyValueEngine) for part in parts.values()):
@@ -155,7 +155,7 @@ class Checkpoints:
                 files=self._files,
                 clock=self._clock,
                 worker=self._worker,
-                pace=self._pace,
+                throttle=self._throttle,
             )
             pinned = _PinnedCheckpoint(copy, part, directory)
         else:
@@ -246,7 +246,7 @@ class Checkpoints:
             raise StorageError(f"{file.path} cannot be read: {error}") from error
         finally:
             file.close()
-        await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(piece))
+        await self._throttle.rest(self._clock.monotonic_ns() - began_ns, len(piece))
         return piece
 
     def release(self, checkpoint: str) -> None:

@@ -16,7 +16,7 @@ from sadik.env.files import Files
 from sadik.env.worker import Worker
 from sadik.errors import SadikError, StorageError
 from sadik.node.background import computed
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.storage.checkpoint import CheckpointFile
 from sadik.storage.log_copy import LogCopy
 from sadik.storage.log_engine import LogEngine
@@ -49,10 +49,10 @@ class EngineCopy:
         files: Files,
         clock: Clock,
         worker: Worker,
-        pace: Pace,
+        throttle: Throttle,
     ) -> None:
         self.directory = directory
-        self._clock, self._worker, self._pace = clock, worker, pace
+        self._clock, self._worker, self._throttle = clock, worker, throttle
         try:
             self._log = LogEngine.open(f"{directory}/{part}", files=files, clock=clock)
         except StorageError:
@@ -91,7 +91,7 @@ class EngineCopy:
             if not (size := self._copy.step()):
                 self._copy.detach()
                 return await computed(self._worker.compute, self._copy.finish)
-            await self._pace.rest(self._clock.monotonic_ns() - began_ns, size)
+            await self._throttle.rest(self._clock.monotonic_ns() - began_ns, size)
         return "it was released"
 
     def _delete(self) -> None:

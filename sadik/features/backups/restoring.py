@@ -43,7 +43,7 @@ from sadik.node.data import pages
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.data.items import EXCHANGE, Item, hash_names, key_bytes
 from sadik.node.data.store import Store
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.purging.participant import ProofParticipant
 from sadik.node.repair.pushes import TIMEOUT_MS
 from sadik.storage.engine import DIGEST_BYTES
@@ -83,7 +83,7 @@ class RestoreService:
         view: Callable[[], View],
         peers: Peers,
         sync: SyncService,
-        pace: Pace,
+        throttle: Throttle,
         exact: StrongRecords,
         proofs: ProofParticipant,
         newer: NewerKeys,
@@ -96,7 +96,7 @@ class RestoreService:
         self._view = view
         self._peers = peers
         self._sync = sync
-        self._pace = pace
+        self._throttle = throttle
         self._strong = exact
         self._proofs = proofs
         self._newer = newer
@@ -139,7 +139,7 @@ class RestoreService:
             Unavailable: Too few replicas can be reached. The call may be repeated.
             StorageError: This node's engine rejects the write.
         """
-        await self._pace.rest()
+        await self._throttle.rest()
         began_ns = self._store.clock.monotonic_ns()
         batch, buckets = self._decode(packet)
         decoding_ns = self._store.clock.monotonic_ns() - began_ns
@@ -183,7 +183,7 @@ class RestoreService:
             ):
                 shares.setdefault(node, array("i")).frombytes(index.tobytes())
             live.update(live_keys(batch, numbers, now_ms))
-        self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
+        self._throttle.count(self._store.clock.monotonic_ns() - began_ns, size)
         merges = [
             self._merge_on_replica(node, packets.pass_sets(batch, index, EXCHANGE))
             for node, index in shares.items()
@@ -222,7 +222,7 @@ class RestoreService:
             )
         began_ns, batch = self._store.clock.monotonic_ns(), packets.decode_sets([packet])[0]
         self._store.merge(batch)
-        self._pace.count(self._store.clock.monotonic_ns() - began_ns)
+        self._throttle.count(self._store.clock.monotonic_ns() - began_ns)
         await self._sync.durable(self._store.ticket_last)
         return bytes(batch.status)
 
@@ -235,7 +235,7 @@ class RestoreService:
         Raises:
             InvalidRequest, Unavailable, StorageError: As ``merge``.
         """
-        await self._pace.rest()
+        await self._throttle.rest()
         began_ns = self._store.clock.monotonic_ns()
         batch, buckets = self._decode(packet)
         with self._writing(buckets):
@@ -257,7 +257,7 @@ class RestoreService:
             for piece in pieces_of(_item(batch, i) for i in numbers):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
                 live += completes_live_key(piece, now_ms)
-        self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
+        self._throttle.count(self._store.clock.monotonic_ns() - began_ns, size)
         partitions = list(shares)
         for first in range(0, len(partitions), _CONCURRENT_PARTITIONS):
             restores = [

@@ -40,7 +40,7 @@ from sadik.node.buckets.facts import Bucket, ConversionPhase, StagedCopy, spare_
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data import pages
 from sadik.node.data.store import Store
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.storage.engine import DIGEST_BYTES
 from sadik.storage.service import SyncService
 
@@ -79,7 +79,7 @@ class ConversionParticipant:
         sync: SyncService,
         peers: Peers,
         exact: StrongService,
-        pace: Pace,
+        throttle: Throttle,
     ) -> None:
         self.on_cancel: Listeners[[bytes]] = Listeners()
         self._view = view
@@ -87,7 +87,7 @@ class ConversionParticipant:
         self._sync = sync
         self._peers = peers
         self._strong = exact
-        self._pace = pace
+        self._throttle = throttle
         self._copies: dict[bytes, _Copy] = {}
         self.endpoint = Endpoint(
             peers,
@@ -122,11 +122,11 @@ class ConversionParticipant:
         # Never throttle a page of the source, because a barrier waits only for values that were sent.
         if reply.packet or (isinstance(order, Records) and not order.is_paced):
             return reply
-        self._pace.count(self._store.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
+        self._throttle.count(self._store.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
         return self._after_rest(reply)
 
     async def _after_rest(self, reply: ConvertReply) -> ConvertReply:
-        await self._pace.rest_before_reply()
+        await self._throttle.rest_before_reply()
         return reply
 
     def _copy_of(self, request: ConvertRequest) -> _Copy:
@@ -194,7 +194,7 @@ class ConversionParticipant:
             view=self._view(),
             store=self._store,
             peers=self._peers,
-            pace=self._pace,
+            throttle=self._throttle,
             call=partial(self._call, name, timestamp),
         )
         self._copies[name] = _Copy(timestamp, source, target, sender, self._store.engine.losses)

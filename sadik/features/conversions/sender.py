@@ -31,7 +31,7 @@ from sadik.node.buckets.facts import Bucket
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE, Item, key_bytes
 from sadik.node.data.store import Store
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.ranges import partition_ranges
 from sadik.node.repair.pushes import push
 from sadik.storage.engine import DIGEST_BYTES, PackedScan
@@ -92,11 +92,11 @@ class CopySender:
         view: View,
         store: Store,
         peers: Peers,
-        pace: Pace,
+        throttle: Throttle,
         call: Callable[[NodeId, Order], Awaitable[ConvertReply]],
     ) -> None:
         self._source, self._target = source, target
-        self._view, self._store, self._peers, self._pace, self._call = view, store, peers, pace, call
+        self._view, self._store, self._peers, self._throttle, self._call = view, store, peers, throttle, call
         self._old, self._new = (view.targets(bucket.properties.n).primaries for bucket in (source, target))
         self._used = (
             [source.properties.partition or 0] if source.properties.together else range(len(self._old))
@@ -186,8 +186,8 @@ class CopySender:
             began_ns, page = await read_cached(self._store.cold_reads, partial(self._timed_read, ranges))
             covered, ranges = _split(ranges, page.last)
             size = take(page, covered)
-            self._pace.count(now_ns() - began_ns, size, share_min=SHARE_MIN)
-            await self._pace.rest()
+            self._throttle.count(now_ns() - began_ns, size, share_min=SHARE_MIN)
+            await self._throttle.rest()
             await self._page_calls.wait(_CALLS_MAX)
             if len(self._changed) > _CALLS_MAX * PAGE_KEYS:
                 await self.catch_up()

@@ -14,7 +14,7 @@ from sadik.ids import stamp_ms
 from sadik.members.proof_record import ProofRecord
 from sadik.node.data.store import Store
 from sadik.node.data.trees import bucket_of
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.purging.participant import ProofParticipant
 from sadik.node.ranges import LAST_DIGEST
 
@@ -23,7 +23,7 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 
 
 async def accept_lost_regions(
-    store: Store, proofs: ProofRecord, participant: ProofParticipant, pace: Pace
+    store: Store, proofs: ProofRecord, participant: ProofParticipant, throttle: Throttle
 ) -> None:
     """Accept the loss of the unreadable regions, and remove the old records that no other replica has.
 
@@ -38,7 +38,7 @@ async def accept_lost_regions(
     after, began_ns = b"", store.clock.monotonic_ns()
     while page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES):
         unverified += [entry.digest for entry in page if entry.value is None]
-        await pace.rest(store.clock.monotonic_ns() - began_ns)
+        await throttle.rest(store.clock.monotonic_ns() - began_ns)
         after, began_ns = page[-1].digest, store.clock.monotonic_ns()
     participant.note_loss()
     is_outdated = await participant.outdated_since(stamp_ms(purged))

@@ -24,7 +24,7 @@ from sadik.node.background import wait_all
 from sadik.node.data.census import Census
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.repair.hint_records import Hint
 from sadik.node.repair.hint_replay import Primaries
@@ -53,10 +53,10 @@ class PartialProofs:
         hints: HintStore,
         primaries_of: Primaries,
         without_purgeable: WithoutPurgeable,
-        pace: Pace,
+        throttle: Throttle,
     ) -> None:
         self.census = Census()
-        self._store, self._hints, self._pace = store, hints, pace
+        self._store, self._hints, self._throttle = store, hints, throttle
         self._primaries_of, self._without_purgeable = primaries_of, without_purgeable
         self._now_ns = store.clock.monotonic_ns
         self._has_census = False
@@ -71,7 +71,7 @@ class PartialProofs:
             if page := self._next_keys():
                 self.census.add_page(page)
             self._has_census = not page
-            await self._pace.rest(self._now_ns() - began_ns)
+            await self._throttle.rest(self._now_ns() - began_ns)
         return self._has_census
 
     def _next_keys(self) -> list[tuple[bytes, int]]:
@@ -93,7 +93,7 @@ class PartialProofs:
                 while len(pages) <= _PAGES_IN_FLIGHT and (at := pages[-1].after) is not None:
                     began_ns = self._now_ns()
                     pages.append(self._hints.take(owner, at, _PAGE_HINTS, _PAGE_BYTES, only_sets=True))
-                    await self._pace.rest(self._now_ns() - began_ns)
+                    await self._throttle.rest(self._now_ns() - began_ns)
                 await wait_all(self._discard_obsolete(page.hints, absent, ask) for page in pages)
             finally:
                 self._hints.release([hint for page in pages for hint in page.hints])

@@ -30,7 +30,7 @@ from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data.items import Item
 from sadik.node.data.records import draw_actor
 from sadik.node.data.store import Store
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.ranges import digest_range
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.oversized import OversizedSets
@@ -89,7 +89,7 @@ class PartitionCleanup:
         oversized: OversizedSets,
         partition_bits: int,
         peers: Peers,
-        pace: Pace,
+        throttle: Throttle,
         clock: Clock,
         entropy: Entropy,
         layout: Callable[[], int],
@@ -101,7 +101,7 @@ class PartitionCleanup:
         self._bits = partition_bits
         self._skipped = SkippedSpaces(store.buckets)
         self._peers = peers
-        self._pace = pace
+        self._throttle = throttle
         self._clock = clock
         self._entropy = entropy
         self._layout = layout
@@ -265,7 +265,7 @@ class PartitionCleanup:
         return len(digests)
 
     async def _rest(self, bytes_moved: int) -> None:
-        await self._pace.rest(self._clock.monotonic_ns() - self._began_ns, bytes_moved)
+        await self._throttle.rest(self._clock.monotonic_ns() - self._began_ns, bytes_moved)
         self._began_ns = self._clock.monotonic_ns()
 
 

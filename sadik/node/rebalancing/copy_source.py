@@ -20,7 +20,7 @@ from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.ranges import partition_ranges
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_request
 from sadik.node.repair.exchange_messages import unpack
@@ -49,14 +49,14 @@ class CopySource:
         *,
         bytes_max: int,
         peers: Peers,
-        pace: Pace,
+        throttle: Throttle,
         clock: Clock,
     ) -> None:
         self._engine, self._buckets, self._cold_reads = engine, buckets, cold_reads_of(engine)
         self._skipped = SkippedSpaces(buckets)
         self._bits = partition_bits
         self._bytes_max = bytes_max
-        self._pace = pace
+        self._throttle = throttle
         self._clock = clock
         peers.serve(Kind.COPY, self._answer)
 
@@ -66,7 +66,7 @@ class CopySource:
     async def paced_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read a page and wait for the throttle. The caller must send the page at once."""
         page = await read_cached(self._cold_reads, partial(self._counted_page, request, reason))
-        await self._pace.rest_before_reply()
+        await self._throttle.rest_before_reply()
         # Read the page again if there are caches. An eviction waits only for values that were already sent,
         # so a page from before the throttle's wait could resurrect an evicted key.
         return self.page(request, reason) if self._buckets.caches else page
@@ -74,7 +74,7 @@ class CopySource:
     def _counted_page(self, request: CopyRequest, reason: int) -> CopyPage:
         began_ns = self._clock.monotonic_ns()
         page = self.page(request, reason)
-        self._pace.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
+        self._throttle.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
         return page
 
     def page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:

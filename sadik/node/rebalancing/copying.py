@@ -30,7 +30,7 @@ from sadik.kernels import packets, replica
 from sadik.members.copies import Copies
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.quorums import selection
 from sadik.node.ranges import digest_range
 from sadik.node.rebalancing.arrivals import CopyProgressStore, ShareProgress
@@ -92,7 +92,7 @@ class PartitionFetcher:
         holdings: ExchangeStore,
         sync: SyncService,
         peers: Peers,
-        pace: Pace,
+        throttle: Throttle,
         clock: Clock,
         begin: Callable[[], Begin],
         pause_ms: int = PAUSE_MS,
@@ -102,7 +102,7 @@ class PartitionFetcher:
         self._holdings = holdings
         self._sync = sync
         self._peers = peers
-        self._pace = pace
+        self._throttle = throttle
         self._clock = clock
         self._begin = begin
         self._pause_s = pause_ms / 1000
@@ -222,7 +222,7 @@ class PartitionFetcher:
         began_ns = self._clock.monotonic_ns()
         page = decode_page(reply, request.after)
         changed = self._merge(page) if page.packet else 0
-        await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(reply))
+        await self._throttle.rest(self._clock.monotonic_ns() - began_ns, len(reply))
         return page, changed
 
     def _merge(self, page: CopyPage) -> int:
@@ -290,7 +290,7 @@ class PartitionFetcher:
         self._resumed_ns = self._clock.monotonic_ns()
 
     async def _rest(self, bytes_moved: int) -> None:
-        await self._pace.rest(self._clock.monotonic_ns() - self._resumed_ns, bytes_moved)
+        await self._throttle.rest(self._clock.monotonic_ns() - self._resumed_ns, bytes_moved)
 
     def _note_failure(self, node: NodeId, error: SadikError) -> None:
         log.info("what node %s has cannot be had now: %s", node, error)

@@ -45,7 +45,7 @@ from sadik.members.move_reports import CopiesChange, changes_of, incoming, missi
 from sadik.members.view import View
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.rebalancing.cleanup import PartitionCleanup
@@ -72,7 +72,7 @@ class MoveService(BackgroundWorker):
     """Runs this node's part of each rebalancing, and advances the layout when all nodes are ready.
 
     Args:
-        pace: Throttles the copying and the cleanup.
+        throttle: Throttles the copying and the cleanup.
         oldest_view: Returns the number of the oldest view that a request in flight still uses.
         sync_layout: Returns once the layout is on disk.
         live_bytes: Returns the size of this node's data.
@@ -94,7 +94,7 @@ class MoveService(BackgroundWorker):
         buckets: BucketRegistry,
         fetcher: PartitionFetcher,
         cleanup: PartitionCleanup,
-        pace: Pace,
+        throttle: Throttle,
         oldest_view: Callable[[], int],
         sync_layout: Callable[[], Awaitable[None]],
         live_bytes: Callable[[], int],
@@ -115,7 +115,7 @@ class MoveService(BackgroundWorker):
         self._buckets = buckets
         self._fetcher = fetcher
         self._cleanup = cleanup
-        self._pace = pace
+        self._throttle = throttle
         self._oldest_view = oldest_view
         self._sync_layout = sync_layout
         self._live_bytes = live_bytes
@@ -153,7 +153,7 @@ class MoveService(BackgroundWorker):
 
     def limit(self, bytes_per_second: int) -> None:
         """Limit the rate at which this node sends and receives rebalancing data; 0 means no limit."""
-        self._pace.limit(bytes_per_second)
+        self._throttle.limit(bytes_per_second)
 
     async def _run(self) -> None:
         while True:
@@ -302,7 +302,7 @@ class MoveService(BackgroundWorker):
     @property
     def bytes_per_second_max(self) -> int:
         """The limit on the rate of rebalancing data; 0 means no limit."""
-        return self._pace.bytes_per_second_max
+        return self._throttle.bytes_per_second_max
 
     def statistics(self) -> MoveStatistics:
         """Return a snapshot of this node's progress in the rebalancing."""

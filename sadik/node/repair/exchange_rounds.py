@@ -42,7 +42,7 @@ from sadik.members.copies import Copies
 from sadik.members.view import View
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.data.items import Item
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.quorums import selection
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
@@ -129,7 +129,7 @@ class Exchanges(BackgroundWorker):
         secure: Callable[[], Awaitable[None]],
         facts: Callable[[], bytes],
         hints: HintStore,
-        pace: Pace,
+        throttle: Throttle,
         refill: Callable[[NodeId, ExchangeProgress, Callable[[], None]], PageCopier | None],
         accept_lost_regions: Callable[[], Awaitable[None]],
         pause_ms: int = PAUSE_MS,
@@ -145,7 +145,7 @@ class Exchanges(BackgroundWorker):
         self._buckets_digest = facts
         self._secure = secure
         self._hints = hints
-        self._pace = pace
+        self._throttle = throttle
         self._pause_s = pause_ms / 1000
         self._unreadable = UnreadableRecords(holdings, self._call, copies)
         self._responder = ExchangeResponder(holdings, self.begin)
@@ -452,7 +452,7 @@ class Exchanges(BackgroundWorker):
         return statuses
 
     async def _answer(self, node: NodeId, payload: bytes) -> bytes:
-        await self._pace.rest()
+        await self._throttle.rest()
         request = messages.decode_exchange_request(payload)
         if isinstance(request, messages.Roots | messages.Nodes):
             await wait_for_flushes(self._holdings.trees)
@@ -460,7 +460,7 @@ class Exchanges(BackgroundWorker):
         try:
             reply = self._responder.answer(request)
         finally:
-            self._pace.count(self._clock.monotonic_ns() - began_ns)
+            self._throttle.count(self._clock.monotonic_ns() - began_ns)
         if isinstance(request, messages.Same):
             # The sender will remove its copy of each equal key, so the local copy must be on disk.
             await self._secure()
@@ -471,7 +471,7 @@ class Exchanges(BackgroundWorker):
         self._resumed_ns = self._clock.monotonic_ns()
 
     async def _rest(self) -> None:
-        await self._pace.rest(self._clock.monotonic_ns() - self._resumed_ns)
+        await self._throttle.rest(self._clock.monotonic_ns() - self._resumed_ns)
 
     async def _guard(self, node: NodeId, work: Awaitable[None]) -> None:
         """Await an exchange, and record its failure instead of raising it."""

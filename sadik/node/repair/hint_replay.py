@@ -39,7 +39,7 @@ from sadik.kernels import digest, versions
 from sadik.members.view import View
 from sadik.node.background import BackgroundWorker
 from sadik.node.data.items import Item
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.repair.hint_records import Hint
 from sadik.node.repair.hints import HintStore
 from sadik.node.repair.oversized import OversizedSets
@@ -133,7 +133,7 @@ class HintReplay(BackgroundWorker):
         local_sets: LocalSets,
         primaries_of: Primaries,
         clock: Clock,
-        pace: Pace,
+        throttle: Throttle,
     ) -> None:
         super().__init__("hint delivery")
         self._store = store
@@ -142,7 +142,7 @@ class HintReplay(BackgroundWorker):
         self._local_sets = local_sets
         self._primaries_of = primaries_of
         self._clock = clock
-        self._pace = pace
+        self._throttle = throttle
         self._layout: frozenset[NodeId] = frozenset()
         self._up: frozenset[NodeId] = frozenset()
         self._sites: dict[NodeId, int] = {}
@@ -279,7 +279,7 @@ class HintReplay(BackgroundWorker):
                 )
                 if delivery.after is None and delivery.begins_late:
                     delivery.after, delivery.begins_late = b"", False
-                await self._pace.rest(self._clock.monotonic_ns() - began_ns)
+                await self._throttle.rest(self._clock.monotonic_ns() - began_ns)
                 await self._deliver(delivery, hints)
             except StorageError as error:
                 delivery.failed = str(error)
@@ -309,7 +309,7 @@ class HintReplay(BackgroundWorker):
                 else version_set
                 for hint, version_set in zip(part, sets, strict=True)
             ]
-            await self._pace.rest(self._clock.monotonic_ns() - began_ns)
+            await self._throttle.rest(self._clock.monotonic_ns() - began_ns)
             is_void = self._store.is_void
             sets = [
                 b"" if hint.set and is_void(hint.owner, hint.name) else version_set
@@ -327,7 +327,7 @@ class HintReplay(BackgroundWorker):
             delivery.kept += len(part) - len(delivered)
             began_ns = self._clock.monotonic_ns()
             delivery.delivered += self._store.delivered(delivered)
-            await self._pace.rest(self._clock.monotonic_ns() - began_ns)
+            await self._throttle.rest(self._clock.monotonic_ns() - began_ns)
         delivery.kept += len(hints)
 
     async def _send(self, delivery: _HintDelivery, packet: list[tuple[Hint, bytes]]) -> list[Hint]:
@@ -341,7 +341,7 @@ class HintReplay(BackgroundWorker):
             groups.setdefault((delivery.owner,) if delivery.owner in nodes else nodes, []).append(
                 (hint, version_set)
             )
-        self._pace.count(self._clock.monotonic_ns() - began_ns)
+        self._throttle.count(self._clock.monotonic_ns() - began_ns)
         delivered: list[Hint] = []
         for nodes, left in groups.items():
             for node in nodes:

@@ -44,7 +44,7 @@ class Takers:
             holdings=node.exchange._holdings,
             sync=node.sync,
             peers=node.peers,
-            pace=node.moves_pace,
+            throttle=node.rebalancing_throttle,
             clock=node.clock,
             begin=node.exchange.begin,
         )

@@ -33,7 +33,7 @@ class Giver:
             oversized=node.oversized,
             partition_bits=node.identity.partitions.bit_length() - 1,
             peers=node.peers,
-            pace=node.moves_pace,
+            throttle=node.rebalancing_throttle,
             clock=node.clock,
             entropy=SeededEntropy(1),
             layout=lambda: self.layout or node.exchange.begin().layout,

@@ -81,7 +81,7 @@ def test_a_page_may_take_longer_than_a_minute_at_a_low_rate() -> None:
             await fill(made, range(10), size=300_000)
             takers = Takers(made)
             for name in ("n1", "n2"):
-                made.node(name).moves_pace.limit(10_000)
+                made.node(name).rebalancing_throttle.limit(10_000)
             await takers.fetch_partitions("n3")
             assert not missing(made, "n3", range(10))
             assert not takers.copies["n3"].progress.errors

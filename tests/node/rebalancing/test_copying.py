@@ -257,7 +257,7 @@ def test_values_that_go_to_an_old_replica_keep_to_the_rate_limit() -> None:
             made.put("n3", key, made.holds("n1", key, TWO), TWO)
             made.put("n2", key, b"", TWO)
             await made.pass_s(3)
-            made.node("n3").moves_pace.limit(50_000)
+            made.node("n3").rebalancing_throttle.limit(50_000)
             began_s = made.loop.time()
             await takers.fetch_partitions("n3", sources={partition_of(made, key): ["n2", "n3"]})
             assert made.holds("n2", key, TWO)

@@ -11,7 +11,7 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.staging import LayoutState
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.pace import AdmissionController, Pace
+from sadik.node.pace import AdmissionController, Throttle
 from sadik.node.rebalancing import moves
 from sadik.node.rebalancing.cleanup import CleanupProgress
 from sadik.node.rebalancing.copying import CopyProgress
@@ -45,7 +45,7 @@ class Mover:
             buckets=self.buckets,
             fetcher=self.fetcher,
             cleanup=Mock(progress=CleanupProgress(), clean_up=self.clean_up),
-            pace=Pace(AdmissionController(clock, lambda: 0)),
+            throttle=Throttle(AdmissionController(clock, lambda: 0)),
             oldest_view=lambda: self.oldest_view,
             sync_layout=self.sync_layout,
             live_bytes=lambda: 8000,

@@ -85,10 +85,16 @@ def test_pages_go_only_to_a_replica_that_lacks_much(common, here, there, directi
     assert (copied, asker.contents()) == (directions, asked.contents())
 
 
-def source_of(side, pace=None, bytes_max=1 << 20):
+def source_of(side, throttle=None, bytes_max=1 << 20):
     peers = SimpleNamespace(serve=lambda kind, handler: None)
     return CopySource(
-        side.engine, side.buckets, 0, bytes_max=bytes_max, peers=peers, pace=pace, clock=side.store.clock
+        side.engine,
+        side.buckets,
+        0,
+        bytes_max=bytes_max,
+        peers=peers,
+        throttle=throttle,
+        clock=side.store.clock,
     )
 
 
@@ -101,8 +107,8 @@ def test_a_page_is_paced_and_omits_keys_that_were_evicted_meanwhile(is_cache):
     async def evict():
         side.lose(1)
 
-    pace = SimpleNamespace(count=lambda worked_ns, size: sizes.append(size), rest_before_reply=evict)
-    page = run(source_of(side, pace).paced_page(CopyRequest(3, pack([0], 2), b"")))
+    throttle = SimpleNamespace(count=lambda worked_ns, size: sizes.append(size), rest_before_reply=evict)
+    page = run(source_of(side, throttle).paced_page(CopyRequest(3, pack([0], 2), b"")))
     assert (bool(page.packet), any(sizes)) == (not is_cache, True)
 
 

@@ -16,7 +16,7 @@ from sadik.errors import Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.node.data.items import Item
-from sadik.node.pace import AdmissionController, Pace
+from sadik.node.pace import AdmissionController, Throttle
 from sadik.node.repair import hint_replay
 from sadik.node.repair.hint_replay import HintReplay, sets_to_send
 from sadik.node.repair.hints import HintStore
@@ -95,7 +95,7 @@ class Cluster:
             local_sets=self.local_sets,
             primaries_of=lambda digest, name: self.primaries,
             clock=Loop(),
-            pace=Pace(AdmissionController(Loop(), lambda: 0)),
+            throttle=Throttle(AdmissionController(Loop(), lambda: 0)),
         )
 
     def local_sets(self, digests: Sequence[bytes], bytes_max: int) -> list[bytes | None]:

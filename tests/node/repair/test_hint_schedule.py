@@ -8,7 +8,7 @@ from unittest.mock import create_autospec
 
 from sadik.errors import Unavailable
 from sadik.members.view import View
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.repair.oversized import OversizedSets
 from sadik.sim.runtime.outside import NodeClock
@@ -25,7 +25,7 @@ class Sender:
 
     def __init__(self, owners, count=50):
         clock, engine = NodeClock(asyncio.get_running_loop(), 0), MemoryEngine()
-        self.store, self.pace = store_on(engine, clock), create_autospec(Pace, instance=True)
+        self.store, self.throttle = store_on(engine, clock), create_autospec(Throttle, instance=True)
         self.received, self.pushed, self.error = Counter(), [], None
         for owner in owners:
             self.store.add_sets(owner, [*map(item_of, range(count))])
@@ -36,7 +36,7 @@ class Sender:
             local_sets=None,
             primaries_of=lambda digest, name: PEERS,
             clock=clock,
-            pace=self.pace,
+            throttle=self.throttle,
         )
         self.replay.start()
 
@@ -77,7 +77,7 @@ async def test_a_void_hint_is_removed_without_being_sent():
     assert await sender.replay.wait(5)
     assert sender.received == {"n003": 1}
     # It rests after reading the page, preparing it and removing it, and after finding no further page.
-    assert (sender.pace.rest.await_count, sender.pace.count.call_count) == (4, 1)
+    assert (sender.throttle.rest.await_count, sender.throttle.count.call_count) == (4, 1)
 
 
 @in_virtual_time

@@ -10,7 +10,7 @@ import pytest
 
 from sadik.errors import Unavailable
 from sadik.members.view import View
-from sadik.node.pace import Pace
+from sadik.node.pace import Throttle
 from sadik.node.repair.exchange_rounds import shared_partitions
 from tests.members.layouts import layout_of, nodes_of
 from tests.network import in_virtual_time, pass_ms
@@ -131,8 +131,8 @@ async def test_an_unreadable_record_is_fetched_at_once():
 
 @in_virtual_time
 async def test_both_sides_yield_to_clients_before_each_message(monkeypatch):
-    monkeypatch.setattr(Pace, "rest", rest := AsyncMock())
-    monkeypatch.setattr(Pace, "count", count := Mock())
+    monkeypatch.setattr(Throttle, "rest", rest := AsyncMock())
+    monkeypatch.setattr(Throttle, "count", count := Mock())
     cluster, _ = started(count=2)
     cluster.sides[FIRST].fill([1])
     await cluster.repair(FIRST)
