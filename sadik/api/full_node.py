@@ -145,7 +145,7 @@ class FullNode(Node):
             self.collections,
             self.collection_reader.indexed,
             batches.deadline_ns,
-            self.waking.is_stale,
+            self.resume_guard.is_stale,
         )
         self._strong_replication = StrongReplication(
             strong, records, store, self.collections, limits, self.instruments

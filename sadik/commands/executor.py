@@ -223,8 +223,8 @@ class Executor:
 
         Returns False if the commands stay on this node.
         """
-        waking, on_spent = self._services.waking, pipeline.budget.on_spent
-        if not (pipeline.session.from_node and on_spent and waking.has_paused_since(pipeline.begun_ns)):
+        resume_guard, on_spent = self._services.resume_guard, pipeline.budget.on_spent
+        if not (pipeline.session.from_node and on_spent and resume_guard.has_paused_since(pipeline.begun_ns)):
             return False
         if pipeline.returns:
             # They were returned before. They may cause the pause themselves, and would bounce forever.
@@ -264,7 +264,7 @@ class Executor:
         if not self._queue:
             return
         is_late = monotonic_ns(self._clock) > self._services.batches.awake_until_ns
-        if is_late and self._services.waking.holds(self.flush):
+        if is_late and self._services.resume_guard.holds(self.flush):
             self._queue = [pipeline for pipeline in self._queue if not self._return_after_pause(pipeline)]
             return
         queue, self._queue = self._queue, []

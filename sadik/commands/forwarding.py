@@ -125,7 +125,7 @@ class Forwarding:
         self.service = CallService(
             services.batches,
             services.peers,
-            services.waking,
+            services.resume_guard,
             run_calls=self._run_calls,
             return_calls=self._return_calls,
         )

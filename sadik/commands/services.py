@@ -29,7 +29,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.coordinator.prefetch import Prefetcher
 from sadik.node.coordinator.routing import Routing
-from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.waking import ResumeGuard
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.keyspace.pauses import WritePauses
@@ -133,7 +133,7 @@ class NodeServices(Protocol):
     health: NodeHealth
     meter: UsageMeter
     load: LoadMonitor
-    waking: Waking
+    resume_guard: ResumeGuard
     prefetcher: Prefetcher
     takeover: Takeover
     barrier: Barrier

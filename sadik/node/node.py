@@ -45,7 +45,7 @@ from sadik.node.coordinator.prefetch import Prefetcher
 from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.request_batcher import RequestBatcher
 from sadik.node.coordinator.routing import Routing
-from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.waking import ResumeGuard
 from sadik.node.data.purges import Purges
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
@@ -242,8 +242,8 @@ class Node:
         self.purges = Purges(store, members.proofs)
         self.contexts = Contexts(batches, store, key, members, self.purges)
         self.readiness = Readiness(batches, self.buckets)
-        self.waking = Waking(config.peers, batches, peers)
-        self._forwards = ForwardService(batches, peers, self.waking, self.instruments)
+        self.resume_guard = ResumeGuard(config.peers, batches, peers)
+        self._forwards = ForwardService(batches, peers, self.resume_guard, self.instruments)
         self.replica = ReplicaService(
             peers=peers,
             view=lambda: members.view,
@@ -326,7 +326,7 @@ class Node:
             members=members,
             peers=peers,
             links=self.transport,
-            waking=self.waking,
+            resume_guard=self.resume_guard,
             load=self.load,
             is_complete=lambda: self.exchange.has_caught_up,
             stored=self.cluster_state.stored,
@@ -545,7 +545,7 @@ class Node:
         if self._ticker is not None:
             self._ticker.cancel()
         self.takeover.stop()
-        self.waking.stop()
+        self.resume_guard.stop()
         self.batches.quorums.stop()
         for feature in self._features:
             feature.stop()
@@ -585,7 +585,7 @@ class Node:
 
     def _tick(self) -> None:
         self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
-        self.waking.on_tick()
+        self.resume_guard.on_tick()
         self.peers.limits.refresh()
         self.batches.set_timeout(self.request_timeout_ms)
         self.health.look()

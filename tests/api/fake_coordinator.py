@@ -50,7 +50,7 @@ class FakeCoordinator:
         self.gate: asyncio.Event | None = None
         self.is_ready = True
         self.load = SimpleNamespace(read_delay_ns=lambda: 0)
-        self.waking = SimpleNamespace(
+        self.resume_guard = SimpleNamespace(
             **dict.fromkeys(("holds", "is_holding", "is_timeout"), lambda *_: False)
         )
         self.about = self.bucket_changes = self.buckets = self.conversions = self

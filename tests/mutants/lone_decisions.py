@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from sadik.features.caches.evictor import Evictor
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.node.coordinator.routing import Topology
-from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.waking import ResumeGuard
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.quorums import selection
 from sadik.node.takeover import scopes
@@ -52,8 +52,8 @@ def a_node_behind_a_broken_link_counts_as_down() -> Iterator[None]:
 def a_paused_node_runs_old_input() -> Iterator[None]:
     """A node that resumes runs the commands of clients that have retried elsewhere."""
     with (
-        replaced(Waking, "is_timeout", lambda *_: False),
-        replaced(Waking, "probe", lambda self: None),
+        replaced(ResumeGuard, "is_timeout", lambda *_: False),
+        replaced(ResumeGuard, "probe", lambda self: None),
     ):
         yield
 

@@ -30,7 +30,7 @@ from sadik.api.http.probes import ProbeConnection, Probes
 from sadik.api.http.problems import ProblemError, busy, raw_response, render
 from sadik.env.sockets import wait_before_close_ns
 from sadik.env.tracebacks import drop_traceback
-from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.waking import ResumeGuard
 from sadik.node.load import LoadMonitor
 
 _READ_BYTES: Final = 64 << 10
@@ -53,7 +53,7 @@ class ConnectionSet:
     limits: HttpLimits
     probes: Probes
     instruments: HttpInstruments
-    waking: Waking
+    resume_guard: ResumeGuard
     load: LoadMonitor
     open: dict[HttpConnection, None] = field(default_factory=dict)
     lingering: int = 0
@@ -150,12 +150,14 @@ class HttpConnection(web.RequestHandler):
         """
         if self._has_closed or self._socket is None:
             return
-        waking, load, self._has_closed = self._connections.waking, self._connections.load, True
+        resume_guard, load, self._has_closed = self._connections.resume_guard, self._connections.load, True
         waited_ns = max(
             int((self._now_s() - self._received_s) * 1e9) - load.read_delay_ns(),
             wait_before_close_ns(self._socket.get_extra_info("socket"), is_reset=is_reset),
         )
-        self._has_given_up = waking.is_timeout(waited_ns, True) or (waking.is_holding() and load.was_frozen())
+        self._has_given_up = resume_guard.is_timeout(waited_ns, True) or (
+            resume_guard.is_holding() and load.was_frozen()
+        )
         if self._has_given_up and self._cancellable is not None:
             self._cancellable.cancel()
 
@@ -187,7 +189,7 @@ class HttpConnection(web.RequestHandler):
         Args:
             is_cancellable: Cancel the request if its client times out later.
         """
-        if is_write and self._connections.waking.holds((resumed := asyncio.Event()).set):
+        if is_write and self._connections.resume_guard.holds((resumed := asyncio.Event()).set):
             await resumed.wait()
         if self._has_given_up:
             raise busy("the client left while the node was paused")

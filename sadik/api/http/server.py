@@ -90,7 +90,7 @@ class HttpServer:
         probes = Probes(node.readiness.ready, full, self.instruments.refuse_connection, self._limits.linger_s)
         # These refusals are not counted, because the metric is about the connection limit.
         self._probes = Probes(node.readiness.ready, only_probes, lambda: None, self._limits.linger_s)
-        self.connections = ConnectionSet(self._limits, probes, self.instruments, node.waking, node.load)
+        self.connections = ConnectionSet(self._limits, probes, self.instruments, node.resume_guard, node.load)
         self.probe_address: Address | None = None
         self.application = Application(
             node.about,

@@ -33,7 +33,7 @@ cdef class Batcher:
     cdef public Batches _batches
     cdef public object _submit
     cdef BatchStore _store
-    cdef object _readiness, _waking
+    cdef object _readiness, _resume_guard
     cdef public RespInstruments _instruments
     cdef public Pipelines _pipelines
     cdef RequestQueue _queue

@@ -52,7 +52,7 @@ from sadik.kernels import resp
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.readiness import Readiness
-from sadik.node.coordinator.waking import STALL_NS, Waking
+from sadik.node.coordinator.waking import STALL_NS, ResumeGuard
 from sadik.node.data.store import Store
 from sadik.node.load import LoadMonitor
 
@@ -107,7 +107,7 @@ class Batcher:
         peers: Peers,
         readiness: Readiness,
         store: Store,
-        waking: Waking,
+        resume_guard: ResumeGuard,
         load: LoadMonitor,
         executor: Executor,
         pubsub: PubSub,
@@ -127,7 +127,7 @@ class Batcher:
         self._batches, self._submit = batches, batches.submit
         self._readiness = readiness
         self._store = store
-        self._waking = waking
+        self._resume_guard = resume_guard
         self._queue = RequestQueue(self, load, config, None, _WINDOW_BUSY, _WINDOW_CALM)
         self._instruments = instruments
         self._clock = clock
@@ -155,10 +155,10 @@ class Batcher:
         arrived_ns = self.window.arrived_ns
         # After the process was paused, hold the input until it is clear which clients have given up.
         is_late = monotonic_ns(self._clock) > self._batches.awake_until_ns
-        if is_late and self._waking.is_holding():
+        if is_late and self._resume_guard.is_holding():
             for buffer in taken:
                 buffer.owner.read_ahead()
-                self._waking.holds(buffer.owner.wake)
+                self._resume_guard.holds(buffer.owner.wake)
             return
         try:
             for _ in range(_ROUNDS_PER_TURN):
@@ -359,7 +359,7 @@ class Batcher:
             awaited = None if runs.is_cross_site else runs
             self.window.on_answered(awaited, buffers, runs.arrived_ns, monotonic_ns(self._clock))
         for connection in needing_attention:
-            if connection.queued_bytes and self._waking.is_timeout(connection.waited_ns, True):
+            if connection.queued_bytes and self._resume_guard.is_timeout(connection.waited_ns, True):
                 self._queue.note_abandoned(connection.queued_bytes)
                 connection.queued_bytes = 0
             if connection.ended and (connection.pending or connection.buffer.buffered()):

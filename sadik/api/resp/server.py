@@ -125,7 +125,7 @@ class RespServer:
             node.peers,
             node.readiness,
             node.store,
-            node.waking,
+            node.resume_guard,
             node.load,
             self.executor,
             self.pubsub,
@@ -282,9 +282,9 @@ class RespServer:
 
     def on_eof(self, connection: RespConnection) -> None:
         """Note that a client has closed its side, or has reset the connection."""
-        load, waking = self.node.load, self.node.waking
+        load, resume_guard = self.node.load, self.node.resume_guard
         connection.note_eof(self._clock.monotonic_ns() - load.read_delay_ns())
-        if waking.is_holding() and (load.was_frozen() or waking.is_timeout(connection.waited_ns)):
+        if resume_guard.is_holding() and (load.was_frozen() or resume_guard.is_timeout(connection.waited_ns)):
             load.note_shed(connection.buffer.buffered() > 0)
             connection.give_up()
 
@@ -300,16 +300,16 @@ class RespServer:
     def _has_timed_out(self, connection: RespConnection, begun_ns: int, is_queued: bool) -> bool:
         """Distinguish a timeout from the half-close that directly follows a client's last input."""
         node = self.node
-        if is_queued and node.waking.is_timeout(connection.waited_ns, is_queued):
+        if is_queued and node.resume_guard.is_timeout(connection.waited_ns, is_queued):
             return True
-        was_paused = node.waking.has_paused_since(begun_ns) and node.load.was_frozen()
+        was_paused = node.resume_guard.has_paused_since(begun_ns) and node.load.was_frozen()
         is_disturbed = was_paused or node.takeover.has_changed_since(begun_ns)
         if is_disturbed and connection.lost and node.batches.has_others:
             return True
         # A multiplexing client keeps sending until it times out, so after a fault, recent input does not
         # prove that it is still waiting.
         since_ns = begun_ns if is_disturbed else max(begun_ns, connection.input_ns)
-        return node.waking.is_timeout(connection.eof_ns - since_ns, is_queued)
+        return node.resume_guard.is_timeout(connection.eof_ns - since_ns, is_queued)
 
     def on_close(self, connection: RespConnection) -> None:
         """Forget a connection. A command that ends later may call this again."""

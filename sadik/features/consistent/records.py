@@ -124,7 +124,7 @@ class StrongRecords:
     Args:
         deadline_ns: Returns the deadline of a request with the given options.
         is_stale: Returns whether a peer's message may have waited through a pause of this node
-            (``Waking.is_stale``).
+            (``ResumeGuard.is_stale``).
     """
 
     def __init__(

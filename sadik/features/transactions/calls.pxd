@@ -30,4 +30,4 @@ cdef class CommandForwarder:
 cdef class CallService:
     cdef Batches _batches
     cdef public object run_calls, return_calls
-    cdef object _clock, _waking
+    cdef object _clock, _resume_guard

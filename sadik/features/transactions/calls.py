@@ -27,7 +27,7 @@ from sadik.features.transactions.conditions import Condition
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import TICK_MS, TIMEOUT_MS_MAX, Batches
 from sadik.node.coordinator.older_nodes import Write, Written
-from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.waking import ResumeGuard
 from sadik.node.data.items import BucketName
 from sadik.node.quorums.options import RequestOptions
 
@@ -193,9 +193,15 @@ class CallService:
     """
 
     def __init__(
-        self, batches: Batches, peers: Peers, waking: Waking, *, run_calls: RunCalls, return_calls: RunCalls
+        self,
+        batches: Batches,
+        peers: Peers,
+        resume_guard: ResumeGuard,
+        *,
+        run_calls: RunCalls,
+        return_calls: RunCalls,
     ) -> None:
-        self._batches, self._clock, self._waking = batches, batches.health.clock, waking
+        self._batches, self._clock, self._resume_guard = batches, batches.health.clock, resume_guard
         self.run_calls, self.return_calls = run_calls, return_calls
         peers.serve_later(Kind.CALLS, self._serve_calls)
 
@@ -203,5 +209,7 @@ class CallService:
         request = decoded(payload, CallsRequest)
         self._batches.check_layout(peer, request.layout)
         sent = SentFingerprints(peer, request.tag, request.fingerprints) if request.fingerprints else None
-        is_stale = monotonic_ns(self._clock) > self._batches.awake_until_ns and self._waking.is_stale(peer)
+        is_stale = monotonic_ns(self._clock) > self._batches.awake_until_ns and self._resume_guard.is_stale(
+            peer
+        )
         (self.return_calls if is_stale else self.run_calls)(request.clients, sent, answer)

@@ -16,7 +16,7 @@ cdef object _PEER
 @cython.final
 cdef class ForwardService:
     cdef Batches _batches
-    cdef object _clock, _waking
+    cdef object _clock, _resume_guard
     cdef list _waiting
     cdef dict _awaited
     cdef Peers _peers

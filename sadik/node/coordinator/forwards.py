@@ -29,7 +29,7 @@ from sadik.kernels import packets, quorum
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.refusals import encode_failures, leave
-from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.waking import ResumeGuard
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import unpack_quorums
 
@@ -45,10 +45,10 @@ class ForwardService:
     """Coordinates the operations that other nodes forward, and sends the results back."""
 
     def __init__(
-        self, batches: Batches, peers: Peers, waking: Waking, instruments: CoordinatorInstruments
+        self, batches: Batches, peers: Peers, resume_guard: ResumeGuard, instruments: CoordinatorInstruments
     ) -> None:
         self._batches = batches
-        self._peers, self._waking = peers, waking
+        self._peers, self._resume_guard = peers, resume_guard
         self._forwarded, self._clock = instruments.forwarded_in, batches.health.clock
         self._waiting: Messages = []
         # The batches that queued messages wait for, each with the number of its unanswered runs.
@@ -60,7 +60,9 @@ class ForwardService:
         """Run each FORWARD_QUORUMS message as its own batch, because a batch has one set of quorums."""
         for node, frame in messages:
             is_late = monotonic_ns(self._clock) > self._batches.awake_until_ns
-            self._run([(node, frame)], is_late and self._waking.is_stale(node), bytes(frame.payload[:4]))
+            self._run(
+                [(node, frame)], is_late and self._resume_guard.is_stale(node), bytes(frame.payload[:4])
+            )
 
     def _on_messages(self, messages: Messages) -> None:
         self._waiting += messages
@@ -82,7 +84,7 @@ class ForwardService:
         """Return unexecuted the messages that may predate a pause of this process. Their senders retry."""
         messages, self._waiting, fresh = self._waiting, [], []
         for message in messages:
-            if self._waking.is_stale(message[0]):
+            if self._resume_guard.is_stale(message[0]):
                 self._run([message], True)
             else:
                 fresh.append(message)

@@ -40,7 +40,7 @@ PROBE: Final = encode(ConflictsRequest(b"", 0))
 """A request without effect. Unlike a PONG, its reply is delivered after the peer's earlier requests."""
 
 
-class Waking:
+class ResumeGuard:
     """Detects pauses of this process. The request path consults it only past ``Batches.awake_until_ns``."""
 
     def __init__(self, config: ClusterConfig, batches: Batches, peers: Peers) -> None:

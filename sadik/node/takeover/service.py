@@ -30,7 +30,7 @@ from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.routing import Routes, RoutingInputs, RoutingMode
-from sadik.node.coordinator.waking import PROBE, TICK_NS, Waking
+from sadik.node.coordinator.waking import PROBE, TICK_NS, ResumeGuard
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.selection import mask_of
@@ -96,7 +96,7 @@ class Takeover:
         members: Membership,
         peers: Peers,
         links: Links,
-        waking: Waking,
+        resume_guard: ResumeGuard,
         load: LoadMonitor,
         is_complete: Callable[[], bool],
         stored: Mapping[str, bytes],
@@ -110,7 +110,7 @@ class Takeover:
         self._me, self._health, self._now_ns = batches.node, batches.health, batches.now_ns
         self._patience_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
         self._backdating, self._load, self._fitness = backdating, load, Fitness(batches, load)
-        self._loop, self._waking = asyncio.get_running_loop(), waking
+        self._loop, self._resume_guard = asyncio.get_running_loop(), resume_guard
         self._view = view = batches.view
         self._modes = BucketModes(buckets)
         self._earlier = EarlierUpdates(batches, peers, self._update)
@@ -322,7 +322,7 @@ class Takeover:
         is_demoted = self._cluster.hear(node, view)
         is_demoted |= self._site.hear(node, view) and self._site in self._scopes
         if is_demoted:
-            self._waking.probe()
+            self._resume_guard.probe()
         has_new_metadata = before is not None and not view.terms.has_same_metadata(before.terms)
         if has_new_metadata and not view.terms.has_same_metadata(self._agreement.terms):
             self._members.catch_up(node)

@@ -20,8 +20,8 @@ FIRST = bytes(4)
 class Coordinator(Scripted):
     def __init__(self, layout=LAYOUT, n=5, w=1):
         super().__init__(layout, n=n, w=w)
-        waking = Mock(is_stale=lambda sender: sender == "stale")
-        self.service = ForwardService(self.batches, self.peers, waking, self.instruments)
+        resume_guard = Mock(is_stale=lambda sender: sender == "stale")
+        self.service = ForwardService(self.batches, self.peers, resume_guard, self.instruments)
 
     def write(self, layouts_ahead=0):
         return packets.encode_operations(

@@ -8,7 +8,7 @@ import pytest
 
 from sadik.config import ClusterConfig
 from sadik.errors import Unavailable
-from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.waking import ResumeGuard
 from tests.network import pass_ms
 from tests.node.takeover.fakes import MS, FakePeers, in_virtual_time, now_ns, view_of
 
@@ -16,13 +16,13 @@ from tests.node.takeover.fakes import MS, FakePeers, in_virtual_time, now_ns, vi
 async def paused(milliseconds=251, nodes="abc", down=""):
     view, peers = view_of(nodes, down), FakePeers({*nodes} - {"a", *down})
     batches = SimpleNamespace(view=view, is_alone=view.alone, now_ns=now_ns)
-    waking = Waking(ClusterConfig(), batches, peers)
+    resume_guard = ResumeGuard(ClusterConfig(), batches, peers)
     for node in peers.up:
         peers.on_up(SimpleNamespace(node=node))
-    waking.on_tick()
+    resume_guard.on_tick()
     assert batches.awake_until_ns == now_ns() + 75 * MS
     await pass_ms(milliseconds)
-    return waking, peers, batches
+    return resume_guard, peers, batches
 
 
 @pytest.mark.parametrize(
@@ -31,80 +31,80 @@ async def paused(milliseconds=251, nodes="abc", down=""):
 @in_virtual_time
 async def test_every_entry_point_detects_a_pause(gap_ms, nodes, is_pause):
     for detect in (
-        Waking.is_holding,
-        lambda waking: waking.holds(list),
-        lambda waking: waking.is_stale("b"),
-        lambda waking: waking.has_paused_since(now_ns() - 1),
-        lambda waking: waking.on_tick() or waking.is_holding(),
+        ResumeGuard.is_holding,
+        lambda resume_guard: resume_guard.holds(list),
+        lambda resume_guard: resume_guard.is_stale("b"),
+        lambda resume_guard: resume_guard.has_paused_since(now_ns() - 1),
+        lambda resume_guard: resume_guard.on_tick() or resume_guard.is_holding(),
     ):
-        waking, _, _ = await paused(gap_ms, nodes)
-        assert detect(waking) == is_pause
-        assert not waking.has_paused_since(now_ns())
-        waking.stop()
+        resume_guard, _, _ = await paused(gap_ms, nodes)
+        assert detect(resume_guard) == is_pause
+        assert not resume_guard.has_paused_since(now_ns())
+        resume_guard.stop()
 
 
 @pytest.mark.parametrize(("nodes", "down"), [("abc", ""), ("abcde", "cde")])
 @in_virtual_time
 async def test_input_waits_for_the_sockets_even_if_the_peers_answer_at_once(nodes, down):
-    (waking, peers, batches), resumed = await paused(nodes=nodes, down=down), [1, 2]
-    assert all(waking.holds(resumed.pop) for _ in range(2))
+    (resume_guard, peers, batches), resumed = await paused(nodes=nodes, down=down), [1, 2]
+    assert all(resume_guard.holds(resumed.pop) for _ in range(2))
     peers.answer("b")
     await pass_ms(19)
-    waking.on_tick()
+    resume_guard.on_tick()
     assert (resumed, batches.awake_until_ns) == ([1, 2], 0)
     await pass_ms(2)
-    waking.on_tick()
-    assert (resumed, waking.is_holding(), waking.is_stale("b")) == ([1], False, False)
-    assert waking.is_stale("c") == (batches.awake_until_ns == 0) == (not down)
+    resume_guard.on_tick()
+    assert (resumed, resume_guard.is_holding(), resume_guard.is_stale("b")) == ([1], False, False)
+    assert resume_guard.is_stale("c") == (batches.awake_until_ns == 0) == (not down)
 
 
 @pytest.mark.parametrize("relinks", [False, True])
 @in_virtual_time
 async def test_a_node_that_lost_its_links_waits_for_new_ones_until_the_peer_timeout(relinks):
-    waking, peers, _ = await paused(down="c")
+    resume_guard, peers, _ = await paused(down="c")
     peers.up.clear()
     peers.on_down("b", "closed")
     for _ in range(10):
         await pass_ms(200)
-        waking.on_tick()
+        resume_guard.on_tick()
     await pass_ms(5)
-    assert waking.is_holding()
+    assert resume_guard.is_holding()
     if relinks:
         peers.on_up(SimpleNamespace(node="b"))
     else:
-        waking.on_tick()
+        resume_guard.on_tick()
     await pass_ms(5)
-    assert not waking.is_holding()
+    assert not resume_guard.is_holding()
 
 
 @in_virtual_time
 async def test_an_answer_from_before_a_pause_does_not_count():
-    waking, peers, _ = await paused(0)
-    waking.probe()
-    assert not waking.is_holding()
+    resume_guard, peers, _ = await paused(0)
+    resume_guard.probe()
+    assert not resume_guard.is_holding()
     await pass_ms(300)
     peers.answer("b")
     assert len(peers.calls) == 3
-    assert waking.is_stale("b")
+    assert resume_guard.is_stale("b")
     peers.answer("b", Unavailable("an earlier version"))
-    assert not waking.is_stale("b")
+    assert not resume_guard.is_stale("b")
 
 
 @in_virtual_time
 async def test_a_probe_that_cannot_be_sent_ends_after_a_tick():
-    waking, peers, _ = await paused()
+    resume_guard, peers, _ = await paused()
     peers.up.clear()
-    assert waking.is_stale("b")
+    assert resume_guard.is_stale("b")
     peers.up.add("b")
     await pass_ms(51)
-    assert not waking.is_stale("b")
+    assert not resume_guard.is_stale("b")
 
 
 @in_virtual_time
 async def test_a_stopped_node_holds_nothing():
-    (waking, _, _), resumed = await paused(), [1]
-    waking.holds(resumed.pop)
-    waking.stop()
+    (resume_guard, _, _), resumed = await paused(), [1]
+    resume_guard.holds(resumed.pop)
+    resume_guard.stop()
     await pass_ms(300)
     assert not resumed
-    assert not (waking.is_holding())
+    assert not (resume_guard.is_holding())

@@ -48,7 +48,7 @@ class Scripted:
         for name in ("probe", "catch_up", "abandon_unneeded", "on_tick", "merge_fence", "raise_fence"):
             setattr(self, name, lambda *arguments, name=name: self.events.append((name, *arguments)))
         parts = dict.fromkeys(
-            ("batches", "buckets", "hints", "members", "links", "waking", "backdating"), self
+            ("batches", "buckets", "hints", "members", "links", "resume_guard", "backdating"), self
         )
         self.takeover = Takeover(
             ClusterConfig(),
