@@ -289,7 +289,7 @@ class Node:
         )
         self.collector = self._make_collector(delivery)
         self.scans = FullScans(store, self.collector)
-        self._holdings = ExchangeStore(
+        self._local_replica = ExchangeStore(
             self.engine,
             self.buckets.get,
             self.trees,
@@ -299,7 +299,7 @@ class Node:
             hasher=self.buckets.hasher,
         )
         self.exchange: Exchanges = Exchanges(
-            self._holdings,
+            self._local_replica,
             me=self.id,
             push=partial(push, peers),
             peers=peers,
@@ -352,7 +352,7 @@ class Node:
         self._fetcher = PartitionFetcher(
             me=self.id,
             store=self.store,
-            holdings=self._holdings,
+            local_replica=self._local_replica,
             sync=self.sync,
             peers=peers,
             throttle=throttle,

@@ -45,11 +45,11 @@ def test_idle_consumers_write_nothing_and_are_not_woken():
             await fill(call, 2, 2)
             await nodes.caller("n2").send([*READ, "BLOCK", 0, *NEW])
             await nodes.pass_s(0.1)
-            before, messages = nodes.holdings("n1"), counted(nodes)
+            before, messages = nodes.local_replica("n1"), counted(nodes)
             for _ in range(5):
                 assert await call(*READ, "BLOCK", 300, *NEW) is None
                 assert await call("XAUTOCLAIM", "s", "g", "ann", 60000, 0) == ["0-0", [], []]
-            assert (nodes.holdings("n1"), messages[Kind.WAKE]) == (before, 0)
+            assert (nodes.local_replica("n1"), messages[Kind.WAKE]) == (before, 0)
             await nodes.pass_s(5)
             await call(*READ, *NEW)
             ((*_, idle_ms, _, inactive_ms),) = await call("XINFO", "CONSUMERS", "s", "g")

@@ -65,6 +65,6 @@ def test_a_node_that_has_missed_writes_stays_behind(words: tuple[str, ...]) -> N
             assert not isinstance(await nodes.caller("n2")(*words), Error)
             await nodes.heal_behind("n1")
             await nodes.pass_s(5)
-            assert nodes.holdings("n2").keys() - nodes.holdings("n1").keys()
+            assert nodes.local_replica("n2").keys() - nodes.local_replica("n1").keys()
 
     run(story())

@@ -797,7 +797,7 @@ class Cluster:
             assert number < 100_000, f"no partition has the primaries {primaries}"
         return found
 
-    def holdings(self, name: str) -> dict[bytes, bytes]:
+    def local_replica(self, name: str) -> dict[bytes, bytes]:
         """Version sets by digest, as a node's engine has them; ``b"?"`` where it cannot be read. What a flush
         hides is not there.
         """
@@ -873,7 +873,7 @@ class Cluster:
 
     def differences(self) -> list[str]:
         """Keys that a live primary does not hold as the other live ones do."""
-        held = {name: self.holdings(name) for name in self.lives}
+        held = {name: self.local_replica(name) for name in self.lives}
         view = next(iter(self.lives.values())).node.members.view
         found = []
         for key in sorted({key for holding in held.values() for key in holding}):
@@ -902,7 +902,7 @@ class Ledger:
         """Take in what all nodes hold now, hints too."""
         for name in one.lives:
             node = one.node(name)
-            held = one.holdings(name)
+            held = one.local_replica(name)
             sets = list(held.items()) + list(zip(held, node.hints.sets_for(list(held)), strict=True))
             for key, stored in sets:
                 for value in versions.decode(stored)[1] if stored not in (b"", b"?") else ():

@@ -141,7 +141,7 @@ class Side:
         self.layout = 7
         self.facts = b"facts"
         self.without_purgeable: Callable[[bytes, bytes], bytes] = lambda name, stored: stored
-        self.holdings = ExchangeStore(
+        self.local_replica = ExchangeStore(
             self.engine,
             self.buckets.get,
             self.trees,
@@ -149,7 +149,7 @@ class Side:
             lambda name, stored, by_age=False: self.without_purgeable(name, stored),
             OversizedSets(self.engine, 64 << 20),
         )
-        self.answers = ExchangeResponder(self.holdings, self.begin)
+        self.answers = ExchangeResponder(self.local_replica, self.begin)
         self.build()
 
     def begin(self) -> Begin:
@@ -224,7 +224,7 @@ class Talk:
     def run(self) -> ExchangeProgress:
         """Nothing in it waits: the whole exchange is one step."""
         comparison = MerkleComparison(
-            self.asker.holdings,
+            self.asker.local_replica,
             begin=self.asker.begin(),
             shared=lambda n: self.shared(n),
             progress=self.progress,
@@ -364,7 +364,7 @@ class ExchangeCluster:
         self.hints = Hints()
         for number, (name, side) in enumerate(self.sides.items()):
             self.services[name] = Exchanges(
-                side.holdings,
+                side.local_replica,
                 me=name,
                 push=self._push,
                 peers=DirectPeers(self, name),

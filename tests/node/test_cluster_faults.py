@@ -64,7 +64,7 @@ def test_what_a_coordinator_killed_between_its_sends_leaves_undone_one_exchange_
                     assert repaired > 0
             assert one.equal(), one.differences()
             for name in one.names:
-                assert len(one.holdings(name)) == 100
+                assert len(one.local_replica(name)) == 100
 
     run(story())
 
@@ -100,9 +100,9 @@ def test_the_exchange_on_its_timer_makes_replicas_equal_within_a_cycle() -> None
             await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys]))
             one.crash("n2")
             await one.restart("n2", files=SimFiles())
-            assert one.holdings("n2") == {}
+            assert one.local_replica("n2") == {}
             await one.wait_until(one.equal, "all are equal", within_s=10.0)
-            assert len(one.holdings("n2")) == 200
+            assert len(one.local_replica("n2")) == 200
             # At rest it repairs nothing.
             before = [one.node(name).exchange.statistics().total.keys_repaired for name in one.names]
             await one.pass_s(6.0)
@@ -131,9 +131,9 @@ def test_a_lost_hint_store_is_made_good_by_the_exchange() -> None:
             assert one.hints("n1") == {}
             await one.restart("n3")
             await one.pass_s(1.0)
-            assert one.holdings("n3") == {}
+            assert one.local_replica("n3") == {}
             await one.settle()
-            assert len(one.holdings("n3")) == 100
+            assert len(one.local_replica("n3")) == 100
 
     run(story())
 

@@ -80,7 +80,7 @@ def test_hints_outlive_the_node_that_keeps_them() -> None:
             await one.restart("n3")
             await one.wait_until(one.no_hints)
             assert one.equal()
-            assert len(one.holdings("n3")) == len(KEYS)
+            assert len(one.local_replica("n3")) == len(KEYS)
 
     run(story())
 
@@ -404,7 +404,7 @@ def test_too_many_requests_that_wait_for_other_nodes_are_refused_as_busy() -> No
             assert busy
             assert found.count(None) >= 2
             assert all(reply.refused and isinstance(reply.error, Overloaded) for reply in busy)
-            assert len(one.holdings("n1")) == found.count(None)
+            assert len(one.local_replica("n1")) == found.count(None)
             (read,) = one.submit("n1", [(GET, b"k0", b"")]).replies
             assert read is not None
             assert isinstance(read.error, Overloaded)
@@ -781,6 +781,6 @@ def test_nodes_are_restarted_one_after_the_other_and_no_request_fails_at_the_oth
                 await one.restart(name)
             await one.wait_until(one.no_hints)
             assert one.equal(), one.differences()
-            assert len(one.holdings("n1")) == written
+            assert len(one.local_replica("n1")) == written
 
     run(story())

@@ -158,7 +158,7 @@ def test_z3_a_merge_that_meets_a_read_error_does_not_take_it_for_nothing() -> No
             assert (await one.set(a, KEY, b"from a", w=1)).ok
             (item,) = [
                 (digest, _name(one, KEY), stored)
-                for digest, stored in one.holdings(a).items()
+                for digest, stored in one.local_replica(a).items()
                 if digest == one.digest(KEY)
             ]
             one.node(b).store.merge_items([item])
@@ -450,6 +450,6 @@ def test_an_acknowledged_write_outlives_the_loss_of_its_coordinator_for_ever() -
                 assert not isinstance(record, Exception)
                 assert record.payload == key
             await one.settle()
-            assert len(one.holdings("n1")) == len(keys)
+            assert len(one.local_replica("n1")) == len(keys)
 
     run(story())

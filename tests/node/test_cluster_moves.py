@@ -240,6 +240,6 @@ def test_requests_on_whole_buckets_while_data_moves() -> None:
             assert found["primary"] == {(node, "stored") for node in now}
             assert found["next"] == {(node, "stored") for node in {*following} - {*now}}
             await coordinator.bucket_changes.flush([BUCKET])
-            assert not any(one.holdings(name) for name in one.names)
+            assert not any(one.local_replica(name) for name in one.names)
 
     run(story())

@@ -85,9 +85,9 @@ def test_exchange_mends_keys_and_elements(hashes):
             await nodes.cut_off("n3")
             assert await client.run("alone", [["SET", "s", "v"], ["SADD", "c", "x", "y"]]) == [OK, 2]
             await nodes.heal_behind("n3")
-            assert nodes.holdings("n3") != nodes.holdings("n1")
+            assert nodes.local_replica("n3") != nodes.local_replica("n1")
             await nodes.repair("n3")
-            assert nodes.holdings("n3") == nodes.holdings("n1")
+            assert nodes.local_replica("n3") == nodes.local_replica("n1")
 
     run(story())
 

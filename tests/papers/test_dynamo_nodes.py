@@ -142,8 +142,10 @@ async def test_new_nodes_take_over_their_ranges_while_requests_continue():
 
         await asyncio.gather(join, *map(update, list(latest)[:5]))
         assert len(writes) > 100
-        await cluster.wait_until(lambda: sum(len(cluster.holdings(name)) for name in cluster.names) == 180)
-        assert all(map(cluster.holdings, cluster.names))
+        await cluster.wait_until(
+            lambda: sum(len(cluster.local_replica(name)) for name in cluster.names) == 180
+        )
+        assert all(map(cluster.local_replica, cluster.names))
         for key, value in latest.items():
             assert [cluster.values(name, key) for name in cluster.preference(key)[:3]] == [[value]] * 3
 

@@ -89,7 +89,7 @@ class PartitionFetcher:
         *,
         me: NodeId,
         store: Store,
-        holdings: ExchangeStore,
+        local_replica: ExchangeStore,
         sync: SyncService,
         peers: Peers,
         throttle: Throttle,
@@ -99,14 +99,14 @@ class PartitionFetcher:
     ) -> None:
         self._me = me
         self._store = store
-        self._holdings = holdings
+        self._local_replica = local_replica
         self._sync = sync
         self._peers = peers
         self._throttle = throttle
         self._clock = clock
         self._begin = begin
         self._pause_s = pause_ms / 1000
-        self._bits = holdings.trees.partition_bits
+        self._bits = local_replica.trees.partition_bits
         self._arrivals = CopyProgressStore(store.engine, clock)
         self._resumed_ns = 0
         self._sites: Mapping[NodeId, int] = {}
@@ -250,7 +250,7 @@ class PartitionFetcher:
             if node == self._me or not wanted or not self._peers.is_up(node):
                 continue
             comparison = MerkleComparison(
-                self._holdings,
+                self._local_replica,
                 begin=self._begin(),
                 shared=lambda n, wanted=wanted: wanted,  # type: ignore[misc]
                 progress=self.progress.comparison,

@@ -27,9 +27,9 @@ class ExchangeResponder:
         begin: Returns this node's own ``Begin``. A peer must have the same layout and bucket metadata.
     """
 
-    def __init__(self, holdings: ExchangeStore, begin: Callable[[], messages.Begin]) -> None:
-        self._holdings = holdings
-        self._trees = holdings.trees
+    def __init__(self, local_replica: ExchangeStore, begin: Callable[[], messages.Begin]) -> None:
+        self._local_replica = local_replica
+        self._trees = local_replica.trees
         self._begin = begin
 
     def answer(self, request: messages.ExchangeRequest) -> bytes:
@@ -52,10 +52,10 @@ class ExchangeResponder:
             case messages.Nodes():
                 return encode(self._children(request))
             case messages.Keys():
-                leaves = _numbers(request.leaves, 4, messages.LEAVES_MAX, 1 << self._holdings.bits)
+                leaves = _numbers(request.leaves, 4, messages.LEAVES_MAX, 1 << self._local_replica.bits)
                 if len(request.after) not in (0, DIGEST_BYTES):
                     raise ProtocolError(f"a digest of {len(request.after)} bytes")
-                return encode(self._holdings.list_keys(request.n, leaves, request.after))
+                return encode(self._local_replica.list_keys(request.n, leaves, request.after))
             case messages.Sets():
                 return encode(self._items(request))
             case messages.Same():
@@ -75,7 +75,7 @@ class ExchangeResponder:
             int(local_root != root) if self._trees.are_built else messages.UNBUILT
             for local_root, root in zip(local_roots, peer_roots, strict=True)
         ]
-        damaged = self._holdings.unreadable_partitions()
+        damaged = self._local_replica.unreadable_partitions()
         return messages.Flags("", bytes(flags), messages.pack([p for p in partitions if p in damaged], 2))
 
     def _children(self, request: messages.Nodes) -> messages.Children:
@@ -113,7 +113,7 @@ class ExchangeResponder:
         for digest, their_fingerprint, listed in zip(
             digests, peer_fingerprints, listed_fingerprints, strict=True
         ):
-            local = self._holdings.look(digest)
+            local = self._local_replica.look(digest)
             bytes_left -= len(local.whole)
             if bytes_left < 0 and status:
                 break
@@ -121,7 +121,7 @@ class ExchangeResponder:
                 status.append(messages.UNREADABLE)
             elif versions.fingerprint(digest, local.stored) == their_fingerprint:
                 status.append(messages.EQUAL)
-            elif not self._holdings.oversized.fits((digest, local.name, local.whole)):
+            elif not self._local_replica.oversized.fits((digest, local.name, local.whole)):
                 status.append(messages.UNREADABLE)
                 oversized += 1
             else:
@@ -136,7 +136,7 @@ class ExchangeResponder:
             raise ProtocolError(f"{count} keys and {len(request.fingerprints)} bytes of fingerprints")
         if request.layout != self._begin().layout:
             return messages.Flags(_OTHER_LAYOUT, b"")
-        stored = self._holdings.engine.read_batch(count, request.digests, messages.PAGE_BYTES_MAX)
+        stored = self._local_replica.engine.read_batch(count, request.digests, messages.PAGE_BYTES_MAX)
         compared = replica.compare_batch(stored.taken, request.digests, request.fingerprints, *stored[1:])
         return messages.Flags("", bytes(compared.status))
 

@@ -120,7 +120,7 @@ class MerkleComparison:
 
     def __init__(
         self,
-        holdings: ExchangeStore,
+        local_replica: ExchangeStore,
         *,
         begin: messages.Begin,
         shared: Callable[[Copies], Sequence[int]],
@@ -135,8 +135,8 @@ class MerkleComparison:
         self._pages, self._descends = pages, descends
         # The numbers of keys that individual repairs have changed on this node, and on the peer.
         self._fetched = self._sent = 0
-        self._holdings = holdings
-        self._trees = holdings.trees
+        self._local_replica = local_replica
+        self._trees = local_replica.trees
         self._begin = begin
         self._shared = shared
         self._progress = progress
@@ -317,8 +317,8 @@ class MerkleComparison:
     async def _list(self, n: Copies, leaves: Sequence[int], after: bytes) -> _ListedKeys:
         request = messages.Keys(n, messages.pack(leaves, 4), after)
         reply = await messages.ask(self._call, request, messages.Listing)
-        peer_keys = read_page(reply, leaves, after, self._holdings.bits)
-        listing = self._holdings.list_keys(n, leaves, after)
+        peer_keys = read_page(reply, leaves, after, self._local_replica.bits)
+        listing = self._local_replica.list_keys(n, leaves, after)
         local_keys = read_listing(listing)
         # The two pages may end at different digests. Compare only the common range.
         last = min(listing.last or LAST_DIGEST, reply.last or LAST_DIGEST)
@@ -346,7 +346,7 @@ class MerkleComparison:
                 len(local_keys) < min(len(candidates), messages.SETS_KEYS_MAX)
                 and size < messages.PAGE_BYTES_MAX
             ):
-                local_keys.append(self._holdings.look(candidates[len(local_keys)][0]))
+                local_keys.append(self._local_replica.look(candidates[len(local_keys)][0]))
                 size += len(local_keys[-1].whole)
             part = candidates[: len(local_keys)]
             keys = [key for key, _, _ in part]
@@ -360,7 +360,7 @@ class MerkleComparison:
             if not 1 <= len(reply.status) <= len(part):
                 raise ProtocolError(f"{len(reply.status)} answers for {len(part)} keys")
             self._progress.keys_refused += reply.oversized
-            await self._reconcile(part, local_keys, read_items(keys, reply, self._holdings))
+            await self._reconcile(part, local_keys, read_items(keys, reply, self._local_replica))
             candidates = candidates[len(reply.status) :]
 
     async def _reconcile(
@@ -389,7 +389,7 @@ class MerkleComparison:
                 incoming.append((key, remote.name, remote.whole))
         repaired: set[bytes] = set()
         if incoming:
-            statuses = self._holdings.merge(incoming)
+            statuses = self._local_replica.merge(incoming)
             repaired = self._count(incoming, statuses)
             self._fetched += len(repaired - moving)
             for (key, _, _), status in zip(incoming, statuses, strict=True):
@@ -397,13 +397,13 @@ class MerkleComparison:
                     self._incomplete.add(self._trees.partition_of(key))
         outgoing: list[Item] = []
         for key, remote in to_repair.items():
-            local = self._holdings.look(key)
+            local = self._local_replica.look(key)
             if local.stored is None and remote.stored is None:
                 self._progress.keys_unreadable += 1
-            elif local.whole and not self._holdings.is_matched(local, remote.stored):
+            elif local.whole and not self._local_replica.is_matched(local, remote.stored):
                 outgoing.append((key, local.name, local.whole))
         for items in _packets(outgoing):
-            sent = self._count(items, await self._holdings.oversized.send(self._push, items))
+            sent = self._count(items, await self._local_replica.oversized.send(self._push, items))
             self._sent += len(sent - moving)
             repaired |= sent
         self._progress.keys_repaired += len(repaired - moving)
@@ -471,7 +471,7 @@ def read_page(reply: messages.Listing, leaves: Sequence[int], after: bytes, bits
 
 
 def read_items(
-    keys: Sequence[bytes], reply: messages.Items, holdings: ExchangeStore
+    keys: Sequence[bytes], reply: messages.Items, local_replica: ExchangeStore
 ) -> list[LocalKey | None]:
     """Check the reply to ``Sets``, and return the peer's keys. None stands for an equal key."""
     version_sets = iter(reply.sets)
@@ -487,8 +487,8 @@ def read_items(
         ):
             name, whole = named_set
             if whole:
-                _check_set(key, name, whole, holdings.hasher)
-            stored = holdings.without_purgeable(name, whole, False) if whole else b""
+                _check_set(key, name, whole, local_replica.hasher)
+            stored = local_replica.without_purgeable(name, whole, False) if whole else b""
             peer_keys.append(LocalKey(name, stored, whole=whole, is_moved=status == messages.MOVED))
         else:
             raise ProtocolError(f"a key of status {status}, or without its version set")

@@ -117,7 +117,7 @@ class Exchanges(BackgroundWorker):
 
     def __init__(
         self,
-        holdings: ExchangeStore,
+        local_replica: ExchangeStore,
         *,
         me: NodeId,
         push: Callable[[NodeId, Sequence[Item], str], Awaitable[bytes]],
@@ -135,7 +135,7 @@ class Exchanges(BackgroundWorker):
         pause_ms: int = PAUSE_MS,
     ) -> None:
         super().__init__("exchange")
-        self._holdings = holdings
+        self._local_replica = local_replica
         self._me = me
         self._push = push
         self._peers = peers
@@ -147,8 +147,8 @@ class Exchanges(BackgroundWorker):
         self._hints = hints
         self._throttle = throttle
         self._pause_s = pause_ms / 1000
-        self._unreadable = UnreadableRecords(holdings, self._call, copies)
-        self._responder = ExchangeResponder(holdings, self.begin)
+        self._unreadable = UnreadableRecords(local_replica, self._call, copies)
+        self._responder = ExchangeResponder(local_replica, self.begin)
         self._view: View | None = None
         self._wanted: list[int | None] = []
         self._wake = asyncio.Event()
@@ -190,7 +190,7 @@ class Exchanges(BackgroundWorker):
     @property
     def is_complete(self) -> bool:
         """Whether this node has no known loss of data. Writes that wait as hints do not count."""
-        return not (self._lacks_data or self._holdings.engine.in_doubt)
+        return not (self._lacks_data or self._local_replica.engine.in_doubt)
 
     @property
     def has_caught_up(self) -> bool:
@@ -203,7 +203,9 @@ class Exchanges(BackgroundWorker):
 
     def is_complete_in(self, buckets: Iterable[bytes]) -> bool:
         """Like ``is_complete``, but gaps in other buckets do not count."""
-        return self._gap_buckets.isdisjoint(buckets) and not (self.is_empty or self._holdings.engine.in_doubt)
+        return self._gap_buckets.isdisjoint(buckets) and not (
+            self.is_empty or self._local_replica.engine.in_doubt
+        )
 
     def note_gap(self, bucket: bytes) -> None:
         """Note that this node has removed records of a bucket that it should hold.
@@ -250,8 +252,10 @@ class Exchanges(BackgroundWorker):
 
     def repair_record(self, digest: bytes) -> None:
         """Ask the other replicas for an unreadable record now."""
-        self._holdings.trees.note_unreadable(digest)
-        self.repair(None if self._holdings.engine.in_doubt else self._holdings.trees.partition_of(digest))
+        self._local_replica.trees.note_unreadable(digest)
+        self.repair(
+            None if self._local_replica.engine.in_doubt else self._local_replica.trees.partition_of(digest)
+        )
 
     def statistics(self) -> ExchangeStatistics:
         return ExchangeStatistics(
@@ -357,7 +361,7 @@ class Exchanges(BackgroundWorker):
 
     def _has_skipped_keys(self) -> bool:
         progress = self._round
-        is_whole = self.is_complete and all(self._holdings.trees.unreadable.values())
+        is_whole = self.is_complete and all(self._local_replica.trees.unreadable.values())
         return bool(progress.unbuilt or progress.keys_moving or progress.keys_refused or not is_whole)
 
     async def _repair_unreadable(self, *, whole: bool) -> None:
@@ -367,7 +371,7 @@ class Exchanges(BackgroundWorker):
         That state ends after a round with all other nodes (``whole``) that has found nothing to repair. It
         never ends while some bucket has N=1.
         """
-        view, progress, engine = self._view, self._round, self._holdings.engine
+        view, progress, engine = self._view, self._round, self._local_replica.engine
         if view is None:
             return
         if not engine.in_doubt:
@@ -393,7 +397,7 @@ class Exchanges(BackgroundWorker):
         repaired = self._round.keys_repaired
         comparison = partial(
             MerkleComparison,
-            self._holdings,
+            self._local_replica,
             shared=lambda n: [
                 p for p in shared_partitions(view, node, n, whole=everybody) if partition in (None, p)
             ],
@@ -455,7 +459,7 @@ class Exchanges(BackgroundWorker):
         await self._throttle.rest()
         request = messages.decode_exchange_request(payload)
         if isinstance(request, messages.Roots | messages.Nodes):
-            await wait_for_flushes(self._holdings.trees)
+            await wait_for_flushes(self._local_replica.trees)
         began_ns = self._clock.monotonic_ns()
         try:
             reply = self._responder.answer(request)

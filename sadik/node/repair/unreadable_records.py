@@ -42,11 +42,11 @@ class UnreadableRecords:
 
     def __init__(
         self,
-        holdings: ExchangeStore,
+        local_replica: ExchangeStore,
         call: Callable[[NodeId, bytes], Awaitable[bytes]],
         copies: Callable[[int], Collection[Copies]],
     ) -> None:
-        self._holdings = holdings
+        self._local_replica = local_replica
         self._call = call
         self._copies = copies
 
@@ -60,7 +60,7 @@ class UnreadableRecords:
         Raises:
             StorageError: The engine refused; the others are left for later, too.
         """
-        known = self._holdings.trees.unreadable
+        known = self._local_replica.trees.unreadable
         # A node that has failed to respond is not asked again in this round.
         silent: set[NodeId] = set()
         copies = [*self._copies(0), *(resize.before for resize in view.layout.resized)]
@@ -72,12 +72,12 @@ class UnreadableRecords:
             if others := [node for node in nodes if node != me] if me in nodes else []:
                 if not silent.isdisjoint(others):
                     continue
-                local = self._holdings.look(digest)
+                local = self._local_replica.look(digest)
                 versions_found = await self._ask_all(digest, local.stored or b"", others, silent)
                 if versions_found is None or not self._repair(digest, local, versions_found, progress):
                     # Mark a corrupt only copy as lost. Reads still fail, but rebalancing must not wait for
                     # it.
-                    known[digest] |= versions_found == [] and self._holdings.engine.is_rotten(digest)
+                    known[digest] |= versions_found == [] and self._local_replica.engine.is_rotten(digest)
                     continue
             del known[digest]
 
@@ -90,16 +90,16 @@ class UnreadableRecords:
         different, not that they lack the key.
         """
         if peer_sets:
-            status = self._holdings.merge(peer_sets)
+            status = self._local_replica.merge(peer_sets)
             progress.keys_repaired += replica.MERGED in status
             return max(status) <= replica.KNOWN
-        engine = self._holdings.engine
-        is_unreadable = local.stored is None and self._holdings.look(digest).stored is None
+        engine = self._local_replica.engine
+        is_unreadable = local.stored is None and self._local_replica.look(digest).stored is None
         if is_unreadable and self.may_give_up(local.space) and engine.is_rotten(digest):
             engine.remove(digest)
             progress.keys_given_up += 1
             log.warning("%s is unreadable and given up: no other replica has it", digest.hex())
-        return self._holdings.look(digest).stored is not None
+        return self._local_replica.look(digest).stored is not None
 
     async def _ask_all(
         self, digest: bytes, stored: bytes, others: Sequence[NodeId], silent: set[NodeId]
@@ -111,7 +111,7 @@ class UnreadableRecords:
         for node in others:
             try:
                 reply = await messages.ask(partial(self._call, node), request, messages.Items)
-                answers = read_items([digest], reply, self._holdings)
+                answers = read_items([digest], reply, self._local_replica)
             except SadikError as error:
                 log.debug("node %s does not say whether it has %s: %s", node, digest.hex(), error)
                 silent.add(node)

@@ -40,7 +40,9 @@ class Cache:
         return sum(node.engine.count_bytes(space) for node, space in spaces) / min(len(nodes), 3) / LIMIT
 
     def tombstones(self) -> int:
-        return sum(versions.is_dead(it) for name in self.one.lives for it in self.one.holdings(name).values())
+        return sum(
+            versions.is_dead(it) for name in self.one.lives for it in self.one.local_replica(name).values()
+        )
 
     def was_emptied(self) -> bool:
         return any(life.node.buckets.get(BUCKET).floor for life in self.one.lives.values())

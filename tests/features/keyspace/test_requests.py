@@ -187,7 +187,7 @@ def test_a_node_that_was_away_learns_of_a_flush_before_its_old_data_is_served_or
             # As on a real network, there is a time between "it is up" and "it knows".
             one.delay = lambda: 0.004
             await one.restart("n3", agreed=False)
-            assert len(one.holdings("n3")) == 50
+            assert len(one.local_replica("n3")) == 50
             requests: list[Request] = []
             end = one.loop.time() + 0.3
             while one.loop.time() < end:
@@ -362,7 +362,7 @@ def test_hints_of_before_a_flush_bring_nothing_back() -> None:
                 for name in one.names:
                     assert (await one.get(name, KEY)).value is None
                     assert (await one.get(name, b"later")).value == b"kept"
-                assert one.values(away, KEY) == [] or one.holdings(away).get(one.digest(KEY)) is None
+                assert one.values(away, KEY) == [] or one.local_replica(away).get(one.digest(KEY)) is None
 
     run(story())
 

@@ -95,7 +95,7 @@ def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -
         kept = [node.collections.cache.get(one.digest(key)).collection for key in (b"h", b"q")]
 
         def state() -> object:
-            return one.holdings("n1"), [(members.fingerprint, dict(members.items())) for members in kept]
+            return one.local_replica("n1"), [(members.fingerprint, dict(members.items())) for members in kept]
 
         before = state()
         change(transaction)

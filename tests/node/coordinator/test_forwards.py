@@ -305,7 +305,7 @@ def test_a_node_that_is_not_in_the_layout_serves_all_requests_and_keeps_nothing(
                 b"0", keys[20], b"w", context=read.context, metadata=b"", options=RequestOptions()
             )
             assert (await one.get("n1", keys[20])).value == b"w"
-            assert one.holdings("n4") == {}
+            assert one.local_replica("n4") == {}
 
     run(story())
 

@@ -41,7 +41,7 @@ class Takers:
         self.copies[name] = PartitionFetcher(
             me=NodeId(name),
             store=node.store,
-            holdings=node.exchange._holdings,
+            local_replica=node.exchange._local_replica,
             sync=node.sync,
             peers=node.peers,
             throttle=node.rebalancing_throttle,

@@ -51,7 +51,7 @@ def test_an_answer_fills_a_page_and_has_at_least_one_value(share, count):
     side.fill(range(3), bytes(int(messages.PAGE_BYTES_MAX * share) - len(one(1, 1, b""))))
     question = messages.Sets(b"".join(map(address, range(3))), bytes(24), bytes(24))
     assert len(ask(side, question, messages.Items).sets) == count
-    listing = side.holdings.list_keys(3, range(1 << side.holdings.bits), b"")
+    listing = side.local_replica.list_keys(3, range(1 << side.local_replica.bits), b"")
     assert (len(listing.digests) // 16, bool(listing.last)) == (count, True)
 
 
@@ -88,7 +88,7 @@ def test_a_partition_is_covered_only_if_all_of_its_records_have_arrived(fault):
             there.put(1, one(1, 5 + len(roots)))
 
     comparison = MerkleComparison(
-        here.holdings,
+        here.local_replica,
         begin=here.begin(),
         shared=lambda n: range(8),
         progress=ExchangeProgress(),

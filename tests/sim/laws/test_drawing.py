@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from sadik.node.rebalancing import copy_source
-from sadik.node.repair import exchange_messages, holdings
+from sadik.node.repair import exchange_messages, local_replica
 from sadik.sim.laws.drawing import decode_trial, draw_trial
 from sadik.sim.laws.nemesis import ACTS, Nemesis
 from sadik.sim.laws.page_sizes import drawn_page_sizes, page_constants
@@ -53,7 +53,7 @@ def test_page_sizes_go_from_one_up_and_come_back():
     for seed in range(1, 60):
         with drawn_page_sizes(seed):
             drawn.add(copy_source.PAGE_KEYS)
-            assert holdings.PAGE_KEYS_MAX == exchange_messages.PAGE_KEYS_MAX
+            assert local_replica.PAGE_KEYS_MAX == exchange_messages.PAGE_KEYS_MAX
     assert (min(drawn), copy_source.PAGE_KEYS) == (1, shipped)
     assert 100 < max(drawn) <= shipped
     assert len(page_constants()) > 40
