@@ -21,7 +21,7 @@ from sadik.comms.transports import ProtocolFactory
 from sadik.settings import Address
 from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime import loop as virtual
-from sadik.sim.runtime.network import Network, Weather
+from sadik.sim.runtime.network import LinkConditions, Network
 from sadik.sim.runtime.stream import SimulatedStream
 
 T = TypeVar("T")
@@ -71,7 +71,9 @@ class ScriptedNetwork(Network):
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, ScriptedLoop)
-        super().__init__(loop, _NoWaiting(0), EventLog(loop.time), Weather(bytes_per_s=math.inf, torn=0))
+        super().__init__(
+            loop, _NoWaiting(0), EventLog(loop.time), LinkConditions(bytes_per_s=math.inf, torn=0)
+        )
         self.trace.stop()
         self.delay: Callable[[], float] | None = None
         self.hosts: dict[Address, str] = {}

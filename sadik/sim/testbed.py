@@ -47,7 +47,7 @@ from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime.bottlenecks import Bottleneck, BottleneckLatency
 from sadik.sim.runtime.loop import Process, VirtualLoop, run
 from sadik.sim.runtime.outside import SeededEntropy, true_ms
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.runtime.stream import SimulatedStream
 from sadik.sim.shape import Shape, shipped
 from sadik.sim.work import Costs, Processor
@@ -68,7 +68,7 @@ _READY_S: Final = 60.0
 _COMMIT_S: Final = 600.0
 _CLIENTS_HOST: Final = "127.9.%d.1"
 _BALANCERS_HOST: Final = "127.9.%d.2"
-_WEATHER: Final = Weather(torn=0.0, bytes_per_s=1.25e9)
+_LINK_CONDITIONS: Final = LinkConditions(torn=0.0, bytes_per_s=1.25e9)
 
 
 _recordings: list[list[History]] = []
@@ -131,7 +131,7 @@ def measure(
     trace.stop()
     syncs = Draws(sync, random.Random(f"{seed}/syncs"))
     cluster = SimCluster(
-        shape, loop, trace, str(seed), weather=_WEATHER, disks=disks, sync_s=syncs, watched=False
+        shape, loop, trace, str(seed), weather=_LINK_CONDITIONS, disks=disks, sync_s=syncs, watched=False
     )
     for number, node in enumerate(cluster.nodes.values()):
         node.policies, node.policy = policies, policy

@@ -10,7 +10,7 @@ from typing import Any
 from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime.loop import Process, VirtualLoop, run
 from sadik.sim.runtime.network import Network
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 
 A, B = "10.0.0.1", "10.0.0.2"
 
@@ -50,7 +50,7 @@ class Peer(asyncio.Protocol):
 class Hosts:
     """Two hosts, and a connection that the first has opened to the second."""
 
-    def __init__(self, loop: VirtualLoop, weather: Weather) -> None:
+    def __init__(self, loop: VirtualLoop, weather: LinkConditions) -> None:
         self.loop = loop
         self.network = Network(loop, random.Random(1), EventLog(loop.time), weather)
         self.processes = {host: Process(host, host) for host in (A, B)}
@@ -75,10 +75,10 @@ class Hosts:
         return near, self.served[-1]
 
 
-def hosts(story: Callable[[Hosts], Coroutine[Any, Any, None]], weather: Weather | None = None) -> None:
+def hosts(story: Callable[[Hosts], Coroutine[Any, Any, None]], weather: LinkConditions | None = None) -> None:
     loop = VirtualLoop()
 
     async def whole() -> None:
-        await story(Hosts(loop, weather or Weather(latency_s=0.01)))
+        await story(Hosts(loop, weather or LinkConditions(latency_s=0.01)))
 
     run(whole(), lambda: loop)

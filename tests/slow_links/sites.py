@@ -23,7 +23,7 @@ from sadik.sim.nodes.cluster import SimCluster, without_logs
 from sadik.sim.nodes.node import HTTP_PORT
 from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime.loop import Process, VirtualLoop, run
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.shape import shipped
 from tests.commands.nodes import Error, parse
 
@@ -163,7 +163,7 @@ def at_distance(round_trip_ms: float, story: Callable[[Sites], Awaitable[T]], **
         loop,
         trace,
         "sites",
-        weather=Weather(latency_s=0, bytes_per_s=math.inf, torn=0),
+        weather=LinkConditions(latency_s=0, bytes_per_s=math.inf, torn=0),
         sync_s=0,
         with_http=True,
         watched=False,

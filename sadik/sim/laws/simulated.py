@@ -38,7 +38,7 @@ from sadik.sim.runtime.disk_faults import CrashPoint
 from sadik.sim.runtime.files import UNLIMITED, SimFiles
 from sadik.sim.runtime.loop import PROCESS, Process, SimulationError, VirtualLoop, run
 from sadik.sim.runtime.outside import true_ms
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.shape import DIRECTORY, Shape, shipped
 from sadik.storage.engine import Engine
 from sadik.storage.installed import HINTS
@@ -190,7 +190,7 @@ class SimulatedMachines:
 
     def narrow(self, sender: str, receiver: str, bytes_per_s: int) -> None:
         for hosts in product(self._hosts(sender), self._hosts(receiver)):
-            self._cluster.network.set_bandwidth(*hosts, bytes_per_s or Weather().bytes_per_s)
+            self._cluster.network.set_bandwidth(*hosts, bytes_per_s or LinkConditions().bytes_per_s)
 
     def set_clock(self, name: str, offset_ms: int) -> None:
         for node in self._processes[name]:

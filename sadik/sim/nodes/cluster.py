@@ -37,7 +37,7 @@ from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.loop import SimulationError, VirtualLoop, run
 from sadik.sim.runtime.network import Network
 from sadik.sim.runtime.outside import true_ms
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.shape import Shape
 
 _POLL_S = 0.01
@@ -70,7 +70,7 @@ class SimCluster:
         trace: EventLog,
         seed: str,
         *,
-        weather: Weather | None = None,
+        weather: LinkConditions | None = None,
         disks: dict[str, SimFiles] | None = None,
         sync_s: float | Callable[[], float] = 0.001,
         with_http: bool = False,

@@ -19,7 +19,7 @@ from sadik.sim.profiles.operators import draw_rearrangements, with_placement_cha
 from sadik.sim.profiles.run_plan import Disturbance, Plan
 from sadik.sim.profiles.workload import DEFAULT_WORKLOADS, WORKLOADS
 from sadik.sim.records.sometimes import RARE, STRONG_RARE_STATES
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.shape import Shape, shipped
 
 NETWORK: Final[tuple[FaultKind, ...]] = ("split", "slow", "clog", "reset")
@@ -450,7 +450,7 @@ def draw_plan(
         seed=seed,
         profile=profile,
         shape=shape,
-        weather=_draw_weather(rng, is_fault_free),
+        weather=_draw_link_conditions(rng, is_fault_free),
         steps=steps,
         disturbances=disturbances,
         clients=chosen.clients,
@@ -478,8 +478,8 @@ def draw_plan(
     return with_placement_changes(plan, rng, chosen.placements, chosen.busy_s) if chosen.placements else plan
 
 
-def _draw_weather(rng: random.Random, is_fault_free: bool) -> Weather:
-    return Weather(
+def _draw_link_conditions(rng: random.Random, is_fault_free: bool) -> LinkConditions:
+    return LinkConditions(
         latency_s=rng.choice((0.0002, 0.0005, 0.002, 0.008)),
         slow=0.0 if is_fault_free else rng.choice((0.0, 0.0, 0.001, 0.01)),
         bytes_per_s=rng.choice((1e9, 1e8, 1e7)),

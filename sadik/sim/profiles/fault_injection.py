@@ -23,7 +23,7 @@ from sadik.sim.records.sometimes import RareStateCounts
 from sadik.sim.runtime.disk_faults import Fault as DiskFault
 from sadik.sim.runtime.files import UNLIMITED, SimFiles
 from sadik.sim.runtime.guest_engine import JOURNAL
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.storage.installed import HINTS
 
 DOWN: tuple[FaultKind, ...] = ("crash", "power_cut", "derived", "wiped", "restored", "copied")
@@ -146,7 +146,9 @@ class Nemesis:
         for sender, receiver in self._paths(names, others):
             path = self._cluster.network.path(sender, receiver)
             usual = self._cluster.network.weather
-            path.weather = Weather(usual.latency_s * _SLOW_PATH_FACTOR, 0.05, usual.bytes_per_s / 100, 0.2)
+            path.weather = LinkConditions(
+                usual.latency_s * _SLOW_PATH_FACTOR, 0.05, usual.bytes_per_s / 100, 0.2
+            )
 
     def _end_slow(self, planned: Disturbance, fault: Fault) -> None:
         for sender, receiver in self._paths(fault.nodes, fault.others):

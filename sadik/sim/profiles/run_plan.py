@@ -12,7 +12,7 @@ from sadik.sim.clients.changes import ChangeVerb
 from sadik.sim.clients.queues import QueueVerb
 from sadik.sim.exact.steps import StrongStep
 from sadik.sim.history import FaultKind
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.shape import Shape
 
 _Read = Literal["read", "get", "mget"]
@@ -132,7 +132,7 @@ class Plan:
     seed: int
     profile: str
     shape: Shape
-    weather: Weather
+    weather: LinkConditions
     steps: tuple[Step, ...]
     disturbances: tuple[Disturbance, ...]
     clients: int = 5

@@ -256,7 +256,7 @@ class World:
     async def _heal(self) -> tuple[float, float]:
         """End all faults. Returns the time of that, and the time at which all nodes agreed (-1 for never)."""
         cluster = self.cluster
-        cluster.network.reset_weather()
+        cluster.network.reset_link_conditions()
         for number in self.plan.lost:
             self._lose_node(list(cluster.nodes.values())[number])
         healed_ms = self.now_ms()

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime.loop import PROCESS, Process, VirtualLoop
-from sadik.sim.runtime.path import NetworkPath, Weather
+from sadik.sim.runtime.path import LinkConditions, NetworkPath
 from sadik.sim.runtime.stream import ServedStream, SimulatedStream
 
 _FIRST_PORT: Final = 20_000
@@ -70,12 +70,12 @@ class Network:
     """
 
     def __init__(
-        self, loop: VirtualLoop, rng: random.Random, trace: EventLog, weather: Weather | None = None
+        self, loop: VirtualLoop, rng: random.Random, trace: EventLog, weather: LinkConditions | None = None
     ) -> None:
         self.loop = loop
         self.trace = trace
         self.rng = rng
-        self.weather = weather or Weather()
+        self.weather = weather or LinkConditions()
         self.unplugged: set[str] = set()
         self.names: dict[str, str] = {}
         self.last_reply_s: dict[str, float] = {}
@@ -128,7 +128,7 @@ class Network:
             stream.break_off("Connection reset by peer")
         return len(streams)
 
-    def reset_weather(self) -> None:
+    def reset_link_conditions(self) -> None:
         """Give all paths the initial link conditions again, without their very slow packets."""
         self.weather = replace(self.weather, slow=0.0)
         for path in self._paths.values():

@@ -8,7 +8,7 @@ from math import log
 
 
 @dataclass(slots=True)
-class Weather:
+class LinkConditions:
     """The conditions on a network path.
 
     Attributes:
@@ -38,7 +38,7 @@ class NetworkPath:
         sent_bytes: The bytes sent so far.
     """
 
-    def __init__(self, weather: Weather, random: Callable[[], float]) -> None:
+    def __init__(self, weather: LinkConditions, random: Callable[[], float]) -> None:
         self.weather = weather
         self.closed = 0
         self.clogged_until_s = 0.0

@@ -59,7 +59,7 @@ from sadik.sim.records.trace import EventLog
 from sadik.sim.records.words import BACKGROUND_KINDS, Captions, DisplayNames, FrameReader, text
 from sadik.sim.runtime.loop import Process, VirtualLoop
 from sadik.sim.runtime.loop import run as run_loop
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.scenarios.scenario import Scenario, ScenarioCommand, ScenarioError, cluster_of, milliseconds_of
 from sadik.sim.scenarios.stage_log import StageLog
 from sadik.sim.shape import Shape
@@ -192,7 +192,7 @@ class Stage:
         self._aliases, self._names.hasher = names, shape.hasher
         self._trace = _FrameListener(loop.time)
         self._trace.on_frame = self._on_frame
-        weather = Weather(latency_s=LATENCY_S, bytes_per_s=1e12, torn=0.0)
+        weather = LinkConditions(latency_s=LATENCY_S, bytes_per_s=1e12, torn=0.0)
         self._cluster = SimCluster(
             shape, loop, self._trace, "scenario", weather=weather, disks=formed_disks(shape), sync_s=0.0
         )

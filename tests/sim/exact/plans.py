@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.sim.exact.steps import StrongStep
 from sadik.sim.profiles.run_plan import Plan
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from sadik.sim.shape import Shape
 
 
@@ -15,4 +15,4 @@ def plan_of(*steps, faults=(), horizon_s=1.0):
         for at_s, node, way, commands in steps
     )
     shape = Shape(nodes=3, partitions=8, exact_n=3)
-    return Plan(1, "exact", shape, Weather(), (), tuple(faults), horizon_s=horizon_s, exact_steps=made)
+    return Plan(1, "exact", shape, LinkConditions(), (), tuple(faults), horizon_s=horizon_s, exact_steps=made)

@@ -10,7 +10,7 @@ import pytest
 from sadik.sim.latency import Constant
 from sadik.sim.load import Load
 from sadik.sim.runtime.bottlenecks import Bottleneck, BottleneckLatency
-from sadik.sim.runtime.path import NetworkPath, Weather
+from sadik.sim.runtime.path import LinkConditions, NetworkPath
 from sadik.sim.testbed import Testbed, measure, steady
 
 WAY_S = 0.04
@@ -21,7 +21,9 @@ class Wire:
 
     def __init__(self, link: Bottleneck) -> None:
         self.now_s = 0.0
-        self.paths = [NetworkPath(Weather(bytes_per_s=1e18), random.Random(0).random) for _ in range(2)]
+        self.paths = [
+            NetworkPath(LinkConditions(bytes_per_s=1e18), random.Random(0).random) for _ in range(2)
+        ]
         for path in self.paths:
             path.draw_s = BottleneckLatency(path, link, lambda: WAY_S, lambda: self.now_s, random.Random(1))
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.path import LinkConditions
 from tests.sim.hosts import A, B, Hosts, Peer, hosts
 
 
@@ -22,7 +22,7 @@ def test_bytes_arrive_in_order_whatever_the_weather() -> None:
         assert far.data == sent
         assert far.pieces > 10
 
-    hosts(story, Weather(latency_s=0.01, slow=0.001, bytes_per_s=1e5, torn=0.5))
+    hosts(story, LinkConditions(latency_s=0.01, slow=0.001, bytes_per_s=1e5, torn=0.5))
 
 
 def test_bandwidth_takes_time() -> None:
@@ -34,7 +34,7 @@ def test_bandwidth_takes_time() -> None:
         await asyncio.sleep(2)
         assert len(far.data) == 100_000
 
-    hosts(story, Weather(latency_s=0.001, bytes_per_s=1e4, torn=0))
+    hosts(story, LinkConditions(latency_s=0.001, bytes_per_s=1e4, torn=0))
 
 
 def test_queued_bytes_do_not_block_a_path_after_its_bandwidth_returns() -> None:
@@ -55,7 +55,7 @@ def test_queued_bytes_do_not_block_a_path_after_its_bandwidth_returns() -> None:
         await asyncio.sleep(0.15)
         assert far.data == sent + b"later"
 
-    hosts(story, Weather(latency_s=0.001, torn=0))
+    hosts(story, LinkConditions(latency_s=0.001, torn=0))
 
 
 def test_a_closed_path_holds_bytes_back_and_breaks_nothing() -> None:
