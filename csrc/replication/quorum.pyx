@@ -16,7 +16,8 @@ from libc.string cimport memcpy, memset
 
 from buffers cimport PyBuffer_Release, acquire, require
 from replica_sets cimport (
-    IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, BASE_SETS, LOCAL_SET, SITE_SETS,
+    IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NO_NODE, OF_EACH_SITE, BASE_SETS,
+    LOCAL_SET, SITE_SETS,
     Local, Replies, Sites, farthest_asked, has, has_pair, has_quorum, is_voter, live_primaries, need_primaries, own_copy, set_needs,
 )
 from sadik.kernels.native.batch cimport (
@@ -146,7 +147,7 @@ cdef class Table:
     cdef int check(self, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n) except -1:
         cdef Py_ssize_t i
         for i in range(self.partitions * n):
-            if owners[i] == NOBODY and asked[i] != NOBODY:
+            if owners[i] == NO_NODE and asked[i] != NO_NODE:
                 raise ValueError("reachable name a node in the place of nobody")
         return 0
 
@@ -163,7 +164,7 @@ cdef class Table:
         finally:
             PyBuffer_Release(&view)
         for i in range(items):
-            if copied[i] != NOBODY and copied[i] >= self.nodes:
+            if copied[i] != NO_NODE and copied[i] >= self.nodes:
                 PyMem_Free(copied)
                 raise ValueError(f"{name} name a node beyond {self.nodes}")
         return copied
@@ -240,7 +241,9 @@ cdef class Tally:
         cdef int updater
         for i in range(first, stop):
             updater = table.updaters[table.partition(digests + 16 * i)]
-            if updater != table.me and (self.is_forwarded or updater == NOBODY) and is_updated(&self.updated, digests + 16 * i):
+            if updater != table.me and (
+                self.is_forwarded or updater == NO_NODE
+            ) and is_updated(&self.updated, digests + 16 * i):
                 if not self.is_forwarded or is_update(self.batch, i):
                     mark(&self.held, digests + 16 * i)
         return 0
@@ -295,7 +298,7 @@ cdef class Tally:
             owners = table.primaries + partition * table.n
             asked = table.reachable + partition * table.n
             coordinator = self.coordinator_of(i, table, partition)
-            lacks_quorum = coordinator == NOBODY
+            lacks_quorum = coordinator == NO_NODE
             is_strict = updates or table.sites.count > 1
             if not lacks_quorum:
                 local = local_of(table, partition, write)
@@ -303,7 +306,7 @@ cdef class Tally:
                 need_primaries(replies, 0, owners, asked, table.n, not write, is_strict)
                 farthest = farthest_asked(replies, self.sets, 0, &table.sites, local, owners, asked, table.n)
                 lacks_quorum = farthest == MOST_SITES
-            if write and table.next_n and coordinator != NOBODY:
+            if write and table.next_n and coordinator != NO_NODE:
                 next_owners = table.next_primaries + partition * table.next_n
                 next_asked = table.next_reachable + partition * table.next_n
                 local = table.next_local + partition if table.next_local != NULL else NULL
@@ -426,8 +429,8 @@ cdef class Tally:
                         if asked[j] == table.me:
                             continue
                         sets = IN_NEXT if next_n and has_pair(next_owners, next_asked, next_n, owners[j], asked[j]) else 0
-                        if asked[j] == NOBODY:
-                            if write and owners[j] != table.me and owners[j] != NOBODY:
+                        if asked[j] == NO_NODE:
+                            if write and owners[j] != table.me and owners[j] != NO_NODE:
                                 self.add(slots, nodes, IS_MISSING, owners[j], -1, 0, i)
                             continue
                         # The PRIMARIES bit of a replica set is one above its ALL bit, so a shift adds it.
@@ -447,13 +450,15 @@ cdef class Tally:
                                 -1 if asked[j] == owners[j] else owners[j], sets, i,
                             )
                     for j in range(next_n):
-                        if next_owners[j] == NOBODY or has_pair(owners, asked, table.n, next_owners[j], next_asked[j]):
+                        if next_owners[j] == NO_NODE or has_pair(
+                            owners, asked, table.n, next_owners[j], next_asked[j]
+                        ):
                             continue
-                        if next_asked[j] == NOBODY or next_asked[j] == table.me:
+                        if next_asked[j] == NO_NODE or next_asked[j] == table.me:
                             # If this node is the fallback, its own copy counts, and the owner gets a hint. An
                             # owner that is also a current replica without a fallback is listed as MISSING
                             # already.
-                            if not has_pair(owners, asked, table.n, next_owners[j], NOBODY):
+                            if not has_pair(owners, asked, table.n, next_owners[j], NO_NODE):
                                 self.add(slots, nodes, IS_MISSING, next_owners[j], -1, 0, i)
                         elif next_asked[j] == next_owners[j]:
                             sets = self.with_site(IN_NEXT | IN_NEXT_PRIMARIES, table, partition, next_owners[j], next_asked[j], True)

@@ -2,7 +2,7 @@
 # that are needed, received and outstanding. sadik/kernels/reference/quorum_rule.py explains it.
 #
 # `owners` are the n primaries of a partition. `asked[j]` is the node that answers for `owners[j]`: that
-# primary, its fallback, or `NOBODY`.
+# primary, its fallback, or `NO_NODE`.
 
 from libc.stdint cimport int8_t, uint8_t, uint16_t
 
@@ -20,7 +20,7 @@ cdef enum:
     OF_SITE = -1
     OF_EACH_SITE = -2
 
-    NOBODY = 0xFFFF
+    NO_NODE = 0xFFFF
 
 
 cdef struct Replies:    # the counts of one replica set
@@ -100,7 +100,7 @@ cdef inline void set_needs(
     for site in range(sites.count if need == OF_EACH_SITE else 0):
         copies = 0
         for j in range(n):
-            copies += owners[j] != NOBODY and sites.of[owners[j]] == site
+            copies += owners[j] != NO_NODE and sites.of[owners[j]] == site
         replies[SITE_SETS + 2 * site + next].needed = <int8_t>(copies // 2 + (copies > 0))
 
 
@@ -108,7 +108,7 @@ cdef inline int live_primaries(const uint16_t* owners, const uint16_t* asked, Py
     cdef Py_ssize_t j
     cdef int count = 0
     for j in range(n):
-        count += asked[j] != NOBODY and asked[j] == owners[j]
+        count += asked[j] != NO_NODE and asked[j] == owners[j]
     return count
 
 
@@ -151,7 +151,7 @@ cdef inline int farthest_asked(
     for site in range(sites.count):
         in_site = 0
         for j in range(n):
-            if asked[j] != NOBODY and sites.of[asked[j]] == site:
+            if asked[j] != NO_NODE and sites.of[asked[j]] == site:
                 live += needs_fallbacks or asked[j] == owners[j]
                 primaries += asked[j] == owners[j]
                 voters += (local.voters >> j & 1) if need_voters else 0

@@ -10,7 +10,7 @@ from sadik.env.clock import Clock
 from sadik.ids import NodeId
 from sadik.settings import Address
 
-NOBODY: Final = NodeId("")
+NO_NODE: Final = NodeId("")
 NEVER_NS: Final = 2**63
 PAUSE_NS: Final = 600_000_000_000
 """The least time between two equal log lines."""
@@ -77,7 +77,7 @@ class Dial:
     lane: int
     node: NodeId
     due_ns: int
-    found: NodeId = NOBODY
+    found: NodeId = NO_NODE
     failures: int = 0
     failing_ns: int = 0
     attempts: int = 0

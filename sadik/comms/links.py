@@ -31,7 +31,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
-from sadik.comms.dial import NEVER_NS, NOBODY, Dial, ForeignCallers, LogThrottle
+from sadik.comms.dial import NEVER_NS, NO_NODE, Dial, ForeignCallers, LogThrottle
 from sadik.comms.failure_detection import FailureDetector, PeerMonitor
 from sadik.comms.handshake import GreetedPeer, InboundHandshake, OutboundHandshake, keys_of, refuse
 from sadik.comms.link import SILENT, LaneCounters, Link, Wire
@@ -178,7 +178,7 @@ class Links(ABC):
         """Dial a seed, whose node is not known yet, until the node is linked and ``connect`` takes over."""
         if address not in self._introductions:
             now_ns = self._clock.monotonic_ns()
-            dial = Dial(address, DATA, NOBODY, now_ns)
+            dial = Dial(address, DATA, NO_NODE, now_ns)
             self._introductions[address] = dial
             self._dial_if_due(dial, now_ns)
 

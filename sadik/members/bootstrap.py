@@ -52,7 +52,7 @@ ATTEMPTS_PER_LOG_LINE: Final = 60
 
 RULE: Final = "the first seed founds the cluster as soon as all other seeds have answered that they have none"
 
-_NOBODY: Final = NodeId("")
+_NO_NODE: Final = NodeId("")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -261,7 +261,7 @@ async def join(
         waiting: set[NodeId] = set()
         reasons: dict[NodeId, str] = {}
         for node in dict.fromkeys(map(joining.node_at, seeds)):
-            if node in (me, _NOBODY) or not transport.is_up(node):
+            if node in (me, _NO_NODE) or not transport.is_up(node):
                 continue
             try:
                 answer = await ask_to_join(me, peers, node)
@@ -311,8 +311,8 @@ class _Joining:
 
     def node_at(self, seed: Address) -> NodeId:
         """The node at a seed, this one too; ``""`` while none was found."""
-        found = next(filter(None, map(self._transport.node_at, _addresses_of(seed))), _NOBODY)
-        return found or (self._me if str(seed) in self.own else _NOBODY)
+        found = next(filter(None, map(self._transport.node_at, _addresses_of(seed))), _NO_NODE)
+        return found or (self._me if str(seed) in self.own else _NO_NODE)
 
     def failure_at(self, seed: Address) -> str:
         """The reason why no node is found at a seed."""

@@ -24,7 +24,7 @@ from sadik.kernels.buffers import Buffer
 from sadik.members.copies import COPIES_MAX, Copies, Order
 from sadik.members.layout import COPYING, Layout, order_by_site
 
-NOBODY: Final = 0xFFFF
+NO_NODE: Final = 0xFFFF
 """Marks the absence of a node in arrays of node numbers."""
 
 

@@ -11,7 +11,7 @@ from sadik.kernels.native import quorum as native
 from sadik.kernels.reference import quorum as reference
 from tests.kernels.batch_cases import batch_class, int32, int64
 
-NOBODY = 0xFFFF
+NO_NODE = 0xFFFF
 NODES = 6
 PARTITION_BITS = 2
 

@@ -15,7 +15,7 @@ from sadik.kernels.native import quorum as native
 from sadik.kernels.reference import quorum as reference
 from tests.kernels.batch_cases import batch_class, int32, int64, items_of, outcome
 from tests.kernels.quorum_cases import (
-    NOBODY,
+    NO_NODE,
     NODES,
     PARTITION_BITS,
     Case,
@@ -45,11 +45,11 @@ def replicas(draw: st.DrawFn, up: set[int]) -> View:
     for _ in range(1 << PARTITION_BITS):
         order = draw(st.permutations(range(NODES)))
         owners, others = order[:n], [node for node in order[n:] if node in up]
-        asked = [node if node in up else others.pop(0) if others else NOBODY for node in owners]
-        live = [node for node in owners if node in up] + [node for node in asked if node != NOBODY]
+        asked = [node if node in up else others.pop(0) if others else NO_NODE for node in owners]
+        live = [node for node in owners if node in up] + [node for node in asked if node != NO_NODE]
         primaries.append(owners)
         reachable.append(asked)
-        coordinators.append(live[0] if live else NOBODY)
+        coordinators.append(live[0] if live else NO_NODE)
     return View(n, primaries, reachable, coordinators)
 
 
@@ -115,7 +115,7 @@ def test_every_operation_has_one_coordinator(twin, view, case):
 
 
 # Of two nodes one is down: nobody replaces it among the replicas of now, the other one does among the next.
-ALONE = View(2, [[0, 1]] * 4, [[0, NOBODY]] * 4, [0] * 4, View(1, [[1]] * 4, [[0]] * 4, [0] * 4))
+ALONE = View(2, [[0, 1]] * 4, [[0, NO_NODE]] * 4, [0] * 4, View(1, [[1]] * 4, [[0]] * 4, [0] * 4))
 
 
 @TWINS
@@ -132,7 +132,7 @@ def test_shares_are_the_replicas_of_the_table(twin, view, case):
             assert (what == twin.HINT) <= (owner >= 0)
             for i in items_of(index, "i", 99):
                 if what != twin.FORWARD:
-                    pair = (node, NOBODY) if what == twin.MISSING else (node if owner < 0 else owner, node)
+                    pair = (node, NO_NODE) if what == twin.MISSING else (node if owner < 0 else owner, node)
                     asked[i][pair] += 1
         for i, partition in enumerate(case.partitions):
             write = case.kinds[i]
@@ -140,11 +140,11 @@ def test_shares_are_the_replicas_of_the_table(twin, view, case):
             if batch.places[i] != columns.HERE or not done:
                 assert not asked[i]
                 continue
-            wanted = {pair for pair in view.pairs(partition) if write or pair[1] != NOBODY}
+            wanted = {pair for pair in view.pairs(partition) if write or pair[1] != NO_NODE}
             if write and view.following:
                 # Where this node stands in for a next one, it has the set already, and keeps the hint.
                 wanted |= {
-                    (one, NOBODY if by == me != one else by) for one, by in view.following.pairs(partition)
+                    (one, NO_NODE if by == me != one else by) for one, by in view.following.pairs(partition)
                 }
             assert asked[i] == Counter(wanted - {(me, me)})
 
@@ -156,7 +156,7 @@ def test_operations_are_decided_by_enough_replies_and_at_once(twin, view, case, 
     later than it is known that they will not. Each run is told exactly once.
     """
     me = view.coordinators[0]
-    if me == NOBODY:
+    if me == NO_NODE:
         return
     batch, tally, _ = started(twin, view, case, me, twin.CLIENT)
     mine = [i for i in range(batch.count) if batch.places[i] == columns.HERE]
@@ -237,7 +237,7 @@ def test_a_write_reaches_the_replicas_of_now_and_those_of_next(twin):
 @TWINS
 def test_a_write_that_cannot_reach_the_next_replicas_is_refused_before_anything_is_done(twin):
     """Reads do not ask them."""
-    following = View(2, [[3, 4]] * 4, [[3, NOBODY]] * 4, [3] * 4)
+    following = View(2, [[3, 4]] * 4, [[3, NO_NODE]] * 4, [3] * 4)
     view = View(2, [[0, 1]] * 4, [[0, 1]] * 4, [0] * 4, following)
     for next_quorums in ((2, 0), (0, 2), (1, 1)):
         case = Case([0, 0], [1, 0], [2], (2, 2, 0, 0), set(), next_quorums)
@@ -322,7 +322,7 @@ def test_a_batch_is_sent_once(twin):
 @TWINS
 def test_a_place_that_nobody_holds_is_nobody_s_share(twin):
     """A cluster smaller than N."""
-    view = View(3, [[0, 1, NOBODY]] * 4, [[0, 1, NOBODY]] * 4, [0] * 4)
+    view = View(3, [[0, 1, NO_NODE]] * 4, [[0, 1, NO_NODE]] * 4, [0] * 4)
     case = Case([0], [1], [1], (1, 2, 0, 0), set())
     _, tally, _ = started(twin, view, case, 0, twin.CLIENT)
     assert tally.ask() == [(twin.WRITE, 1, -1, twin.ALL | twin.PRIMARIES, int32([0]))]
@@ -447,7 +447,7 @@ def test_a_quorum_of_a_site_that_cannot_be_had_is_refused(twin):
     """A node elsewhere may keep a hint for a copy, and is none of the site's. ``local`` has its voters."""
     for stand_in, each, local in (
         (5, twin.NO_QUORUM, twin.CROSS_SITE),
-        (NOBODY, twin.NO_QUORUM, twin.CROSS_SITE),
+        (NO_NODE, twin.NO_QUORUM, twin.CROSS_SITE),
         (1, twin.CROSS_SITE, 0),
     ):
         view = SITES._replace(reachable=[[0, stand_in, 2, 3, 4]] * 4)
@@ -526,8 +526,8 @@ def test_all_operations_on_a_key_go_to_its_coordinator_with_a_delete(twin):
 @TWINS
 def test_an_update_is_held_back_without_a_coordinator_and_at_the_wrong_one(twin):
     for updater, source, is_held in (
-        (NOBODY, twin.CLIENT, True),
-        (NOBODY, twin.PEER, True),
+        (NO_NODE, twin.CLIENT, True),
+        (NO_NODE, twin.PEER, True),
         (0, twin.PEER, True),
         (1, twin.PEER, False),
     ):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 
 from sadik.kernels.native import quorum
-from tests.kernels.quorum_cases import NOBODY, NODES, PARTITION_BITS, Case, View, check_kernels_count_alike
+from tests.kernels.quorum_cases import NO_NODE, NODES, PARTITION_BITS, Case, View, check_kernels_count_alike
 
 EXAMPLES = 100
 QUORUMS = (1, 2, quorum.LOCAL, quorum.LOCAL, quorum.EACH)
@@ -21,7 +21,7 @@ def replicas(rng: random.Random, up: set[int], me: int) -> View:
     for _ in range(1 << PARTITION_BITS):
         order = rng.sample(range(NODES), NODES)
         others = [node for node in order[n:] if node in up]
-        asked = [node if node in up else others.pop() if others else NOBODY for node in order[:n]]
+        asked = [node if node in up else others.pop() if others else NO_NODE for node in order[:n]]
         view.primaries.append(order[:n])
         view.reachable.append(asked)
         view.coordinators.append(me if me in asked else min(asked))

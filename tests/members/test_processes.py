@@ -17,7 +17,7 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
 from sadik.members.processes import division
 from sadik.members.staging import LayoutState
-from sadik.members.view import NOBODY, View
+from sadik.members.view import NO_NODE, View
 from sadik.node.quorums import selection
 from tests.members.layouts import changed, clusters, layout_of, nodes_of
 
@@ -60,7 +60,7 @@ def test_no_key_has_two_copies_on_one_node(layout: Layout, data: st.DataObject) 
         targets = view.targets(copies)
         assert targets.n == View(1, layout.by_node, layout.names[0], ()).targets(copies).n
         for row in (*targets.primaries.tolist(), *selection.reachable(targets).tolist()):
-            nodes = [node_of(view.nodes[number]) for number in row if number != NOBODY]
+            nodes = [node_of(view.nodes[number]) for number in row if number != NO_NODE]
             assert len(nodes) == len(set(nodes))
 
 
@@ -77,7 +77,7 @@ def test_no_process_stands_in_on_a_single_node() -> None:
     """A fallback would answer that the keys of the dead process do not exist."""
     layout = layout_of(nodes_of(1)).with_processes({A: 4})
     view = View(1, layout, A, {f"{A}~2", f"{A}~4"})
-    assert ((selection.coordinators(view.targets(3)) == NOBODY) == (division(64, 4) == 2)).all()
+    assert ((selection.coordinators(view.targets(3)) == NO_NODE) == (division(64, 4) == 2)).all()
     assert (view.has_one_node, view.holds_alone, view.alone, view.holders) == (
         True,
         True,

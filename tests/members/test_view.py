@@ -14,7 +14,7 @@ from sadik.ids import NodeId
 from sadik.kernels import digest as kernel
 from sadik.members.layout import COPYING, SETTLED, Layout
 from sadik.members.layout_node import LayoutNode
-from sadik.members.view import NOBODY, View
+from sadik.members.view import NO_NODE, View
 from sadik.node.quorums import selection
 from tests import strategies
 from tests.members.layouts import clusters, layout_of, nodes_of, partition_digests
@@ -27,24 +27,24 @@ def fast_row(view: View, partition: int, n: int) -> tuple[list[int], int, int]:
     order = view.order[partition].tolist()
     primaries, rest = order[:n], [number for number in order[n:] if view.up[number]]
     live = [number for number in primaries if view.up[number]]
-    reachable = [number if number in live else NOBODY for number in primaries]
+    reachable = [number if number in live else NO_NODE for number in primaries]
     own = view.sites[view.me] if view.me >= 0 else None
     # In the site of the one that is down, then near this node, then anywhere.
     for site_of in (view.sites.__getitem__, lambda _: own if live else None, lambda _: -1):
         for stand_in in [*rest]:
             for place, number in enumerate(primaries):
-                if reachable[place] == NOBODY and site_of(number) in (view.sites[stand_in], -1):
+                if reachable[place] == NO_NODE and site_of(number) in (view.sites[stand_in], -1):
                     reachable[place] = stand_in
                     rest.remove(stand_in)
                     break
-    stand_ins = [number for number in reachable if number != NOBODY]
+    stand_ins = [number for number in reachable if number != NO_NODE]
     if view.me in primaries or (not live and view.me in stand_ins):
         coordinator = view.me
     elif live:
         # The next one after this node, counted round all nodes.
         coordinator = min(live, key=lambda number: (view.sites[number], (number - view.me) % 0x10000))
     else:
-        coordinator = stand_ins[0] if stand_ins else NOBODY
+        coordinator = stand_ins[0] if stand_ins else NO_NODE
     return reachable, coordinator, len(live)
 
 
@@ -95,7 +95,7 @@ def test_node_without_a_layout_reaches_nobody() -> None:
     targets = view.targets(3)
     assert (view.me, view.alone, targets.n, targets.everywhere) == (-1, False, 0, False)
     assert selection.reachable(targets).shape == (8, 0)
-    assert selection.coordinators(targets).tolist() == [NOBODY] * 8
+    assert selection.coordinators(targets).tolist() == [NO_NODE] * 8
     assert view.preference(0, 3) == ()
 
 
@@ -212,7 +212,7 @@ def test_another_live_primary_coordinates_for_an_unfit_one(
             for one in targets.primaries[partition].tolist()
             if view.up[one] and view.nodes[one] not in degraded
         ]
-        if usual == NOBODY or view.nodes[usual] not in degraded or not fit:
+        if usual == NO_NODE or view.nodes[usual] not in degraded or not fit:
             assert number == usual
         else:
             assert number == min(fit, key=lambda one: (view.sites[one], (one - view.me - 1) % 0x10000))

@@ -12,7 +12,7 @@ from sadik.members.assignment import place
 from sadik.members.layout import Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.staging import LayoutState
-from sadik.members.view import NOBODY, View
+from sadik.members.view import NO_NODE, View
 from sadik.node.quorums import selection
 from tests.members.layouts import changed, distinct, layout_of, nodes_of
 
@@ -82,7 +82,7 @@ def test_each_stand_in_keeps_the_writes_of_one_node() -> None:
     targets = view_of(TEN, "n000", down=("n002", "n003", "n004")).targets(3)
     for reachable in selection.reachable(targets).tolist():
         assert len(set(reachable)) == 3
-        assert NOBODY not in reachable
+        assert NO_NODE not in reachable
 
 
 def test_every_node_chooses_the_same_stand_ins() -> None:
@@ -117,7 +117,7 @@ def test_lists_span_data_centres_so_that_one_may_fail_whole() -> None:
         (me, *_) = [name for name in ZONES.names if name not in down]
         targets = view_of(ZONES, me, down=down).targets(3)
         assert targets.live_primaries.min() >= 1
-        assert ((selection.reachable(targets) != NOBODY).sum(axis=1) >= 2).all()
+        assert ((selection.reachable(targets) != NO_NODE).sum(axis=1) >= 2).all()
 
 
 # ---- 4.8 membership, 4.9 adding and removing nodes, 6.2 placement ----

@@ -30,7 +30,7 @@ from sadik.node.quorums.sizes import quorum_sizes_of
 log = logging.getLogger("sadik.caches")
 
 _RECORD: Final = b"caches:excluded"
-_NOBODY: Final = Exclusion(NodeId(""), 0, ())
+_NO_EXCLUSION: Final = Exclusion(NodeId(""), 0, ())
 
 
 class Exclusions:
@@ -41,7 +41,7 @@ class Exclusions:
     """
 
     def __init__(self, core: Node) -> None:
-        self.latest = _NOBODY
+        self.latest = _NO_EXCLUSION
         self._peers = core.peers
         self._core, self._engine = core, core.store.engine
         # The view number at the latest ``check``, and the last anti-entropy round that began before that view

@@ -23,7 +23,7 @@ from sadik.features.consistent.places import PartitionRoute
 from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import Term, outcome_of
 from sadik.ids import NodeId
-from sadik.members.view import NOBODY, View
+from sadik.members.view import NO_NODE, View
 from sadik.node.coordinator.batches import Batches
 from sadik.node.data.store import Store
 from sadik.node.keyspace.listing import BucketLister, Found, NodeList
@@ -48,15 +48,15 @@ class StrongLister(BucketLister):
         self._strong = exact.buckets
 
     def _listers(self, view: View, bucket: bytes) -> Numbers:
-        """Return the number of the node that lists each partition, or ``NOBODY``."""
+        """Return the number of the node that lists each partition, or ``NO_NODE``."""
         if bucket not in self._strong:
             return super()._listers(view, bucket)
         # A leader has all acknowledged writes.
-        node_numbers: dict[PartitionRoute, int] = {None: NOBODY} | {
+        node_numbers: dict[PartitionRoute, int] = {None: NO_NODE} | {
             node: number for number, node in enumerate(view.nodes)
         }
         routes = self._strong[bucket].places()
-        return np.array([node_numbers.get(route, view.me % (NOBODY + 1)) for route in routes], np.uint16)
+        return np.array([node_numbers.get(route, view.me % (NO_NODE + 1)) for route in routes], np.uint16)
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
         """List the confirmed keys of some partitions. A follower passes the request on to its leader."""

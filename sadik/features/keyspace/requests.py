@@ -29,7 +29,7 @@ from sadik.features.keyspace.sampling import KeySampler
 from sadik.ids import NodeId
 from sadik.kernels import typed, versions
 from sadik.members.move_reports import MoveReports
-from sadik.members.view import NOBODY
+from sadik.members.view import NO_NODE
 from sadik.node.buckets.quorum_names import name_of
 from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey
@@ -106,7 +106,7 @@ class BucketRequests:
                 for placement in (targets, targets.also)
                 if placement
             ]
-            fallbacks = [view.nodes[number] for number in chain(*reachable) if number != NOBODY]
+            fallbacks = [view.nodes[number] for number in chain(*reachable) if number != NO_NODE]
             for node in (*view.preference(partition, targets.n + 2, copies), *fallbacks):
                 roles.setdefault(node, "fallback")
         quorum_sizes = quorum_sizes_of(bucket_state.properties, RequestOptions(), targets.n)

@@ -31,7 +31,7 @@ from sadik.features.processes import whole_nodes
 from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
 from sadik.members.layout import Layout
-from sadik.members.view import NOBODY, Targets, View
+from sadik.members.view import NO_NODE, Targets, View
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import quorum_sizes_of
@@ -227,7 +227,7 @@ def _up_to_date(view: View, lacking: Collection[NodeId]) -> npt.NDArray[np.bool_
 
 def _answering(targets: Targets) -> _Counts:
     """Return by partition the number of nodes that would answer, including fallbacks."""
-    count: _Counts = (selection.reachable(targets) != NOBODY).sum(axis=1)
+    count: _Counts = (selection.reachable(targets) != NO_NODE).sum(axis=1)
     return count
 
 

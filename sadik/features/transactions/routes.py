@@ -14,7 +14,7 @@ from sadik.errors import Misrouted
 from sadik.features.transactions import interface
 from sadik.ids import NodeId
 from sadik.kernels import digest
-from sadik.members.view import NOBODY
+from sadik.members.view import NO_NODE
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator.batches import Batches
@@ -109,7 +109,7 @@ class RouteCache:
         node = self._node_of(cached, key, partition, need)
         if is_single and cached.waits and cached.waits[partition]:
             relay = int(cached.routes.updaters(bucket).relays[partition])
-            if is_sent or relay == NOBODY:
+            if is_sent or relay == NO_NODE:
                 raise Misrouted(_CHANGING)
             return cached.routes.view.nodes[relay]
         if is_sent and node is not None and node in cached.routes.disagreeing:

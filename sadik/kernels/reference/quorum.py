@@ -99,7 +99,7 @@ EACH: Final = -2
 """A majority of the copies in every site that has some."""
 SITES_MAX: Final = 28
 
-_NOBODY: Final = 0xFFFF
+_NO_NODE: Final = 0xFFFF
 _N_MAX: Final = 16
 _LOCAL_SET: Final = 4
 """The number of the replica set with the voters of a local quorum. That of the next voters follows."""
@@ -150,7 +150,7 @@ class Table:
     ) -> None:
         if not 0 <= n <= _N_MAX or not 0 <= next_n <= _N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
-        if not -1 <= me < _NOBODY or not 0 <= nodes <= _NOBODY:
+        if not -1 <= me < _NO_NODE or not 0 <= nodes <= _NO_NODE:
             raise ValueError("me must be a node's number or -1")
         self.n, self.next_n, self.me, self.nodes, self._partition_bits = n, next_n, me, nodes, partition_bits
         self._replicas = self._pairs(primaries, reachable, n)
@@ -188,7 +188,7 @@ class Table:
         """The primaries of each partition, and the nodes that are asked for them."""
         pairs = list(zip(self._rows(primaries, n), self._rows(reachable, n), strict=True))
         for owners, asked in pairs:
-            if any(owner == _NOBODY != node for owner, node in zip(owners, asked, strict=True)):
+            if any(owner == _NO_NODE != node for owner, node in zip(owners, asked, strict=True)):
                 raise ValueError("reachable name a node in the place of nobody")
         return pairs
 
@@ -198,7 +198,7 @@ class Table:
         flat = numbers(source, "H")[: partitions * width]
         if len(flat) < partitions * width:
             raise ValueError(f"{len(flat)} numbers are too few for {partitions} partitions")
-        if any(node != _NOBODY and node >= self.nodes for node in flat):
+        if any(node != _NO_NODE and node >= self.nodes for node in flat):
             raise ValueError(f"a table names a node beyond {self.nodes}")
         return [flat[width * i : width * (i + 1)] for i in range(partitions)]
 
@@ -299,7 +299,7 @@ class Tally:
                 continue
             need, partition = self._counts[i].needed, table._partition(batch.digest(i))
             coordinator, view = self._coordinator_of(i, table), table if write else table._for_reads
-            if coordinator != _NOBODY:
+            if coordinator != _NO_NODE:
                 is_strict = updates or any(table._site)
                 _set_needs(need, 0, view, partition, *((w, pw) if write else (r, pr)), not write, is_strict)
                 if write and table.next_n:
@@ -336,7 +336,7 @@ class Tally:
             return False
         updater = table._updaters[table._partition(digest)]
         if not self._is_forwarded:
-            return updater == _NOBODY
+            return updater == _NO_NODE
         return updater != table.me and _is_update(self.batch, i)
 
     def ask(self, pending: bool = False) -> list[tuple[int, int, int, int, bytes]]:
@@ -405,25 +405,25 @@ class Tally:
             sets = ALL | NEXT * ((owner, node) in following)
             if node == me:
                 continue
-            if node == _NOBODY:
-                if write and owner not in (me, _NOBODY):
+            if node == _NO_NODE:
+                if write and owner not in (me, _NO_NODE):
                     shares.append((MISSING, owner, -1, 0))
                 continue
             is_primary = node == owner
             sets = self._with_site(sets | (sets << 1) * is_primary, table, partition, owner, node)
             share = READ if table._site[node] <= farthest else SPARE
             if not is_primary and share == READ:
-                live = sum(primary == other != _NOBODY for primary, other in current)
+                live = sum(primary == other != _NO_NODE for primary, other in current)
                 share = SPARE if 0 < count.needed[0] <= live else READ
             if write:
                 share = WRITE if is_primary else HINT
             shares.append((share, node, -1 if is_primary else owner, sets))
         for owner, node in following:
-            if owner == _NOBODY or (owner, node) in current:
+            if owner == _NO_NODE or (owner, node) in current:
                 continue
-            if node in (me, _NOBODY):
+            if node in (me, _NO_NODE):
                 # An owner that is also a current replica without a fallback is listed as MISSING already.
-                if (owner, _NOBODY) not in current:
+                if (owner, _NO_NODE) not in current:
                     shares.append((MISSING, owner, -1, 0))
             elif node == owner:
                 sets = self._with_site(NEXT | NEXT_PRIMARIES, table, partition, owner, node)
@@ -544,20 +544,20 @@ def _set_needs(
     owners, asked = (table._next_replicas if following else table._replicas)[partition]
     if wanted == LOCAL and not table._local[following]:
         wanted = len(owners) // 2 + 1
-    live = sum(node == owner != _NOBODY for node, owner in zip(asked, owners, strict=True))
+    live = sum(node == owner != _NO_NODE for node, owner in zip(asked, owners, strict=True))
     primaries = primaries_needed(primaries, wanted, len(owners), live, is_read=is_read, is_strict=is_strict)
     need[2 * following : 2 * following + 2] = max(wanted, 0), primaries
     if wanted == LOCAL:
         need[_LOCAL_SET + following] = table._local[following][partition][1]
     elif wanted == EACH:
-        for site, copies in Counter(table._site[owner] for owner in owners if owner != _NOBODY).items():
+        for site, copies in Counter(table._site[owner] for owner in owners if owner != _NO_NODE).items():
             need[_SITE_SETS + 2 * site + following] = copies // 2 + 1
 
 
 def _farthest_asked(need: list[int], following: int, table: Table, partition: int) -> int:
     """The farthest site that an operation must ask for its quorum; ``SITES_MAX`` if it cannot get one now."""
     owners, asked = (table._next_replicas if following else table._replicas)[partition]
-    live = [(owner, node) for owner, node in zip(owners, asked, strict=True) if node != _NOBODY]
+    live = [(owner, node) for owner, node in zip(owners, asked, strict=True) if node != _NO_NODE]
     primaries = [node for owner, node in live if node == owner]
     wanted = need[2 * following]
     groups = [
@@ -571,7 +571,7 @@ def _farthest_asked(need: list[int], following: int, table: Table, partition: in
             groups.append((count, in_site))
     farthest = 0
     for count, nodes in groups:
-        sites = [0, *sorted(table._site[node] for node in nodes if node != _NOBODY)]
+        sites = [0, *sorted(table._site[node] for node in nodes if node != _NO_NODE)]
         farthest = max(farthest, sites[count] if count < len(sites) else SITES_MAX)
     return farthest
 
@@ -581,7 +581,7 @@ def _choose_place(
 ) -> tuple[int, int]:
     """Choose an operation's place. Also returns the bit that it adds to the result of ``route``."""
     owners, asked = table._replicas[partition]
-    if coordinator == _NOBODY or SITES_MAX in [
+    if coordinator == _NO_NODE or SITES_MAX in [
         _farthest_asked(need, following, table, partition) for following in (0, 1)
     ]:
         return END, NO_QUORUM

@@ -31,7 +31,7 @@ from sadik.errors import (
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, replica
-from sadik.members.view import NOBODY, Targets, View
+from sadik.members.view import NO_NODE, Targets, View
 from sadik.node.coordinator.flight import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.writes import is_delete
@@ -254,16 +254,16 @@ def _quorum_shortage(
     elif need == quorum.EACH and (short := _shortage_of_site(primaries, asked, view)) is not None:
         return short
     need = max(need, 1)
-    live = sum(number != NOBODY for number in asked)
+    live = sum(number != NO_NODE for number in asked)
     live_primaries = sum(
-        number == fallback != NOBODY for number, fallback in zip(primaries, asked, strict=True)
+        number == fallback != NO_NODE for number, fallback in zip(primaries, asked, strict=True)
     )
     if live and live >= need and live_primaries >= need_primary:
         return None
     reasons = tuple(
         (str(view.nodes[number]), "down")
         for number, fallback in zip(primaries, asked, strict=True)
-        if number not in (NOBODY, fallback)
+        if number not in (NO_NODE, fallback)
     )
     who = "replicas"
     if live >= need and live_primaries < need_primary:
@@ -277,7 +277,9 @@ def _shortage_of_site(primaries: list[int], asked: list[int], view: View) -> Quo
     pairs = list(zip(primaries, asked, strict=True))
     copies = Counter(view.sites[owner] for owner, _ in pairs)
     live = Counter(
-        view.sites[owner] for owner, node in pairs if node != NOBODY and view.sites[node] == view.sites[owner]
+        view.sites[owner]
+        for owner, node in pairs
+        if node != NO_NODE and view.sites[node] == view.sites[owner]
     )
     for site in sorted(copies):
         wanted = copies[site] // 2 + 1
@@ -314,7 +316,7 @@ def retry_elsewhere(batch: columns.Batch, index: bytes | Sequence[int], routes: 
         for i in refused:
             if span.first <= i < span.stop:
                 number = int(coordinators[view.partition_of(batch.digest(i))])
-                if number != NOBODY and view.nodes[number] != node:
+                if number != NO_NODE and view.nodes[number] != node:
                     batch.status[i] = columns.AGAIN
                     if not batch.kinds[i] & columns.CONTEXTS:
                         del batch.errors[i]

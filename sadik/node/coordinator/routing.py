@@ -27,7 +27,7 @@ import numpy as np
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest, quorum
-from sadik.members.view import NOBODY, Targets, View
+from sadik.members.view import NO_NODE, Targets, View
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import HashedKey
@@ -154,8 +154,8 @@ class RoutingInputs(NamedTuple):
             return rule
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
         order = np.array([[(first + step) % count for step in range(count)]], dtype=np.uint16)
-        leader = int(self._best(order, rule, np.array([NOBODY], dtype=np.uint16))[0])
-        return rule._replace(leader=None if leader == NOBODY else leader)
+        leader = int(self._best(order, rule, np.array([NO_NODE], dtype=np.uint16))[0])
+        return rule._replace(leader=None if leader == NO_NODE else leader)
 
     def ranks(self, home: str = "") -> tuple[int, ...]:
         """Rank each node's site: by distance, or with a ``home`` that site first and the rest by name."""
@@ -232,9 +232,9 @@ class UpdateCoordinators(NamedTuple):
     """The coordinators of one bucket's updates, by partition.
 
     Attributes:
-        chosen: The coordinator, or the best linked node if there is no link to it; ``NOBODY`` if none.
+        chosen: The coordinator, or the best linked node if there is no link to it; ``NO_NODE`` if none.
         waits: The updates must wait, because the coordinator is changing or unreachable.
-        relays: For updates that would wait, a peer with a link to their coordinator; otherwise ``NOBODY``.
+        relays: For updates that would wait, a peer with a link to their coordinator; otherwise ``NO_NODE``.
     """
 
     chosen: Numbers
@@ -370,13 +370,13 @@ class Routes:
     def coordinators(
         self, bucket: Bucket, refusers: Collection[NodeId] = (), ranking: tuple[NodeId, ...] = ()
     ) -> Numbers:
-        """Return the coordinators of reads and blind writes; ``NOBODY`` where they must be relayed."""
+        """Return the coordinators of reads and blind writes; ``NO_NODE`` where they must be relayed."""
         targets, serving = self.view.targets(bucket.properties.n, bucket.name), self.serving(bucket)
         avoided = self.of(bucket).avoided.union(refusers)
         if serving is None:
             return selection.coordinators(targets, avoided, ranking)
         chosen = selection.coordinators(targets, avoided, ranking, serving.sites)
-        return np.where(serving.is_relayed, np.uint16(NOBODY), chosen)
+        return np.where(serving.is_relayed, np.uint16(NO_NODE), chosen)
 
     def client_replicas(self, bucket: Bucket) -> list[list[int]]:
         """Return the nodes that this site's clients should contact, numbered as in the layout for reads."""
@@ -403,7 +403,7 @@ class Routes:
                 is_alike = old_rule.is_anywhere <= rule.is_anywhere and old_rule.is_local == rule.is_local
                 is_stable &= (inputs.coordinators(old_rule) == inputs.view.me) & is_alike
             waits = (chosen == view.me) & ~is_stable
-            relays, missing, indirect = np.full_like(chosen, NOBODY), self.choice.missing, self.indirect
+            relays, missing, indirect = np.full_like(chosen, NO_NODE), self.choice.missing, self.indirect
             if missing or indirect:
                 serving = self.serving(bucket) if rule.is_local else None
                 waits |= (chosen == view.me) & (
@@ -440,7 +440,7 @@ class Routes:
         asked = selection.reachable(targets)
         if bucket.properties.w != "each" or len(self.view.site_names) < 2:
             return asked
-        return np.where(mask_of(targets.nodes, self.indirect)[targets.primaries], np.uint16(NOBODY), asked)
+        return np.where(mask_of(targets.nodes, self.indirect)[targets.primaries], np.uint16(NO_NODE), asked)
 
     def direct_partitions(self, bucket: Bucket) -> bytes:
         """Return one byte per partition, 1 if it allows direct reads (``direct_reads.py``), or ``b""``."""
@@ -479,10 +479,10 @@ class Routes:
             writes_back = quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n)
             if writes_back or (serving is not None and serving.needs_anti_entropy):
                 # Use the slow path: only handlers write back, and give every update its own read quorum.
-                updaters = np.full(len(targets.primaries), NOBODY, dtype=np.uint16).tobytes()
+                updaters = np.full(len(targets.primaries), NO_NODE, dtype=np.uint16).tobytes()
             elif not (rules[0].is_anywhere or view.alone):
                 chosen, waits, _ = self.updaters(bucket)
-                updaters = np.where(waits, np.uint16(NOBODY), chosen).tobytes()
+                updaters = np.where(waits, np.uint16(NO_NODE), chosen).tobytes()
             self._tables[key] = quorum.Table(
                 targets.n,
                 view.me,
@@ -564,7 +564,7 @@ class Routing:
             routes.of(resolved).avoided,
             None if serving is None or serving.sites is None else int(serving.sites[partition]),
         )
-        return None if number in (view.me, NOBODY) else view.nodes[number]
+        return None if number in (view.me, NO_NODE) else view.nodes[number]
 
     def check_options(self, bucket: bytes, options: RequestOptions) -> None:
         """Raise ``InvalidRequest`` if a quorum exceeds the effective N."""
@@ -581,7 +581,7 @@ class Routing:
 
 def _node_in(view: View, chosen: Numbers, bucket: Bucket, key: bytes) -> NodeId | None:
     number = int(chosen[view.partition_of(HashedKey.of(bucket, key).digest)])
-    return None if number in (view.me, NOBODY) else view.nodes[number]
+    return None if number in (view.me, NO_NODE) else view.nodes[number]
 
 
 @lru_cache(maxsize=1024)

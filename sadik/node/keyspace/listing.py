@@ -26,7 +26,7 @@ from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.errors import InvalidRequest, ProtocolError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import typed, versions
-from sadik.members.view import NOBODY, View
+from sadik.members.view import NO_NODE, View
 from sadik.node.background import read_cached
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
@@ -223,7 +223,7 @@ class BucketLister:
         """
         numbers = self._listers(view, bucket)[wanted]
         ends = [len(numbers), *np.flatnonzero(numbers != view.me)[width : width + 1].tolist()]
-        ends += np.flatnonzero(numbers == NOBODY)[:1].tolist()
+        ends += np.flatnonzero(numbers == NO_NODE)[:1].tolist()
         numbers = numbers[: min(ends)]
         return {
             number: wanted[np.flatnonzero(numbers == number)].tolist()
@@ -231,7 +231,7 @@ class BucketLister:
         }
 
     def _listers(self, view: View, bucket: bytes) -> selection.Numbers:
-        """Return the number of the node that lists each partition, or ``NOBODY``."""
+        """Return the number of the node that lists each partition, or ``NO_NODE``."""
         known = self._buckets.get(bucket)
         return selection.listers(
             view.targets(known.properties.n, bucket), self._batches.routes.lagging(known)

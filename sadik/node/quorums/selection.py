@@ -2,7 +2,7 @@
 
 These are pure functions, which ``coordinator/routing.py`` and the background protocols call. Their inputs are
 a bucket's ``Targets`` (its preference lists, and each node's site and link state), the nodes to avoid, and a
-policy's ranking. Nodes are numbered as in the view, and ``NOBODY`` stands for no node. Sites are numbered by
+policy's ranking. Nodes are numbered as in the view, and ``NO_NODE`` stands for no node. Sites are numbered by
 distance, so this node's site is 0. A table has one row per partition.
 
 | decision | function |
@@ -38,7 +38,7 @@ import numpy.typing as npt
 from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
 from sadik.members.copies import Order
-from sadik.members.view import NOBODY, Targets
+from sadik.members.view import NO_NODE, Targets
 
 Numbers = npt.NDArray[np.uint16]
 Mask = npt.NDArray[np.bool_]
@@ -65,7 +65,7 @@ def mask_of(nodes: Sequence[NodeId], subset: Collection[NodeId]) -> Mask:
 
 
 def sites_of(targets: Targets, numbers: Numbers) -> Integers:
-    """Return the site of each node in a table, and -1 for ``NOBODY``."""
+    """Return the site of each node in a table, and -1 for ``NO_NODE``."""
     return np.array([*targets.sites, -1], dtype=np.int64)[np.minimum(numbers, len(targets.sites))]
 
 
@@ -78,11 +78,11 @@ def live_primaries(targets: Targets, partition: int) -> list[int]:
 
 
 def reachable(targets: Targets) -> Order:
-    """Return ``primaries`` with each down node replaced by its fallback or ``NOBODY``. This is cached."""
+    """Return ``primaries`` with each down node replaced by its fallback or ``NO_NODE``. This is cached."""
     table = _reachable.get(targets)
     if table is None:
         live = np.array(targets.up, dtype=np.bool_)
-        table = np.where(live[targets.primaries], targets.primaries, np.uint16(NOBODY))
+        table = np.where(live[targets.primaries], targets.primaries, np.uint16(NO_NODE))
         _assign_fallbacks(table, targets.order, live, np.array(targets.sites, dtype=np.int64), targets.me)
         table.flags.writeable = False
         _reachable[targets] = table
@@ -100,13 +100,13 @@ def _assign_fallbacks(table: Order, order: Order, live: Mask, site_of: Integers,
     Cost: O(partitions with a primary down, times the fallbacks that each tries).
     """
     n = table.shape[1]
-    rows = np.flatnonzero((table == NOBODY).any(axis=1))
+    rows = np.flatnonzero((table == NO_NODE).any(axis=1))
     asked, primaries, fallbacks = table[rows], order[rows, :n], order[rows, n:]
     is_free = live[fallbacks]
-    has_primary = (asked != NOBODY).any(axis=1)
+    has_primary = (asked != NO_NODE).any(axis=1)
     for rule in ("there", "here", "anywhere") if site_of.any() else ("anywhere",):
         for column in range(fallbacks.shape[1]):
-            is_missing = asked == NOBODY
+            is_missing = asked == NO_NODE
             if not is_missing.any():
                 break
             fallback = fallbacks[:, column]
@@ -130,7 +130,7 @@ def coordinators(
     ranking: Sequence[NodeId] = (),
     sites: Integers | None = None,
 ) -> Numbers:
-    """Return the coordinator of each partition's reads and blind writes, or ``NOBODY``.
+    """Return the coordinator of each partition's reads and blind writes, or ``NO_NODE``.
 
     That is this node if it is a primary, or else the nearest live primary. If all primaries are down, it is
     this node if it is a fallback, or else the first fallback.
@@ -153,9 +153,9 @@ def coordinators(
 
 def _default_coordinators(targets: Targets) -> Numbers:
     asked = reachable(targets)
-    chosen = np.full(len(asked), NOBODY, dtype=np.uint16)
+    chosen = np.full(len(asked), NO_NODE, dtype=np.uint16)
     if targets.n:
-        chosen = _best(asked, asked != NOBODY, chosen)
+        chosen = _best(asked, asked != NO_NODE, chosen)
         if targets.me >= 0:
             chosen[(asked == targets.me).any(axis=1)] = targets.me
         chosen = _nearest(targets, (), (), chosen, None)
@@ -204,7 +204,7 @@ def command_replica(
     avoided: Collection[NodeId],
     site: int | None = None,
 ) -> int:
-    """Return the node for a slow-path command that any replica may run, or ``NOBODY``.
+    """Return the node for a slow-path command that any replica may run, or ``NO_NODE``.
 
     This node comes first, and then the first live primary in the nearest site.
 
@@ -293,12 +293,12 @@ def local_quorums(
     # fallback in the site, then remote primaries by distance, then other fallbacks. All nodes that cost no
     # more than the ``needs``-th cheapest one vote.
     costs = np.select(
-        [asked == NOBODY, group & is_primary, is_primary, is_in_site & (answering == sites[:, None])],
+        [asked == NO_NODE, group & is_primary, is_primary, is_in_site & (answering == sites[:, None])],
         [2 * _LAST, is_spared.astype(np.int64), 3 + answering, 2],
         _LAST + answering,
     )
     limits = np.take_along_axis(np.sort(costs, axis=1), needs[:, None] - 1, axis=1)
-    return LocalQuorums(group, (costs <= limits) & (asked != NOBODY), needs, limits[:, 0] > 1)
+    return LocalQuorums(group, (costs <= limits) & (asked != NO_NODE), needs, limits[:, 0] > 1)
 
 
 def joint_quorums(
@@ -362,7 +362,7 @@ def sites_with_quorum(responding: Sequence[_Site], primaries: Sequence[_Site]) -
 def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) -> Mask:
     """Return a mask of the partitions in which too few nodes are up for a quorum of this node's clients."""
     asked = reachable(targets)
-    is_counted = asked != NOBODY if with_fallbacks else asked == targets.primaries
+    is_counted = asked != NO_NODE if with_fallbacks else asked == targets.primaries
     lacking: Mask
     if need == quorum.EACH:
         primary_sites, answering = sites_of(targets, targets.primaries), sites_of(targets, asked)
@@ -389,7 +389,7 @@ def read_quorum(
     asked = reachable(targets)[partition]
     if r == quorum.LOCAL and local is not None:
         return int(local.needs[partition]), asked[local.voters[partition]].tolist()
-    live = [number for number in asked.tolist() if number != NOBODY]
+    live = [number for number in asked.tolist() if number != NO_NODE]
     if r >= 0:
         return r, live
     copies = Counter(targets.sites[number] for number in targets.primaries[partition].tolist())
@@ -457,11 +457,11 @@ def update_coordinators(
 def update_relay(
     targets: Targets, links: Mask, coordinator: int, avoided: Collection[NodeId] = (), *, within_site: bool
 ) -> int:
-    """Return a peer that has a link to a coordinator which this node cannot reach, or ``NOBODY``."""
+    """Return a peer that has a link to a coordinator which this node cannot reach, or ``NO_NODE``."""
     peers = np.flatnonzero(
         links[coordinator] & targets.up & ~(within_site & np.array(targets.sites, np.bool_))
     )
-    return int(min(peers.tolist(), key=lambda number: targets.nodes[number] in avoided, default=NOBODY))
+    return int(min(peers.tolist(), key=lambda number: targets.nodes[number] in avoided, default=NO_NODE))
 
 
 # Traffic between sites.
@@ -507,7 +507,7 @@ def by_relay(shares: Sequence[Share], sites: Sequence[int]) -> tuple[list[Share]
 def is_first_of_site(targets: Targets, number: int) -> Mask:
     """Return a mask of the partitions in which a node is the first live primary of its site."""
     is_in_site = (np.array(targets.sites) == targets.sites[number]) & targets.up
-    no_node = np.full(len(targets.primaries), NOBODY, dtype=np.uint16)
+    no_node = np.full(len(targets.primaries), NO_NODE, dtype=np.uint16)
     is_first: Mask = _best(targets.primaries, is_in_site[targets.primaries], no_node) == number
     return is_first
 
@@ -516,8 +516,8 @@ def is_first_of_site(targets: Targets, number: int) -> Mask:
 
 
 def listers(targets: Targets, avoided: Collection[NodeId] = ()) -> Numbers:
-    """Return the primary that lists each partition's keys, or ``NOBODY``. A fallback lacks most keys."""
-    return np.where(targets.live_primaries, coordinators(targets, avoided), np.uint16(NOBODY))
+    """Return the primary that lists each partition's keys, or ``NO_NODE``. A fallback lacks most keys."""
+    return np.where(targets.live_primaries, coordinators(targets, avoided), np.uint16(NO_NODE))
 
 
 def copy_sources(

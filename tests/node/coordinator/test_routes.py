@@ -6,7 +6,7 @@ import pytest
 
 from sadik.errors import InvalidRequest
 from sadik.kernels import quorum
-from sadik.members.view import NOBODY, View
+from sadik.members.view import NO_NODE, View
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import Lag, Routes, Routing, RoutingInputs, Topology, mode_of
@@ -80,10 +80,10 @@ def test_a_read_waits_for_one_more_replica_during_a_refill(layout, r, unreached,
 )
 def test_commands_are_relayed_if_running_primaries_are_missing_from_the_quorum(properties, cut, is_relayed):
     bucket, names = bucket_with(n=TWO_EACH, **properties), [THREE_SITES.names[number] for number in cut]
-    assert set(Routes(choice_of(bucket, THREE_SITES, unlinked=names)).coordinators(bucket) == NOBODY) == {
+    assert set(Routes(choice_of(bucket, THREE_SITES, unlinked=names)).coordinators(bucket) == NO_NODE) == {
         is_relayed
     }
-    assert NOBODY not in Routes(choice_of(bucket, THREE_SITES, down=names)).coordinators(bucket)
+    assert NO_NODE not in Routes(choice_of(bucket, THREE_SITES, down=names)).coordinators(bucket)
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_commands_are_relayed_if_running_primaries_are_missing_from_the_quorum(p
 def test_no_fallback_replaces_an_unlinked_primary_that_serves_its_own_site(layout, w, has_fallback):
     bucket = bucket_with(w=w)
     routes = Routes(choice_of(bucket, layout, unlinked=["n001"]))
-    assert (NOBODY not in routes.asked(bucket, routes.view.targets(3))) == has_fallback
+    assert (NO_NODE not in routes.asked(bucket, routes.view.targets(3))) == has_fallback
 
 
 def test_updates_wait_only_where_their_coordinator_is_missing_or_changing():

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from sadik.kernels import quorum
-from sadik.members.view import NOBODY, View
+from sadik.members.view import NO_NODE, View
 from sadik.node.quorums import selection
 from tests.members.layouts import layout_of, nodes_of
 
@@ -115,13 +115,13 @@ def test_among_demoted_nodes_one_with_links_to_a_majority_coordinates():
     links = np.array([[1, 1, 0, 0], [1, 1, 1, 0], [0, 1, 1, 0], [0, 0, 0, 1]], np.bool_)
     candidates, every = np.arange(4, dtype=np.uint16)[None], np.ones(4, np.bool_)
     for is_demoted, chosen in ((every, 1), (np.arange(4) < 3, 3)):
-        assert selection.update_coordinators(candidates, every[None], every, is_demoted, links, NOBODY) == [
+        assert selection.update_coordinators(candidates, every[None], every, is_demoted, links, NO_NODE) == [
             chosen
         ]
 
 
 @pytest.mark.parametrize(
-    ("down", "within_site", "relay"), [((), False, 1), ((), True, 3), ([3], True, NOBODY)]
+    ("down", "within_site", "relay"), [((), False, 1), ((), True, 3), ([3], True, NO_NODE)]
 )
 def test_an_update_is_relayed_by_a_live_peer_of_its_coordinator(down, within_site, relay):
     links = np.zeros((6, 6), np.bool_)

@@ -12,7 +12,7 @@ import pytest
 from sadik.ids import NodeId
 from sadik.kernels import quorum
 from sadik.members.layout_node import LayoutNode
-from sadik.members.view import NOBODY, View
+from sadik.members.view import NO_NODE, View
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import Routes, RoutingInputs, mode_of
@@ -89,7 +89,7 @@ def test_a_quorum_is_a_majority_of_the_group_or_else_has_the_nearest_substitutes
             primaries = [NAMES[number] for number in targets.primaries[partition]]
             group, own = group_of(primaries, site, agreed), {name for name in primaries if name[0] == site}
             need, live = len(own) // 2 + 1, up.intersection(group)
-            answering = {NAMES[n]: name for n, name in zip(asked, primaries, strict=True) if n != NOBODY}
+            answering = {NAMES[n]: name for n, name in zip(asked, primaries, strict=True) if n != NO_NODE}
             tiers = [
                 live - own.intersection(refilling) if len((own & up) - {*refilling}) >= need else live,
                 {name for name, owner in answering.items() if name[0] == owner[0] == site and name != owner},
@@ -103,7 +103,7 @@ def test_a_quorum_is_a_majority_of_the_group_or_else_has_the_nearest_substitutes
             assert local.is_sloppy[partition] == (len(live) < need)
             needed, numbers = selection.read_quorum(targets, partition, quorum.LOCAL, local)
             assert (needed, {NAMES[number] for number in numbers}) == (need, voters)
-            bits = sum(1 << at for at, n in enumerate(asked) if n != NOBODY and NAMES[n] in voters)
+            bits = sum(1 << at for at, n in enumerate(asked) if n != NO_NODE and NAMES[n] in voters)
             assert np.frombuffer(local.packed(), np.uint16)[2 * partition :][:2].tolist() == [bits, need]
 
 
