@@ -222,7 +222,7 @@ class FullNode(Node):
             exchange=self.exchange,
             wait_hints=self.replay.wait,
             sync_layout=self.cluster_state.sync_layout,
-            passed_over=self.takeover.reasons,
+            demoted=self.takeover.reasons,
             topology=lambda: self.batches.routes.choice.topology,
             cut_sites=partial(cut_sites, self.config.slow_links),
             timeout_ms=timeout_ms,

@@ -42,13 +42,13 @@ async def silence(nodes: Nodes) -> None:
     nodes.network.heal()
 
 
-def disagreement(passed_over: dict[str, str]) -> Fault:
+def disagreement(demoted: dict[str, str]) -> Fault:
     """For a while each node passes over another one, so that a key has two coordinators, or none."""
 
     async def fault(nodes: Nodes) -> None:
-        healths = {name: nodes.node(name).health for name in passed_over}
+        healths = {name: nodes.node(name).health for name in demoted}
         for name, health in healths.items():
-            health.degraded, health.look = frozenset({passed_over[name]}), lambda: None
+            health.degraded, health.look = frozenset({demoted[name]}), lambda: None
         await nodes.pass_s(1.5)
         for health in healths.values():
             del health.look

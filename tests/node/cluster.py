@@ -497,14 +497,14 @@ class Cluster:
         layouts = (life.node.members.state.layout for life in self.lives.values())
         return all(layout.is_settled for layout in layouts) and self.is_agreed()
 
-    def is_passed_over(self, name: str) -> bool:
+    def is_demoted(self, name: str) -> bool:
         """Whether any live node passes over a node."""
         return any(name in life.node.takeover.reasons() for life in self.lives.values())
 
     def are_all_in(self) -> bool:
         """Whether each live node coordinates its keys, and no key waits."""
         routes = [life.node.batches.routes for life in self.lives.values()]
-        return not any(one.choice.passed_over & self.lives.keys() or one.earlier for one in routes)
+        return not any(one.choice.demoted & self.lives.keys() or one.earlier for one in routes)
 
     @asynccontextmanager
     async def aside(self, *names: str) -> AsyncIterator[None]:

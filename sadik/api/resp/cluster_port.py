@@ -147,7 +147,7 @@ class ClusterPort:
                 masters = {node: master for node, master in masters.items() if node in here}
             if len(self._maps) >= _MAPS_MAX:
                 self._maps.clear()
-            slot_map = SlotMap(view, targets, me, masters, routes.choice.passed_over, partition, order)
+            slot_map = SlotMap(view, targets, me, masters, routes.choice.demoted, partition, order)
             self._maps[cache_key] = slot_map
         return slot_map
 
@@ -170,7 +170,7 @@ class ClusterPort:
     def look(self) -> None:
         """Drop the cached maps if the view or the set of demoted nodes has changed."""
         routes = self._batches.routes
-        degraded = routes.choice.passed_over, (routes.site or routes).choice.passed_over
+        degraded = routes.choice.demoted, (routes.site or routes).choice.demoted
         if routes.view is not self._view or degraded != self._degraded:
             self._view, self._degraded = routes.view, degraded
             self._on_change()

@@ -60,7 +60,7 @@ class MessageOrder:
     Args:
         first_number: Greater than all sequence numbers that this node used before its restart.
         timeout_ms: The longest wait for a node whose message is missing.
-        passed_over: Returns the demoted nodes. No message waits for them.
+        demoted: Returns the demoted nodes. No message waits for them.
     """
 
     def __init__(
@@ -68,10 +68,10 @@ class MessageOrder:
         node: str,
         first_number: int = 0,
         timeout_ms: int = 5000,
-        passed_over: Callable[[], Collection[str]] = frozenset,
+        demoted: Callable[[], Collection[str]] = frozenset,
     ) -> None:
         self._node, self._number, self._timeout_ms = node, first_number, timeout_ms
-        self._passed_over = passed_over
+        self._demoted = demoted
         self._peers: Peers | None = None
         # By linked node, the number up to which its messages have arrived or were given up.
         self._received: dict[str, int] = {}
@@ -209,7 +209,7 @@ class MessageOrder:
 
     def _on_timer(self) -> None:
         self._timer = None
-        for node in self._passed_over():
+        for node in self._demoted():
             self._give_up(node, self._latest.get(node, 0))
         self.release()
 

@@ -233,7 +233,7 @@ class Endings(Feature):
             # A primary behind a broken connection may have extended the TTL, and a fallback would not know.
             return True
         # A demoted node may still coordinate in its site, but its events would miss some subscribers.
-        demoted = routes.choice.passed_over | routes.choice.topology.demoted
+        demoted = routes.choice.demoted | routes.choice.topology.demoted
         return self._batches.node in demoted and not primaries <= demoted
 
     def check(self, ending: Ending) -> None:
@@ -282,7 +282,7 @@ class Endings(Feature):
         """Check the endings that no node has reported in time."""
         view, routes = self._batches.view, self._batches.routes
         if (
-            routed_by := (view, routes.choice.passed_over, routes.site and routes.site.choice)
+            routed_by := (view, routes.choice.demoted, routes.site and routes.site.choice)
         ) != self._routed_by:
             self._routed_by, self._rerouted_ms = routed_by, self._clock.wall_ms()
         if self._returned_ns is None and not (self._waiting or self._waiting_long):

@@ -72,14 +72,14 @@ class Administration:
         stops: StopClaims,
         wait_hints: Callable[[float], Awaitable[bool]],
         sync_layout: Callable[[], Awaitable[None]],
-        passed_over: Callable[[], Mapping[NodeId, str]],
+        demoted: Callable[[], Mapping[NodeId, str]],
         topology: Callable[[], Topology],
         cut_sites: Callable[[list[str]], dict[str, Any]],
         timeout_ms: int,
     ) -> None:
         self.cut_sites = cut_sites
         self._members = members
-        self._passed_over = passed_over
+        self._demoted = demoted
         self._topology = topology
         self._about = about
         self._peers = peers
@@ -104,7 +104,7 @@ class Administration:
 
     def member_entries(self) -> list[dict[str, Any]]:
         """Return an entry per process of the cluster. That of a live, demoted process has the reason."""
-        reasons, entries = self._passed_over(), [dict(member) for member in self._members.members()]
+        reasons, entries = self._demoted(), [dict(member) for member in self._members.members()]
         for entry in entries:
             if entry["state"] == "alive" and entry["node"] in reasons:
                 entry["passed_over"] = reasons[entry["node"]]

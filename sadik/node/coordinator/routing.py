@@ -123,7 +123,7 @@ class RoutingInputs(NamedTuple):
     """The cluster state from which each key's coordinator is computed.
 
     Attributes:
-        passed_over: The demoted nodes. They are up, but coordinate only keys with no other primary left.
+        demoted: The demoted nodes. They are up, but coordinate only keys with no other primary left.
         missing: The nodes that are down, but not demoted yet. Updates of their keys wait.
         modes: The routing mode of each bucket that has one (``mode_of``).
         nearest: The sites in order of distance, as agreed by the nodes of this site.
@@ -132,7 +132,7 @@ class RoutingInputs(NamedTuple):
     """
 
     view: View
-    passed_over: frozenset[NodeId] = frozenset()
+    demoted: frozenset[NodeId] = frozenset()
     missing: frozenset[NodeId] = frozenset()
     modes: Mapping[bytes, RoutingMode] = {}
     topology: Topology = Topology()
@@ -195,7 +195,7 @@ class RoutingInputs(NamedTuple):
             return otherwise
         nodes, topology, ranks = self.view.nodes, self.topology, np.array(rule.ranks, dtype=np.int64)
         is_running = self._running()
-        is_demoted = mask_of(nodes, self.passed_over | topology.demoted)
+        is_demoted = mask_of(nodes, self.demoted | topology.demoted)
         is_eligible = np.ones(candidates.shape, dtype=np.bool_)
         if rule.is_local:
             handicaps = np.where(mask_of(nodes, self.unfit), 2, mask_of(nodes, rule.lag.bypassed))

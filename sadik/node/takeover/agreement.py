@@ -63,7 +63,7 @@ def merged(epochs: dict[NodeId, int], others: Mapping[NodeId, int]) -> dict[Node
     return {node: max(epochs.get(node, 0), others.get(node, 0)) for node in sorted({*epochs, *others})}
 
 
-def passing_over(epochs: dict[NodeId, int], nodes: Collection[NodeId]) -> dict[NodeId, int]:
+def demoting(epochs: dict[NodeId, int], nodes: Collection[NodeId]) -> dict[NodeId, int]:
     """Return ``epochs`` with ``nodes`` demoted, by raising each even epoch to the next odd one."""
     return merged(epochs, {node: epochs.get(node, 0) | 1 for node in nodes})
 
@@ -92,25 +92,25 @@ class Agreement:
 
     def adopt(self, terms: RoutingTerms, choice: RoutingInputs) -> Change:
         """Switch to new terms or routing inputs, and return the effect on the updates in flight."""
-        before, only_passes_over = self.terms, _only_passes_over(self.terms, terms)
-        if (self.earlier or not only_passes_over) and self.choice not in self.earlier:
+        before, only_demotes = self.terms, _only_demotes(self.terms, terms)
+        if (self.earlier or not only_demotes) and self.choice not in self.earlier:
             self.earlier += (self.choice,)
         has_other_links = choice.topology != self.choice.topology
         self.terms, self.choice = terms, choice
         self._find_rivals(before)
         if terms == before:
             # If all primaries are demoted, the links between them decide which one coordinates.
-            return Change.DOUBT if has_other_links and terms.is_passed_over(self._me) else Change.NONE
+            return Change.DOUBT if has_other_links and terms.is_demoted(self._me) else Change.NONE
         self.tag = _tag_of(terms)
-        if before.is_passed_over(self._me) or terms.is_passed_over(self._me):
+        if before.is_demoted(self._me) or terms.is_demoted(self._me):
             return Change.DOUBT
-        return Change.NONE if only_passes_over else Change.DRAIN
+        return Change.NONE if only_demotes else Change.DRAIN
 
     def _find_rivals(self, before: RoutingTerms) -> None:
         """Detect a node that has returned concurrently (rule 5). All keys then wait for ``confirm``."""
         terms, me = self.terms, self._me
-        if before.is_passed_over(me) and not terms.is_passed_over(me):
-            self._unaware = {node for node in before.epochs if node != me and before.is_passed_over(node)}
+        if before.is_demoted(me) and not terms.is_demoted(me):
+            self._unaware = {node for node in before.epochs if node != me and before.is_demoted(node)}
         for node in tuple(self._unaware):
             if terms.epochs.get(node, 0) > before.epochs[node]:
                 self._has_rival = True
@@ -122,7 +122,7 @@ class Agreement:
     def awaits_layout(self) -> bool:
         """True while this node is demoted and a linked node has another layout. It then begins no updates."""
         terms = self.terms
-        return terms.is_passed_over(self._me) and any(
+        return terms.is_demoted(self._me) and any(
             view.terms.layout != terms.layout for view in self.reported.values()
         )
 
@@ -143,7 +143,7 @@ class Agreement:
             node
             for node, is_up in zip(view.nodes, view.up, strict=True)
             if node != self._me and node in members and (is_up or node in missing)
-            if not (self.terms.is_passed_over(node) or self.agrees(node))
+            if not (self.terms.is_demoted(node) or self.agrees(node))
         ]
 
     def disagreeing(self) -> frozenset[NodeId]:
@@ -157,7 +157,7 @@ class Agreement:
         self.earlier, self._has_rival = (), False
 
 
-def _only_passes_over(before: RoutingTerms, after: RoutingTerms) -> bool:
+def _only_demotes(before: RoutingTerms, after: RoutingTerms) -> bool:
     """Whether ``after`` differs from ``before`` at most by further demotions."""
     return after.has_same_metadata(before) and all(
         epoch <= before.epochs.get(node, 0) | 1 for node, epoch in after.epochs.items()

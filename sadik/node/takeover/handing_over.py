@@ -71,7 +71,7 @@ class HandOver:
         for feature in self._features:
             await feature.drain(self._step_ms)
         self._batches.health.note_stop()
-        await until(lambda: self._takeover.is_passed_over or self._batches.is_alone, self._step_ms)
+        await until(lambda: self._takeover.is_demoted or self._batches.is_alone, self._step_ms)
 
     async def finish(self) -> None:
         """Wait until no request of another node needs this one."""

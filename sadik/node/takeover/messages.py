@@ -30,7 +30,7 @@ class RoutingTerms(Packed, frozen=True):
     layout: Unsigned
     buckets: Unsigned
 
-    def is_passed_over(self, node: NodeId) -> bool:
+    def is_demoted(self, node: NodeId) -> bool:
         return self.epochs.get(node, 0) % 2 == 1
 
     def has_same_metadata(self, other: RoutingTerms) -> bool:

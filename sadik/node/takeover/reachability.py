@@ -52,4 +52,4 @@ def topology_of(
         for node, others in reached.items()
         for other in live.difference(others, [node])
     ]
-    return Topology(frozenset(indirect), frozenset(filter(terms.is_passed_over, indirect)), frozenset(broken))
+    return Topology(frozenset(indirect), frozenset(filter(terms.is_demoted, indirect)), frozenset(broken))

@@ -28,7 +28,7 @@ from sadik.ids import NodeId, is_node_majority, node_of
 from sadik.members.view import View
 from sadik.node.coordinator.routing import Lag, RoutingInputs, RoutingMode
 from sadik.node.takeover.absence import STARTS, DemotionBackoff
-from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
+from sadik.node.takeover.agreement import Agreement, Change, demoting, merged
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.messages import ReportedView, RoutingTerms, SiteOrder
 from sadik.node.takeover.reachability import distances, reached_by, topology_of
@@ -102,8 +102,8 @@ class Scope:
         self._awaited: dict[NodeId, int] = {}
 
     @property
-    def is_passed_over(self) -> bool:
-        return self.agreement.terms.is_passed_over(self._me)
+    def is_demoted(self) -> bool:
+        return self.agreement.terms.is_demoted(self._me)
 
     @property
     def is_settled(self) -> bool:
@@ -117,13 +117,13 @@ class Scope:
         self.merged_epochs = merged(self.merged_epochs, view.terms.epochs)
         is_demoted = self.merged_epochs.get(self._me, 0) > self.agreement.terms.epochs.get(self._me, 0)
         # A greater even epoch of this node dates from before its restart. Make that odd too.
-        self.merged_epochs = passing_over(self.merged_epochs, [self._me] * is_demoted)
+        self.merged_epochs = demoting(self.merged_epochs, [self._me] * is_demoted)
         return is_demoted
 
     def step(self, now: NodeSituation) -> Change:
         """Demote suspects, demote or return this node, and recompute the routing inputs."""
         members = self._members(now.view)
-        self.merged_epochs = passing_over(self.merged_epochs, self._suspects(now, members))
+        self.merged_epochs = demoting(self.merged_epochs, self._suspects(now, members))
         self._demote_self_or_return(now, members)
         before, terms = self.agreement.terms, self._terms(now)
         if terms != before:
@@ -173,11 +173,11 @@ class Scope:
         if now.view.me < 0 or not self._may_demote([node for node in up if not now.is_silent(node)], members):
             self._awaited = {}
             return []
-        down = [node for node in now.down if node in members and not agreement.terms.is_passed_over(node)]
+        down = [node for node in now.down if node in members and not agreement.terms.is_demoted(node)]
         suspects = [node for node in up if node not in now.reached]
         # The links of a node that starts or resumes come and go one by one, although its peers are healthy.
         # So only an undemoted node that was not paused takes a broken link as the peer's failure.
-        is_undemoted, last_view = not self.is_passed_over, agreement.choice.view
+        is_undemoted, last_view = not self.is_demoted, agreement.choice.view
         reached = reached_by(
             [agreement.reported[node] for node in now.up if node in agreement.reported] if down else ()
         )
@@ -196,14 +196,14 @@ class Scope:
         # Links come up one by one, and the first may lead only to a fallback. So keep waiting for the missing
         # nodes, instead of acting as one side of a network partition.
         waits = now.is_linking or self._may_demote(now.up, members)
-        missing = [node for node in now.down if waits and node in members and not terms.is_passed_over(node)]
-        passed_over = filter(terms.is_passed_over, [*now.up, self._me])
+        missing = [node for node in now.down if waits and node in members and not terms.is_demoted(node)]
+        demoted = filter(terms.is_demoted, [*now.up, self._me])
         # An overdue peer counts, because it may still acknowledge updates.
         peers = {peer: reported[peer] for peer in now.up if peer in reported}
         reached = {self._me: tuple(now.reached)} if view.me >= 0 else {}
         reached |= {peer: report.reached for peer, report in peers.items()}
         topology = topology_of(reached, distances(now.down, peers.values(), len(view.nodes)), terms)
-        return RoutingInputs(view, frozenset(passed_over), frozenset(missing), now.modes, topology)
+        return RoutingInputs(view, frozenset(demoted), frozenset(missing), now.modes, topology)
 
     # This node.
 
@@ -216,12 +216,12 @@ class Scope:
                 self._updates.look()
             self.is_leaving = wants_demotion and not self._updates.is_empty
             if wants_demotion and not self.is_leaving:
-                self.merged_epochs = passing_over(self.merged_epochs, [self._me])
+                self.merged_epochs = demoting(self.merged_epochs, [self._me])
             return
         self.is_leaving = False
         if not now.view.alone and (is_unfit or not self._is_in_touch(now, members)):
             self.absence.note_unhealthy(now.now_ns)
-        elif self.is_passed_over and (
+        elif self.is_demoted and (
             self._is_needed(now, members) or self.absence.is_over(now.now_ns, is_behind=now.is_behind)
         ):
             self.merged_epochs = merged(self.merged_epochs, {self._me: epoch + 1})
@@ -233,7 +233,7 @@ class Scope:
         return bool(now.reached) and all(
             known.issuperset(view.reached)
             and (node not in members or self._me in view.reached)
-            and (node not in members or view.terms.has_same_metadata(terms) or terms.is_passed_over(node))
+            and (node not in members or view.terms.has_same_metadata(terms) or terms.is_demoted(node))
             for node, view in self.agreement.reported.items()
             if node in now.reached
         )
@@ -241,7 +241,7 @@ class Scope:
     def _is_needed(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether some key may have no undemoted primary, so that this node should return at once."""
         others = [node for node in members if node_of(node) != node_of(self._me)]
-        demoted = list(filter(self.agreement.terms.is_passed_over, others))
+        demoted = list(filter(self.agreement.terms.is_demoted, others))
         are_many = len({*map(node_of, demoted)}) >= min(2, len({*map(node_of, others)}))
         return are_many and now.is_last_primary(demoted)
 
@@ -263,7 +263,7 @@ class SiteScope(Scope):
     @property
     def is_starting(self) -> bool:
         """Whether this node has been demoted ever since it started."""
-        return self.is_passed_over and self.absence.reason == STARTS
+        return self.is_demoted and self.absence.reason == STARTS
 
     def hear(self, node: NodeId, view: ReportedView) -> bool:
         terms = msgspec.structs.replace(view.terms, epochs=view.site_epochs or {})
@@ -294,18 +294,16 @@ class SiteScope(Scope):
         choice, reported = super()._choice(now, terms, members), self.agreement.reported
         site_views = [reported[node] for node in members if node in reported]
         self.order = max([self.order, *(view.site_order for view in site_views)])
-        are_all_healthy = choice.passed_over.isdisjoint(members) and {*now.reached, self._me}.issuperset(
-            members
-        )
+        are_all_healthy = choice.demoted.isdisjoint(members) and {*now.reached, self._me}.issuperset(members)
         # A new witness lacks the writes that a member has missed, so all members must have caught up.
         if are_all_healthy and self._me == min(members, default="") and self.order[1] != now.view.site_names:
             self.order = self.order[0] + 1, now.view.site_names
         unfit = {node for node, view in reported.items() if view.is_starting or view.is_refilling}
-        if (terms.is_passed_over(self._me) and self.absence.reason == STARTS) or now.is_refilling:
+        if (terms.is_demoted(self._me) and self.absence.reason == STARTS) or now.is_refilling:
             unfit.add(self._me)
         missing = choice.missing
         if self._is_linking(now):
-            missing |= {node for node in now.down if node not in members or not terms.is_passed_over(node)}
+            missing |= {node for node in now.down if node not in members or not terms.is_demoted(node)}
         if self.lags:
             # A node of a fallback site reports its stale marks before gossip lets it count as up. Its keys
             # must wait for it.
@@ -330,4 +328,4 @@ class SiteScope(Scope):
         while all of them are starting.
         """
         others = [node for node in members if node_of(node) != node_of(self._me)]
-        return not self.is_starting and (not others or any(map(self.agreement.terms.is_passed_over, others)))
+        return not self.is_starting and (not others or any(map(self.agreement.terms.is_demoted, others)))

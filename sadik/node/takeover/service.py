@@ -36,7 +36,7 @@ from sadik.node.load import LoadMonitor
 from sadik.node.quorums.selection import mask_of
 from sadik.node.repair.hints import HintStore
 from sadik.node.takeover.absence import SLOW, SUSPECTED
-from sadik.node.takeover.agreement import Change, passing_over
+from sadik.node.takeover.agreement import Change, demoting
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.fitness import Fitness, Refill
 from sadik.node.takeover.messages import ReportedView, RoutingTerms
@@ -143,7 +143,7 @@ class Takeover:
         with reading("epochs"):
             epochs = {} if stored is None else decoded(stored, RoutingTerms).epochs
         view = self._view
-        epochs = passing_over(epochs, [self._me] * (view.me >= 0 and is_shared))
+        epochs = demoting(epochs, [self._me] * (view.me >= 0 and is_shared))
         terms = RoutingTerms(epochs, view.layout.mark, self._modes.digest)
         choice = RoutingInputs(view, modes=self._modes.by_name)
         return kind(self._me, terms, choice, self._earlier, self._patience_ns, self._now_ns())
@@ -156,8 +156,8 @@ class Takeover:
     # For commands and operators.
 
     @property
-    def is_passed_over(self) -> bool:
-        return all(scope.is_passed_over for scope in self._scopes)
+    def is_demoted(self) -> bool:
+        return all(scope.is_demoted for scope in self._scopes)
 
     def has_changed_since(self, begun_ns: int) -> bool:
         """Return True if coordinators may have changed since a request arrived."""
@@ -167,7 +167,7 @@ class Takeover:
         """Return the demoted nodes of the layout, each with the reason."""
         view, agreement, reasons = self._view, self._agreement, {}
         for node, is_up in zip(view.nodes, view.up, strict=True):
-            if agreement.terms.is_passed_over(node):
+            if agreement.terms.is_demoted(node):
                 reported = self._own_view if node == self._me else agreement.reported.get(node)
                 answer = reported.reason if reported is not None and node not in self._overdue else ""
                 reasons[node] = (answer or "it is not responding") if is_up else "it is down"
@@ -262,9 +262,7 @@ class Takeover:
         self._note_stall(now_ns)
         self._ticked_ns, self._work = now_ns, 0
         overdue = self._links.find_overdue(now_ns)
-        is_any_demoted = any(
-            scope.agreement.choice.passed_over or scope.is_passed_over for scope in self._scopes
-        )
+        is_any_demoted = any(scope.agreement.choice.demoted or scope.is_demoted for scope in self._scopes)
         self._fitness.compare_speed(len(self._agreement.reported))
         may_have_changed = (
             self._needs_update
@@ -446,10 +444,10 @@ class Takeover:
             self._store(SITE_EPOCHS if is_site else EPOCHS, encode(RoutingTerms(terms.epochs, 0, 0)))
         where = " in its site" * is_site
         for node in terms.epochs:
-            if terms.is_passed_over(node) != before.is_passed_over(node):
-                text = "is demoted" if terms.is_passed_over(node) else "coordinates its keys again"
+            if terms.is_demoted(node) != before.is_demoted(node):
+                text = "is demoted" if terms.is_demoted(node) else "coordinates its keys again"
                 log.info("node %s %s%s", node, text, where, extra={"subject": f"role of {node}{where}"})
-        if scope.is_passed_over and not before.is_passed_over(self._me):
+        if scope.is_demoted and not before.is_demoted(self._me):
             self._load.demotions.value += not is_site
             scope.absence.begin(now.own_reason or SUSPECTED, now.now_ns)
 
@@ -488,13 +486,13 @@ class Takeover:
     @property
     def _is_degraded(self) -> bool:
         """Whether this node accepts no writes, or is stopping and has drained and demoted itself."""
-        return self._health.trouble is not None or (self._health.is_stopping and self.is_passed_over)
+        return self._health.trouble is not None or (self._health.is_stopping and self.is_demoted)
 
     # Reporting the view and publishing the routes.
 
     def _report_view(self, now: NodeSituation) -> None:
         cluster, site, views = self._cluster, self._site, self._agreement.reported
-        reason = (now.own_reason or cluster.absence.reason) if cluster.is_passed_over else ""
+        reason = (now.own_reason or cluster.absence.reason) if cluster.is_demoted else ""
         if (
             self._own_view is not None
             and self._own_view.reason
@@ -508,7 +506,7 @@ class Takeover:
         hinted = [
             node
             for node in self._hints.waiting
-            if node in marked or any(scope_terms.is_passed_over(node) for scope_terms in terms)
+            if node in marked or any(scope_terms.is_demoted(node) for scope_terms in terms)
         ]
         view = ReportedView(
             terms[0],
@@ -537,15 +535,15 @@ class Takeover:
 
     def _publish(self, now: NodeSituation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""
-        health, passed_over, degraded = self._health, self._agreement.choice.passed_over, self._degraded()
+        health, demoted, degraded = self._health, self._agreement.choice.demoted, self._degraded()
         site = self._routes_of(self._site, now, degraded, None) if self._site in self._scopes else None
         routes = self._routes_of(self._cluster, now, degraded, site)
         health.troubled = degraded
-        if passed_over != health.degraded:
-            health.degraded = passed_over
+        if demoted != health.degraded:
+            health.degraded = demoted
         if routes != self._batches.routes:
             self._batches.on_routes(routes)
-            if any(scope.is_passed_over for scope in self._scopes):
+            if any(scope.is_demoted for scope in self._scopes):
                 self.on_demoted()
             self.retry_held()
         self._report_health()
@@ -564,7 +562,7 @@ class Takeover:
         return Routes(
             agreement.choice,
             agreement.earlier,
-            (agreement.choice.passed_over - {self._me}) | degraded,
+            (agreement.choice.demoted - {self._me}) | degraded,
             scope.is_leaving or agreement.holds_updates,
             agreement.disagreeing(),
             agreement.terms.epochs,
@@ -586,7 +584,7 @@ class Takeover:
 
     def _report_health(self) -> None:
         agreement = self._agreement
-        demoted = trusted = agreement.choice.passed_over
+        demoted = trusted = agreement.choice.demoted
         for node, view in agreement.reported.items():
             if trusted and node not in self._overdue:
                 trusted = trusted.intersection((node, *view.reached))

@@ -66,9 +66,9 @@ def step_of(sender: str, kind: int, payload: bytes) -> str:
     match kind:
         case Kind.PING if payload:
             terms = decoded(payload, ReportedView).terms
-            if terms.is_passed_over(NodeId(sender)):
+            if terms.is_demoted(NodeId(sender)):
                 return "takeover demoted"
-            return "takeover demote" if any(map(terms.is_passed_over, terms.epochs)) else "takeover return"
+            return "takeover demote" if any(map(terms.is_demoted, terms.epochs)) else "takeover return"
         case Kind.CONVERT:
             order = decoded(payload, ConvertRequest).order
             name = order.action.name if isinstance(order, Step) else type(order).__name__

@@ -103,7 +103,7 @@ def test_updates_wait_only_where_their_coordinator_is_missing_or_changing():
     is_affected = (usual == 1) | (usual == 2)
     missing = Routes(choice_of(bucket, down=lost, missing=lost)).updaters(bucket)
     assert list(missing.waits) == list(is_affected)
-    changing = Routes(choice_of(bucket, passed_over=lost), (before,)).updaters(bucket)
+    changing = Routes(choice_of(bucket, demoted=lost), (before,)).updaters(bucket)
     assert list(changing.waits) == list(is_affected & (changing.chosen == 0))
     assert list(missing.chosen) == list(changing.chosen)
     anywhere = choice_of(bucket_with(updates="anywhere"))

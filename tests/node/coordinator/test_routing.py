@@ -45,10 +45,10 @@ def test_the_one_coordinator_of_a_bucket_is_degraded_only_if_all_nodes_are() -> 
             node.buckets.set_properties(b"0", BucketProperties(updates="one"))
             view, bucket = node.batches.view, node.buckets.get(b"0")
 
-            def leader(passed_over):
-                return RoutingInputs(view, frozenset(passed_over), modes={b"0": RoutingMode("one")}).rule(
-                    bucket
-                )[1]
+            def leader(demoted):
+                return RoutingInputs(view, frozenset(demoted), modes={b"0": RoutingMode("one")}).rule(bucket)[
+                    1
+                ]
 
             for number, healthy in enumerate(view.nodes):
                 assert leader(set(view.nodes) - {healthy}) == number

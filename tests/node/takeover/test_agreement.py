@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from sadik.node.coordinator.routing import RoutingInputs
-from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
+from sadik.node.takeover.agreement import Agreement, Change, demoting, merged
 from sadik.node.takeover.messages import ReportedView, RoutingTerms
 
 NAMES = ("a", "b", "c")
@@ -28,7 +28,7 @@ def view_of(name, layout, members):
 
 
 def coordinator(choice):
-    return next((one for one in choice.view.nodes if one not in choice.passed_over), choice.view.nodes[0])
+    return next((one for one in choice.view.nodes if one not in choice.demoted), choice.view.nodes[0])
 
 
 class Update:
@@ -55,7 +55,7 @@ class Node:
         if terms != before:
             choice = RoutingInputs(
                 view_of(self.name, terms.layout, self.world.members),
-                frozenset(filter(terms.is_passed_over, NAMES)),
+                frozenset(filter(terms.is_demoted, NAMES)),
             )
         change = agreement.adopt(terms, choice)
         if change is not Change.NONE and "drain" in self.world.rules:
@@ -143,8 +143,8 @@ class World:
             node, draw = self.nodes[rng.choice(NAMES)], rng.random()
             terms, busy = node.agreement.terms, [pair for pair, link in self.links.items() if link]
             if draw < 0.015:
-                node.step(passing_over(terms.epochs, [rng.choice(self.members)]))
-            elif draw < 0.06 and terms.is_passed_over(node.name):
+                node.step(demoting(terms.epochs, [rng.choice(self.members)]))
+            elif draw < 0.06 and terms.is_demoted(node.name):
                 node.step(merged(terms.epochs, {node.name: terms.epochs[node.name] + 1}))
             elif draw < 0.065:
                 self.layout += 1

@@ -93,7 +93,7 @@ class Scripted:
 
     @property
     def demoted(self):
-        return "".join(filter(self.told.terms.is_passed_over, self.nodes))
+        return "".join(filter(self.told.terms.is_demoted, self.nodes))
 
     def hear(self, peer, epochs=(), *, without=(), layout=None, **fields):
         """A peer tells a view that agrees with this node's, except as given."""
@@ -372,7 +372,7 @@ async def test_updates_are_doubted_after_a_demotion_and_on_any_news_while_demote
     node.hear("b", {"a": 2 + is_demoted})
     update, node.peers.deliveries = node.agree().begin_update(), 0
     node.hear("b", **news)
-    is_doubted = bool(news and node.takeover.is_passed_over)
+    is_doubted = bool(news and node.takeover.is_demoted)
     assert (update.held_runs is not None) == is_doubted
     assert node.peers.deliveries == (is_doubted or "layout" in news)
     node.hear("b", **news)

@@ -164,7 +164,7 @@ def test_updates_after_a_takeover_lose_to_a_blind_write_that_was_in_flight(write
             nodes.cut("n1")
             await writer.send(*commands(f"{write} new", key))
             assert await client("SET", "other", "v") == OK
-            await nodes.wait_until(lambda: nodes.is_passed_over("n1"))
+            await nodes.wait_until(lambda: nodes.is_demoted("n1"))
             for _ in range(60):
                 await done(client, commands(update, key))
             nodes.network.heal()

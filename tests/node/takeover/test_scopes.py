@@ -78,7 +78,7 @@ def test_a_member_waits_for_the_agreement_only_of_members_that_take_part():
     [("b1", ["b2", "a1"], {"b2"}), ("a1", ["a2", "b1", "b2", "c1"], {"a2"}), ("a1", ["a2", "a3"], set())],
 )
 def test_half_of_a_site_can_demote_its_other_members(me, overdue, demoted):
-    assert step(scope_of(me), me, overdue=overdue).passed_over == demoted
+    assert step(scope_of(me), me, overdue=overdue).demoted == demoted
 
 
 @pytest.mark.parametrize(
@@ -105,10 +105,10 @@ def test_starting_refilling_and_degraded_nodes_are_unfit(demoted, is_starting, f
 def test_a_starting_node_waits_for_its_links_to_all_sites(facts, waits):
     down, alone = NAMES[1:], scope_of("a1", ["a1", "a2", "b1"], is_starting=True)
     assert step(alone, "a1", down=down, **facts).missing == ({*down} - {"a2"} if waits else set())
-    assert alone.is_passed_over == waits
+    assert alone.is_demoted == waits
     linked = scope_of("a1", ["a1"], is_starting=True)
     step(linked, "a1", **facts)
-    assert not linked.is_passed_over
+    assert not linked.is_demoted
 
 
 @pytest.mark.parametrize(
@@ -130,11 +130,11 @@ def test_a_demoted_node_returns_at_once_if_its_site_needs_it_and_it_reaches_the_
     scope = scope_of(me, [me, *demoted])
     for _ in range(2):
         step(scope, me, **facts)
-        assert scope.is_passed_over != returns
+        assert scope.is_demoted != returns
 
 
 def test_a_starting_node_stays_demoted_until_it_has_caught_up_even_if_it_is_alone_in_its_site():
     scope = scope_of("c1", ["c1"], is_starting=True)
     for is_behind in (True, False):
         step(scope, "c1", is_behind=is_behind)
-        assert scope.is_passed_over == is_behind
+        assert scope.is_demoted == is_behind

@@ -82,7 +82,7 @@ def test_a_request_that_was_held_back_goes_to_its_coordinator_if_that_answers_in
                 await nodes.pass_s(0.03)
             nodes.network.heal()
             assert [(await client.take())[0] for client in clients] == [1, 2]
-            assert not nodes.is_passed_over("n1")
+            assert not nodes.is_demoted("n1")
 
     run(story())
 
@@ -205,7 +205,7 @@ def test_an_update_under_way_at_a_takeover_is_unknown_only_if_its_key_was_used(i
             nodes.cut("n1")
             await former.send(["INCR", key])
             assert await client("SET", "k", "v")
-            await nodes.wait_until(lambda: nodes.is_passed_over("n1"))
+            await nodes.wait_until(lambda: nodes.is_demoted("n1"))
             assert await client("INCR", key if is_used else other) == 1
             nodes.network.heal()
             (reply,) = await former.take()
@@ -221,10 +221,10 @@ def test_the_while_that_a_node_stays_out_doubles_with_each_relapse():
             whiles = []
             for _ in range(3):
                 nodes.cut("n1")
-                await nodes.wait_until(lambda: nodes.is_passed_over("n1"))
+                await nodes.wait_until(lambda: nodes.is_demoted("n1"))
                 nodes.network.heal()
                 begun = nodes.loop.time()
-                await nodes.wait_until(lambda: not nodes.is_passed_over("n1"))
+                await nodes.wait_until(lambda: not nodes.is_demoted("n1"))
                 whiles.append(round(nodes.loop.time() - begun))
             assert whiles == [1, 2, 4]
 
