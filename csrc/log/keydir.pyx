@@ -938,11 +938,11 @@ cdef class Keydir:
         low = byteswap64(slot.low)
         memcpy(probe.digest, &high, 8)
         memcpy(probe.digest + 8, &low, 8)
-        if not self.aim(slot, &probe) or guard_run(read_header, &probe) != 0 or not probe.sound:
+        if not self.aim(slot, &probe) or guard_run(read_header, &probe) != 0 or not probe.intact:
             raise CorruptRecord(f"segment {slot.segment}, offset {slot.offset}: the record is unreadable")
         value = PyBytes_FromStringAndSize(NULL, probe.header.value_length)
         probe.target = <uint8_t*>PyBytes_AS_STRING(value)
-        if guard_run(read_body, &probe) != 0 or not probe.sound:
+        if guard_run(read_body, &probe) != 0 or not probe.intact:
             raise CorruptRecord(f"segment {slot.segment}, offset {slot.offset}: the record fails its check")
         return value
 
@@ -995,7 +995,7 @@ cdef class Keydir:
                 probe.header.name_flags = work.plans[i].name_length
                 probe.header.value_length = work.plans[i].value_length
                 probe.header.body_crc = work.plans[i].body_crc
-                if guard_run(read_body, &probe) != 0 or not probe.sound:
+                if guard_run(read_body, &probe) != 0 or not probe.intact:
                     raise CorruptRecord("a record fails its check")
                 found[i] = value
             first = stop
@@ -1319,11 +1319,11 @@ cdef class Keydir:
         cdef bytes body
         cdef uint32_t name_length, flags
         memcpy(probe.digest, PyBytes_AS_STRING(digest), 16)
-        if self.aim(slot, &probe) and guard_run(read_header, &probe) == 0 and probe.sound:
+        if self.aim(slot, &probe) and guard_run(read_header, &probe) == 0 and probe.intact:
             name_length = record_name_length(&probe.header)
             body = PyBytes_FromStringAndSize(NULL, <Py_ssize_t>name_length + probe.header.value_length)
             probe.target = <uint8_t*>PyBytes_AS_STRING(body)
-            if guard_run(read_name_and_body, &probe) == 0 and probe.sound:
+            if guard_run(read_name_and_body, &probe) == 0 and probe.intact:
                 flags = record_flags(&probe.header) & ~FLAG_STEP_
                 return digest, probe.header.space, flags, body[:name_length], body[name_length:]
         return digest, self.spaces[slot.space].number, FLAG_DEAD_ if slot.meta & SLOT_DEAD else 0, b"", None

@@ -33,7 +33,7 @@ cdef struct Probe:
     uint8_t digest[16]
     uint8_t* target
     record_header header
-    bint sound
+    bint intact
 
 cdef struct Plan:
     # The state of one key's read in a batch, between the lookup, the header check and the copy.
@@ -81,7 +81,7 @@ cdef inline void read_header(void* argument) noexcept nogil:
     # The mapped bytes may change concurrently, so validate and use only this copy. Without the barrier, the
     # compiler assumes that copy and map are equal, and reads some fields twice.
     guard_barrier()
-    probe.sound = (
+    probe.intact = (
         record_header_valid(probe.salt, probe.offset, &header)
         and record_bytes(&header) <= probe.room
         and memcmp(header.digest, probe.digest, 16) == 0
@@ -96,14 +96,14 @@ cdef inline void read_body(void* argument) noexcept nogil:
     cdef uint32_t state = crc32c_extend(0xffffffffu, name, name_length)
     memcpy(probe.target, name + name_length, probe.header.value_length)
     state = crc32c_extend(state, probe.target, probe.header.value_length)
-    probe.sound = ~state == probe.header.body_crc
+    probe.intact = ~state == probe.header.body_crc
 
 
 cdef inline void read_name_and_body(void* argument) noexcept nogil:
     cdef Probe* probe = <Probe*>argument
     cdef uint64_t length = <uint64_t>record_name_length(&probe.header) + probe.header.value_length
     memcpy(probe.target, probe.record + RECORD_HEADER, length)
-    probe.sound = ~crc32c_extend(0xffffffffu, probe.target, length) == probe.header.body_crc
+    probe.intact = ~crc32c_extend(0xffffffffu, probe.target, length) == probe.header.body_crc
 
 
 cdef inline void read_headers(void* argument) noexcept nogil:

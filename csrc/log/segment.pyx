@@ -230,7 +230,7 @@ cdef class Codec:
         cdef uint64_t count = 0
         cdef int reason = END
         cdef uint32_t flags
-        cdef bint sound
+        cdef bint intact
         cdef record_header header
         cdef index_entry entry
         # Each record takes at least a header, which bounds the number of records.
@@ -256,22 +256,22 @@ cdef class Codec:
             flags = record_flags(&header)
             if length > end - base - at:
                 # The header is valid, but the body is cut off. The rest of the segment counts as one unreadable record.
-                sound = False
+                intact = False
                 length = end - base - at
             elif length > size - at:
                 reason, need = MORE, length
                 break
             else:
-                sound = header.body_crc == record_body_crc(
+                intact = header.body_crc == record_body_crc(
                     data + at + RECORD_HEADER, record_name_length(&header),
                     data + at + RECORD_HEADER + record_name_length(&header), header.value_length)
             if seq_first == 0:
                 seq_first = header.seq
             if flags & (FLAG_MARK_ | FLAG_FOOTER_):
                 seq_next = header.seq
-                if sound and flags & FLAG_FOOTER_:
+                if intact and flags & FLAG_FOOTER_:
                     footer = base + at
-                elif sound and header.value_length == 8:
+                elif intact and header.value_length == 8:
                     memcpy(&durable, data + at + RECORD_HEADER + record_name_length(&header), 8)
             else:
                 seq_next = header.seq + 1
@@ -280,7 +280,7 @@ cdef class Codec:
                 entry.offset = <uint32_t>(base + at)
                 entry.length = <uint32_t>length
                 entry.space = header.space
-                entry.flags = <uint8_t>(flags if sound else flags | FLAG_UNREADABLE_)
+                entry.flags = <uint8_t>(flags if intact else flags | FLAG_UNREADABLE_)
                 entries[count] = entry
                 count += 1
             at += length

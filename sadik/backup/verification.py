@@ -59,7 +59,7 @@ class VerificationReport:
     gaps: list[MissingPartitions] = field(default_factory=list)
 
     @property
-    def is_sound(self) -> bool:
+    def is_intact(self) -> bool:
         return not (self.findings or self.gaps)
 
 

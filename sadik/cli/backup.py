@@ -152,7 +152,7 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         "bytes_shared": copier.shared,
         "same_disk": sorted(copier.same_disk),
         "replaced": len(copier.replaced),
-        "sound": report.is_sound,
+        "sound": report.is_intact,
         "damages": [finding._asdict() for finding in report.findings],
         "gaps": [str(gap) for gap in report.gaps],
     }
@@ -171,11 +171,11 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
     if copier.replaced:
         what = counted(len(copier.replaced), "damaged file")
         session.note(f"{since} has {what}, which this backup has read from the nodes again", "yellow")
-    if not report.is_sound:
+    if not report.is_intact:
         for line in _damage_lines(report):
             session.note(line, "red")
         session.note("the backup is kept, but fails verification: `sadik doctor` checks the nodes", "red")
-    return 0 if report.is_sound else 1
+    return 0 if report.is_intact else 1
 
 
 def _copy_with_restarts(
@@ -311,7 +311,7 @@ def verify(session: CliSession, directory: str) -> int:
     with reporting_errors(directory):
         report = read_whole(SystemFiles(), directory.rstrip("/") or "/", partial(_note_reading, session))
     document = {
-        "sound": report.is_sound,
+        "sound": report.is_intact,
         "damages": [finding._asdict() for finding in report.findings],
         "records": report.keys,
         "bytes": report.bytes,
@@ -324,7 +324,7 @@ def verify(session: CliSession, directory: str) -> int:
     session.show(document, *([] if report.findings else [read]), *_damage_lines(report))
     if report.missing:
         session.note(f"made without {', '.join(report.missing)}, which were down", "yellow")
-    return 0 if report.is_sound else 1
+    return 0 if report.is_intact else 1
 
 
 def _damage_lines(report: VerificationReport) -> Iterator[str]:

@@ -331,16 +331,16 @@ class Compactor:
             return None
         survey = Survey(log)
         in_order = sorted(candidates, key=number_of)
-        sound = [candidate for candidate in in_order if not candidate.damaged]
+        intact = [candidate for candidate in in_order if not candidate.damaged]
         free, pinning = log.free_bytes(0), None
         self._segment_bytes_max = segment_bytes_for(log, self._configured_bytes)
         dead_min = DEAD_RATIO_FULL if free > 2 * self._segment_bytes_max else _DEAD_RATIO_LAST
         if free > (RESERVE_SEGMENTS + 1) * self._segment_bytes_max:
             dead_min = DEAD_RATIO_MIN
-            emptying = self._trend.emptying(sound, survey, log.clock.monotonic_ns())
-            if (pinning := self._pinning(sound, survey)) is not None and pinning not in emptying:
+            emptying = self._trend.emptying(intact, survey, log.clock.monotonic_ns())
+            if (pinning := self._pinning(intact, survey)) is not None and pinning not in emptying:
                 self._unpinning_bytes += survey.live(pinning)
-                empty = [found for found in sound if not survey.live(found) and found is not pinning]
+                empty = [found for found in intact if not survey.live(found) and found is not pinning]
                 return self._run([pinning, *empty], survey, None)
             # Segments that are emptying by themselves may wait, up to the size of one full segment.
             sizes = accumulate((candidate.size for candidate in emptying), initial=0)
@@ -349,7 +349,7 @@ class Compactor:
                     in_order.remove(candidate)
         if chosen := self._choose_victims(in_order, survey, free, dead_min):
             return self._run(chosen, survey, None)
-        if pinning is None and (pile := self._segments_to_compare(sound, survey)):
+        if pinning is None and (pile := self._segments_to_compare(intact, survey)):
             return self._run(pile, survey, Removals(log, pile))
         return None
 

@@ -159,7 +159,7 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
         crc = 0
         yield from until_cached(source, DATA_START)
         for piece in walk(reader, source.codec, DATA_START, source.end):
-            if not _is_sound(piece, reader):
+            if not _is_intact(piece, reader):
                 source.damaged = True
                 return
             assert isinstance(piece, RecordRun), "gaps are not sound"
@@ -193,7 +193,7 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
             log.close_later(file)
 
 
-def _is_sound(piece: RecordRun | Gap, reader: SpanReader) -> bool:
+def _is_intact(piece: RecordRun | Gap, reader: SpanReader) -> bool:
     if isinstance(piece, Gap) or reader.failed:
         return False
     return not any(flags & segment.FLAG_UNREADABLE for flags in set(entry_flags(piece.scan.entries)))

@@ -53,14 +53,14 @@ def test_every_damaged_byte_is_found(backup: Path) -> None:
     assert len(segments) > 3
     for _ in range(30):
         path = draw.choice(segments)
-        sound = path.read_bytes()
-        at = draw.randrange(len(sound))
-        path.write_bytes(sound[:at] + bytes([sound[at] ^ (1 << draw.randrange(8))]) + sound[at + 1 :])
+        intact = path.read_bytes()
+        at = draw.randrange(len(intact))
+        path.write_bytes(intact[:at] + bytes([intact[at] ^ (1 << draw.randrange(8))]) + intact[at + 1 :])
         report = read(backup)
         assert [Path(finding.path).name for finding in report.findings] == [path.name], at
         # The other node has all of it.
         assert report.lost == 0
-        path.write_bytes(sound)
+        path.write_bytes(intact)
 
 
 def test_a_key_that_no_copy_has_any_more_is_counted(backup: Path) -> None:

@@ -8,7 +8,7 @@ import pytest
 from sadik.comms.messages import Packed, Refuse, Unsigned, decoded, encode
 from sadik.errors import ProtocolError
 
-SOUND = encode(Refuse(0, "why", "b"))
+INTACT = encode(Refuse(0, "why", "b"))
 
 
 class Numbered(Packed, frozen=True):
@@ -17,12 +17,12 @@ class Numbered(Packed, frozen=True):
 
 @pytest.mark.parametrize(
     "payload",
-    [b"", SOUND[:-1], SOUND + b"\0", b"\x93\0\xa1\xff\xa0", b"\x94\0\xa0\xa0" + b"\x91" * 5000],
+    [b"", INTACT[:-1], INTACT + b"\0", b"\x93\0\xa1\xff\xa0", b"\x94\0\xa0\xa0" + b"\x91" * 5000],
     ids=["nothing", "cut", "more behind it", "no UTF-8", "nested too deeply where it is skipped"],
 )
 def test_what_is_no_message_is_a_protocol_error(payload: bytes) -> None:
     """Whatever msgspec makes of it."""
-    assert decoded(SOUND, Refuse).node == "b"
+    assert decoded(INTACT, Refuse).node == "b"
     with pytest.raises(ProtocolError, match="a Refuse cannot be read"):
         decoded(payload, Refuse)
 

@@ -16,7 +16,7 @@ from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Confirm
 from sadik.features.consistent.replication import StrongReplication
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import MIXED, SOUND, Voter
+from sadik.features.consistent.voting import INTACT, MIXED, Voter
 from sadik.ids import stamp_at
 from sadik.node.ranges import digest_range
 from sadik.storage.log_files import SegmentWriter
@@ -98,9 +98,9 @@ def the_source_needs_no_majority() -> Iterator[None]:
 def a_voter_ahead_of_the_source_counts() -> Iterator[None]:
     """A voter that cannot give its later writes agrees to an older copy."""
 
-    def source_of(copies: Any, me: Any, worst: int = SOUND) -> Any:
-        sound = [node for node, copy in copies.items() if copy.condition >= worst]
-        source = max(sound, key=lambda node: (copies[node].position, node == me), default=None)
+    def source_of(copies: Any, me: Any, worst: int = INTACT) -> Any:
+        intact = [node for node, copy in copies.items() if copy.condition >= worst]
+        source = max(intact, key=lambda node: (copies[node].position, node == me), default=None)
         agreed = [Voter(node, copy.incarnation) for node, copy in copies.items()]
         return source if source and voting.is_majority(copies[source].position.voters, agreed) else None
 
@@ -113,8 +113,8 @@ def any_copy_is_a_source() -> Iterator[None]:
     """A candidate goes on from a doubted or a mixed copy."""
     source_of = voting.source_of
 
-    def trusting(copies: Any, me: Any, worst: int = SOUND) -> Any:
-        return source_of({node: copy._replace(condition=SOUND) for node, copy in copies.items()}, me)
+    def trusting(copies: Any, me: Any, worst: int = INTACT) -> Any:
+        return source_of({node: copy._replace(condition=INTACT) for node, copy in copies.items()}, me)
 
     with replaced(voting, "source_of", trusting):
         yield

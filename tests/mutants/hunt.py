@@ -91,9 +91,9 @@ def hunt(
         found = tuple(one for one in result.violations if one.invariant in mutant.caught_by)
         if not found:
             continue
-        sound = run_plan(draw_plan(seed, profile)).violations
-        if sound:
-            alarms.append(FalseAlarm(profile, seed, sound[0]))
+        intact = run_plan(draw_plan(seed, profile)).violations
+        if intact:
+            alarms.append(FalseAlarm(profile, seed, intact[0]))
             continue
         others = {one.invariant for one in result.violations} - set(mutant.caught_by)
         cpu_s = time.process_time() - began_s

@@ -57,10 +57,10 @@ class RedisUrl:
             database = url.path.strip("/") or options.pop("db", "")
             address = Address(url.hostname or "", url.port or _PORT)
             # A password with /, ? or # leaves its @ behind the host.
-            is_sound = address.host.encode("idna") and "@" not in url.path + url.query + url.fragment
+            is_intact = address.host.encode("idna") and "@" not in url.path + url.query + url.fragment
         except ValueError:
-            is_sound = False
-        if not is_sound or url.scheme not in _HAS_TLS:
+            is_intact = False
+        if not is_intact or url.scheme not in _HAS_TLS:
             raise click.UsageError(
                 f"a Redis has the URL {_FORM}, or rediss:// for TLS; "
                 "write /, ?, # and brackets of a password in percent-encoding"

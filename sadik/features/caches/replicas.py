@@ -314,9 +314,9 @@ class EvictionProtocol(Feature):
             if not view.holds_alone:
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(request)))
             # A replica that has restarted since its answer may have lost the tombstones.
-            sound = [lot for lot, number in lots.items() if number == self._core.batches.view.number]
-            self._finish_lots([lot for lot in lots if lot not in sound], 0)
-            self._finish_lots(sound, request.stamp)
+            confirmed = [lot for lot, number in lots.items() if number == self._core.batches.view.number]
+            self._finish_lots([lot for lot in lots if lot not in confirmed], 0)
+            self._finish_lots(confirmed, request.stamp)
             self.has_failed = False
         except SadikError as error:
             self._fail(list(lots), error)

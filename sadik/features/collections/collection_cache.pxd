@@ -36,7 +36,7 @@ cdef class CacheEntry:
 cdef class CollectionLoad:
     cdef CollectionIndex collection
     cdef bytes digest, after, last
-    cdef bint is_sound
+    cdef bint is_intact
 
 
 @cython.final

@@ -140,14 +140,14 @@ class CollectionLoad:
 
     Attributes:
         after, last: The range of digests that is left.
-        is_sound: All records so far could be read.
+        is_intact: All records so far could be read.
     """
 
-    def __init__(self, digest: bytes, collection: kernel.CollectionIndex, is_sound: bool) -> None:
+    def __init__(self, digest: bytes, collection: kernel.CollectionIndex, is_intact: bool) -> None:
         self.digest = digest
         self.collection = collection
         self.after, self.last = range_of(digest)
-        self.is_sound = is_sound
+        self.is_intact = is_intact
 
 
 @no_gc
@@ -404,7 +404,7 @@ class CollectionCache(WriteObserver):
         )
         collection.load(taken, digests, names, name_lengths, values, value_lengths)
         if unreadable:
-            reading.is_sound = False
+            reading.is_intact = False
             self.cold_reads.attempt(partial(self._report_unreadable, reading.after, last), False)
         reading.after = last
         if self._memory.is_overfull and collection.bytes_used() > self._bytes_max:
@@ -415,7 +415,7 @@ class CollectionCache(WriteObserver):
             )
         if last < reading.last:
             return False
-        if reading.is_sound and self._index.get(digest) is collection:
+        if reading.is_intact and self._index.get(digest) is collection:
             collection.is_whole = True
             self._incarnation = (self._incarnation or random_uint64(self._entropy) >> 1) + 1
             self._touch(digest, CacheEntry(collection, self._incarnation))

@@ -21,7 +21,7 @@ from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
 from sadik.features.consistent.places import PartitionRoute
 from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
-from sadik.features.consistent.voting import INCOMPLETE, SOUND
+from sadik.features.consistent.voting import INCOMPLETE, INTACT
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum, replica, resp, versions
 from sadik.members.view import View
@@ -76,7 +76,7 @@ def no_owner(bucket: StrongBucket, partition: int) -> Unavailable:
         return shortage
     text = f"partition {partition} of the exact bucket has no owner now"
     # Without an intact copy, the election waits for all members, even those that hold no data.
-    if bucket.hard_state.conditions[partition] != SOUND and (
+    if bucket.hard_state.conditions[partition] != INTACT and (
         down := [node for node in sorted(bucket.members()) if not bucket.is_up(node)]
     ):
         text += f", and {', '.join(down)} cannot be reached"

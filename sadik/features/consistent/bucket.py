@@ -38,7 +38,7 @@ from sadik.features.consistent.owners import with_common_leaders
 from sadik.features.consistent.places import PartitionRoute, PartitionRoutes
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import DOUBTED, SOUND, Ballot, Copy, Position
+from sadik.features.consistent.voting import DOUBTED, INTACT, Ballot, Copy, Position
 from sadik.ids import NodeId
 from sadik.members.layout import COPYING
 from sadik.members.view import View
@@ -443,7 +443,7 @@ class StrongBucket:
             [partition for partition, promised in enumerate(hard_state.promised) if promised == ballot],
             self.clock.monotonic_ns(),
         )
-        if not message.is_salvaged and any(hard_state.conditions[one] != SOUND for one in partitions):
+        if not message.is_salvaged and any(hard_state.conditions[one] != INTACT for one in partitions):
             raise Unavailable("the copy is not sound")
         try:
             session.send(
@@ -574,7 +574,7 @@ class StrongBucket:
                 self._leader_in_role(self.roles[partition]) not in wanted
                 or len(voters) != 1
                 or {voter.node for voter in voters[0]} != {*wanted}
-                or self.hard_state.conditions[partition] != SOUND
+                or self.hard_state.conditions[partition] != INTACT
             ):
                 return partition
         return None

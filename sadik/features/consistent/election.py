@@ -32,7 +32,7 @@ from sadik.features.consistent.copying import WAIT_PAGES, CopyReceiver
 from sadik.features.consistent.hard_state import HardState, TermCursor
 from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, End, Message
 from sadik.features.consistent.sessions import ReplicaSessions
-from sadik.features.consistent.voting import NOWHERE, SOUND, Ballot, Copy, Position, Voter, Voters
+from sadik.features.consistent.voting import INTACT, NOWHERE, Ballot, Copy, Position, Voter, Voters
 from sadik.ids import NodeId
 
 log = logging.getLogger("sadik.exact")
@@ -303,7 +303,7 @@ class Election:
             is_same = voting.is_unchanged(
                 hard_state.cursors[partition].position, copies[partition].position, copies[partition].changed
             )
-            if not is_same or is_salvaged or hard_state.conditions[partition] != SOUND:
+            if not is_same or is_salvaged or hard_state.conditions[partition] != INTACT:
                 differing.append(partition)
         return CopyReceiver(hard_state, differing, cursor_of)
 

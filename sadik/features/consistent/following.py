@@ -15,7 +15,7 @@ from sadik.features.consistent.copying import CopyReceiver
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Compare, Confirm, Differences, End, Join, Message, Round
 from sadik.features.consistent.sessions import ReplicaSession
-from sadik.features.consistent.voting import SOUND, is_unchanged
+from sadik.features.consistent.voting import INTACT, is_unchanged
 
 
 class Following:
@@ -47,7 +47,7 @@ class Following:
         for partition, base, changed in join.origins:
             own = positions[hard_state.cursors[partition]]
             is_same = is_unchanged(own, base, changed) or is_unchanged(own, join.position, changed)
-            (same if is_same and hard_state.conditions[partition] == SOUND else differing).append(partition)
+            (same if is_same and hard_state.conditions[partition] == INTACT else differing).append(partition)
         hard_state.settle(same, cursor)
         self._copying = CopyReceiver(hard_state, differing, lambda partition: cursor)
 

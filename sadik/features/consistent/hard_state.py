@@ -25,9 +25,9 @@ from sadik.errors import ProtocolError, StorageError, StorageFailed
 from sadik.features.consistent.voting import (
     DOUBTED,
     INCOMPLETE,
+    INTACT,
     NO_BALLOT,
     NOWHERE,
-    SOUND,
     Ballot,
     Position,
     Voters,
@@ -251,7 +251,7 @@ class HardState:
     def settle(self, partitions: Iterable[int], cursor: TermCursor) -> None:
         """Mark partitions as intact: they have exactly the records of the cursor's position."""
         for partition in partitions:
-            self.cursors[partition], self.conditions[partition] = cursor, SOUND
+            self.cursors[partition], self.conditions[partition] = cursor, INTACT
             self._moved.add(partition)
         self._is_saved = False
 

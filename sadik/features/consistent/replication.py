@@ -31,7 +31,7 @@ from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.records import COPIED, Mark, ReadCollection, ReadSets, StrongRecords
 from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
-from sadik.features.consistent.voting import SOUND
+from sadik.features.consistent.voting import INTACT
 from sadik.features.transactions.interface import LIST_READER, THIS_NODE, CommitOutcome
 from sadik.features.transactions.transaction import Transaction
 from sadik.ids import NodeId
@@ -359,7 +359,7 @@ def _allows_stale_read(strong_bucket: StrongBucket, partition: int, options: Req
     return (
         options.r == 1
         and strong_bucket.me in strong_bucket.wanted[partition]
-        and strong_bucket.hard_state.conditions[partition] == SOUND
+        and strong_bucket.hard_state.conditions[partition] == INTACT
     )
 
 

@@ -12,7 +12,7 @@ from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import SalvagedPartitions as SalvagedPartitions
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import CONDITIONS, NOWHERE, SOUND, Ballot, Position, Voter, Voters
+from sadik.features.consistent.voting import CONDITIONS, INTACT, NOWHERE, Ballot, Position, Voter, Voters
 
 Role = Literal["owner", "follower", "candidate", "none"]
 
@@ -106,7 +106,7 @@ def summarize_roles(bucket: StrongBucket) -> RoleSummary:
         owned += isinstance(known, Term)
         if is_wanted:
             leaderless += not is_served
-            behind += known is None or conditions[partition] != SOUND or not _is_voter(bucket, partition)
+            behind += known is None or conditions[partition] != INTACT or not _is_voter(bucket, partition)
     bits = served.to_bytes(-(-len(conditions) // 8), "little")
     return RoleSummary(bucket.name, bits, owned, leaderless, behind)
 

@@ -23,7 +23,7 @@ from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Ask, Compare, Join, Message, NoOwner
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import SOUND, Ballot, Position, Voter, source_of
+from sadik.features.consistent.voting import INTACT, Ballot, Position, Voter, source_of
 from sadik.ids import NodeId
 from sadik.members.membership import Membership
 from sadik.members.view import View
@@ -273,8 +273,8 @@ class StrongService(Feature):
 
         return await until(is_current, _CURRENT_MS + bucket.limits.extra_ms(2))
 
-    def is_sound(self, name: bytes, partitions: Sequence[int]) -> bool:
-        return all(self.buckets[name].hard_state.conditions[partition] == SOUND for partition in partitions)
+    def is_intact(self, name: bytes, partitions: Sequence[int]) -> bool:
+        return all(self.buckets[name].hard_state.conditions[partition] == INTACT for partition in partitions)
 
     # Data loss on the local disk.
 

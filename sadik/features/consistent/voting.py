@@ -27,13 +27,13 @@ from typing import Final, NamedTuple
 
 from sadik.ids import NodeId
 
-INCOMPLETE, DOUBTED, MIXED, SOUND = range(4)
+INCOMPLETE, DOUBTED, MIXED, INTACT = range(4)
 """The conditions of a replica's copy of a partition, from worst to best.
 
 - ``INCOMPLETE``: The copy is being filled for the first time, or emptied.
 - ``DOUBTED``: It may have lost records.
 - ``MIXED``: It has lost no records, but some are from a later position.
-- ``SOUND``: It is intact, that is, known to have exactly the records of its position.
+- ``INTACT``: It is intact, that is, known to have exactly the records of its position.
 """
 CONDITIONS: Final = ("incomplete", "doubted", "mixed", "sound")
 
@@ -99,7 +99,7 @@ def nodes_of(voters: Voters) -> list[NodeId]:
     return list(dict.fromkeys(voter.node for voter_set in voters for voter in voter_set))
 
 
-def source_of(copies: Mapping[NodeId, Copy], me: NodeId, worst: int = SOUND) -> NodeId | None:
+def source_of(copies: Mapping[NodeId, Copy], me: NodeId, worst: int = INTACT) -> NodeId | None:
     """Return the replica whose copy must have all confirmed writes; None if these copies prove none.
 
     Args:
@@ -143,18 +143,20 @@ def is_overtaken(own: Position, copies: Mapping[NodeId, Copy], me: NodeId) -> bo
     The node must no longer be a voter, and a majority of the voters must have intact copies at that position
     or a later one.
     """
-    sound = {node: copy for node, copy in copies.items() if copy.condition == SOUND and copy.position >= own}
+    intact = {
+        node: copy for node, copy in copies.items() if copy.condition == INTACT and copy.position >= own
+    }
     return any(
         me not in nodes_of(voters := copy.position.voters)
         and is_majority(
             voters,
             [
                 Voter(node, other.incarnation)
-                for node, other in sound.items()
+                for node, other in intact.items()
                 if other.position.voters == voters
             ],
         )
-        for copy in sound.values()
+        for copy in intact.values()
     )
 
 

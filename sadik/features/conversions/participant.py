@@ -215,7 +215,7 @@ class ConversionParticipant:
         name, partitions = copy.source.name, copy.sender.partitions if copy.source.is_strong else []
         is_current = not partitions or await self._strong.wait_until_current(name, partitions)
         await copy.sender.catch_up(is_last=True)
-        if not is_current or (partitions and not self._strong.is_sound(name, partitions)):
+        if not is_current or (partitions and not self._strong.is_intact(name, partitions)):
             raise Unavailable(f"node {self._peers.node} lacks writes to the exact bucket")
 
     # The staged copy.

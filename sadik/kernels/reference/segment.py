@@ -347,18 +347,18 @@ class Codec:
                 reason, need = MORE, length
                 break
             body = raw[stop - base + RECORD_HEADER_BYTES : stop - base + length]
-            sound = length == header.length and crc32c(body) == header.body_crc
+            intact = length == header.length and crc32c(body) == header.body_crc
             value = body[header.name_length :]
             seq_first = seq_first or header.seq
             if header.flags & (FLAG_MARK | FLAG_FOOTER):
                 seq_next = header.seq
-                if sound and header.flags & FLAG_FOOTER:
+                if intact and header.flags & FLAG_FOOTER:
                     footer = stop
-                elif sound and len(value) == 8:
+                elif intact and len(value) == 8:
                     (durable,) = struct.unpack("<Q", value)
             else:
                 seq_next = header.seq + 1
-                flags = header.flags if sound else header.flags | FLAG_UNREADABLE
+                flags = header.flags if intact else header.flags | FLAG_UNREADABLE
                 entries.append(_ENTRY.pack(header.digest, header.seq, stop, length, header.space, flags))
             stop += length
         return Scan(b"".join(entries), stop, reason, need, durable, footer, seq_first, seq_next)

@@ -410,13 +410,13 @@ def _keys_with_values(bucket: Bucket, page: Sequence[Entry]) -> Found:
 
 def _check_gaps(shares: Shares, gaps: dict[int, ListingGaps]) -> None:
     """Raise ``Unavailable`` if only nodes that have lost data have listed some partition."""
-    sound = {
+    intact = {
         partition
         for number, partitions in shares.items()
         if gaps[number] != ListingGaps.LOST
         for partition in partitions
     }
-    if lacking := {partition for partitions in shares.values() for partition in partitions} - sound:
+    if lacking := {partition for partitions in shares.values() for partition in partitions} - intact:
         raise Unavailable(
             f"all live replicas of partition {min(lacking)} have lost data that is not repaired yet"
         )

@@ -187,7 +187,7 @@ def writes_without_quorum(
             failing |= reach.failing(kind, parts[0]).intersection(*primary_lists)
             failing |= reach.failing(kind, parts[1]).difference(*primary_lists)
         if failing:
-            sound = [node for node in oracle.setup.nodes if node not in failing]
-            able = reach.most(sound, oracle.setup.nodes)
+            intact = [node for node in oracle.setup.nodes if node not in failing]
+            able = reach.most(intact, oracle.setup.nodes)
             if able < (max(write.w, write.pw) or min(oracle.setup.w, oracle.n)):
                 yield write, able

@@ -14,7 +14,7 @@ from typing import Any, Final
 from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import CONDITIONS, SOUND
+from sadik.features.consistent.voting import CONDITIONS, INTACT
 from sadik.kernels import versions
 from sadik.sim.clients.client import OperationJournal
 from sadik.sim.exact.client import StrongClient
@@ -185,7 +185,7 @@ def _lagging_replicas(replicas: Sequence[StrongBucket], term: Term, partition: i
         hard_state, label = replica.hard_state, f"{replica.me} in partition {partition}"
         if not isinstance(replica.roles[partition], Term | Following):
             yield f"{label} has no owner"
-        elif hard_state.conditions[partition] != SOUND:
+        elif hard_state.conditions[partition] != INTACT:
             yield f"{label} is {CONDITIONS[hard_state.conditions[partition]]}"
         elif len(voters) != 1 or (replica.me, hard_state.incarnation) not in voters[0]:
             yield f"{label} is not among the voters, or these change"

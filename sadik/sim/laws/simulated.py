@@ -236,10 +236,10 @@ class SimulatedMachines:
 
     async def back_up(self, names: Sequence[str]) -> SimulatedBackup | None:
         serving = [name for name in names if all(node.up for node in self._processes[name])]
-        sound = [name for name in serving if name not in self._rotten]
-        if not sound or any(node.node.buckets.paused for name in sound for node in self._processes[name]):
+        intact = [name for name in serving if name not in self._rotten]
+        if not intact or any(node.node.buckets.paused for name in intact for node in self._processes[name]):
             return None
-        return SimulatedBackup([disk for name in sound for disk in self.copy_disk(name)])
+        return SimulatedBackup([disk for name in intact for disk in self.copy_disk(name)])
 
     async def copy_back(self, names: Sequence[str], gap_s: float) -> None:
         network, copies = self._cluster.network, {}

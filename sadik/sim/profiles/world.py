@@ -355,12 +355,12 @@ class World:
         if fault.kind in REPLACED:
             self.sometimes.see("resurrection tried")
         damage = [other for other in self.history.faults if node.name in other.nodes and other.kind in DAMAGE]
-        sound = fault.kind in ("crash", "derived") and all(
+        intact = fault.kind in ("crash", "derived") and all(
             other.until_ms < fault.start_ms for other in damage
         )
         if any(other.kind in ROT for other in damage) and node.node.engine.in_doubt:
             # Corruption stays on the disk, and only an intact snapshot can identify the records it destroyed.
-            sound = False
+            intact = False
         self.history.add(
             Recovery(
                 node.name,
@@ -368,7 +368,7 @@ class World:
                 fault.kind,
                 fault.start_ms,
                 self._stored_sets(node),
-                held if sound else None,
+                held if intact else None,
             )
         )
 

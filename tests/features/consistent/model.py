@@ -51,10 +51,10 @@ from sadik.features.consistent import voting
 from sadik.features.consistent.voting import (
     DOUBTED,
     INCOMPLETE,
+    INTACT,
     MIXED,
     NO_BALLOT,
     NOWHERE,
-    SOUND,
     Ballot,
     Copy,
     Position,
@@ -202,10 +202,10 @@ class Node:
         if self.name not in copies:
             return
         if self.lacks("sound source"):
-            copies = {name: one._replace(condition=SOUND) for name, one in copies.items()}
+            copies = {name: one._replace(condition=INTACT) for name, one in copies.items()}
         source = voting.source_of(copies, self.name)
         if self.lacks("majority"):
-            source = next((name for name, one in copies.items() if one.condition == SOUND), None)
+            source = next((name for name, one in copies.items() if one.condition == INTACT), None)
         if source:
             election.voters = copies[source].position.voters
         elif len(copies) == len(NAMES) and self.name in self.world.wanted:
@@ -224,7 +224,7 @@ class Node:
 
     def has_same(self, base, changed):
         is_same = self.lacks("compare") or voting.is_unchanged(self.state.position, base, changed)
-        return is_same and self.state.condition == SOUND
+        return is_same and self.state.condition == INTACT
 
     def ask_source(self, election):
         question = election, election.copies[election.source].position, self.copying.left[0]
@@ -233,8 +233,8 @@ class Node:
     def on_question(self, sender, election, position, key):
         state = self.state
         is_same = state.position == position and state.promised.node == sender
-        is_sound = state.condition == SOUND or election.is_salvaged or self.lacks("sound source")
-        if not is_sound or not (is_same or self.lacks("same source")):
+        is_intact = state.condition == INTACT or election.is_salvaged or self.lacks("sound source")
+        if not is_intact or not (is_same or self.lacks("same source")):
             return
         if (value := self.read(key)) is not ROTTEN:
             self.send(sender, "on_records", election, value)
@@ -259,7 +259,7 @@ class Node:
             copying.held[key] = value
         if not copying.left:
             self.store(copying.held)
-            state.position, state.condition, state.changed = position, SOUND, position.stamp
+            state.position, state.condition, state.changed = position, INTACT, position.stamp
         elif self.world.chance(0.5):
             self.store(copying.held)
             copying.held = {}
@@ -272,7 +272,7 @@ class Node:
     def begin_term(self, election):
         state, base = self.state, election.copies[election.source].position
         ballot = base.ballot if self.lacks("new stamp") and not election.is_salvaged else election.ballot
-        state.position, state.condition = Position(ballot, base.stamp + 1, election.voters), SOUND
+        state.position, state.condition = Position(ballot, base.stamp + 1, election.voters), INTACT
         if election.is_salvaged:
             state.changed = state.position.stamp
         self.role = Term(base, Talk(self.name, self.name))
@@ -443,7 +443,7 @@ class World:
     def __init__(self, seed, without=""):
         rng = self.rng = random.Random(seed)
         self.lacks, self.number = without.__eq__, count(1).__next__
-        self.now, self.counts, self.is_sound = 1000, Counter(), True
+        self.now, self.counts, self.is_intact = 1000, Counter(), True
         self.known, self.stored = dict.fromkeys(KEYS, ()), {}
         # The links on which messages are under way, and those that stand still.
         self.links, self.frozen = {}, set()
@@ -500,7 +500,7 @@ class World:
     # The claims.
 
     def on_stored(self, state):
-        if state.condition == SOUND and ROTTEN not in state.records.values():
+        if state.condition == INTACT and ROTTEN not in state.records.values():
             records = self.stored.setdefault(state.position, state.records)
             assert records == state.records, f"two sound copies differ at {state.position[:2]}"
 
@@ -513,7 +513,7 @@ class World:
             names = [name for name, _ in value if name != EXPIRED[0]]
             assert len(names) == len({*names}), f"{key} has a write twice: {value}"
             self.known[key] = long
-        if len(seen) > 1 and self.is_sound:
+        if len(seen) > 1 and self.is_intact:
             scripts = [[name for name, _ in value if name.startswith(KEYS)] for value in seen.values()]
             assert scripts[0] == scripts[1], f"a script has run in part: {seen}"
 
@@ -521,7 +521,7 @@ class World:
         if copy.position != NOWHERE:
             self.counts["salvages"] += 1
         # A mixed copy may have a part of a script whose outcome was unknown.
-        self.is_sound &= copy.condition != MIXED
+        self.is_intact &= copy.condition != MIXED
 
     # The faults.
 

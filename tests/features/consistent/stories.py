@@ -10,7 +10,7 @@ from itertools import cycle
 
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import SOUND
+from sadik.features.consistent.voting import INTACT
 from sadik.members.layout_change import LayoutChange
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import BUCKET, EVERYTHING, cluster
@@ -64,7 +64,7 @@ def is_at_rest(one, under_load=False):
             hard_state = bucket.hard_state
             if (
                 not isinstance(bucket.roles[partition], Term | Following)
-                or hard_state.conditions[partition] != SOUND
+                or hard_state.conditions[partition] != INTACT
             ):
                 return False
             if (

@@ -9,7 +9,7 @@ import pytest
 from sadik.features.consistent import copying
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.sessions import ReplicaSession
-from sadik.features.consistent.voting import MIXED, SOUND
+from sadik.features.consistent.voting import INTACT, MIXED
 from tests.features.consistent.stories import (
     UNKNOWN,
     at_rest,
@@ -53,7 +53,7 @@ def test_pages_of_any_size_end_in_the_same_records_while_writes_go_on(page_recor
     run(story())
 
 
-@pytest.mark.parametrize(("held_bytes", "meanwhile"), [(1 << 20, SOUND), (0, MIXED)])
+@pytest.mark.parametrize(("held_bytes", "meanwhile"), [(1 << 20, INTACT), (0, MIXED)])
 def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, meanwhile, monkeypatch):
     """So a source that dies half-way leaves a copy that can still be a source."""
     monkeypatch.setattr(copying, "PAGE_RECORDS", 4)
@@ -74,8 +74,8 @@ def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, mean
             while copy.left:
                 seen.add((hard_state.conditions[partition], bool(records_at(one, "n3"))))
                 copy.take(copying.differences(source, copy.question(), skips_unreadable=False))
-            assert seen == {(SOUND, False), (meanwhile, meanwhile == MIXED)}
-            assert (hard_state.conditions[partition], hard_state.cursors[partition]) == (SOUND, stand)
+            assert seen == {(INTACT, False), (meanwhile, meanwhile == MIXED)}
+            assert (hard_state.conditions[partition], hard_state.cursors[partition]) == (INTACT, stand)
             assert records_at(one, "n3") == records_at(one, "n1")
             assert await call(one, "n1", "DBSIZE") == b":20\r\n"
 
@@ -111,7 +111,7 @@ def test_a_write_behind_the_compared_records_reaches_the_copy(held_bytes, monkey
                 for number, key in enumerate(keys):
                     words = ("DEL", key) if number % 4 == pages % 4 else ("SET", key, pages)
                     await until_served(one, owner, *words)
-                assert hard_state.conditions[partition] == SOUND or not held_bytes
+                assert hard_state.conditions[partition] == INTACT or not held_bytes
                 send(*waiting.pop(0))
                 await one.pass_s(0.01)
             assert pages > 2

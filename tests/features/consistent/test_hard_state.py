@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.errors import ProtocolError, StorageFull
-from sadik.features.consistent.voting import MIXED, SOUND, Ballot
+from sadik.features.consistent.voting import INTACT, MIXED, Ballot
 from sadik.node.data.items import EXCHANGE, encode_items
 from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
 from tests.node.cluster import run
@@ -57,7 +57,7 @@ def test_a_step_that_the_engine_refuses_changes_no_position(monkeypatch):
                         None, [bytes(16)], {0: hard_state.new_cursor(stand.position._replace(stamp=1))}
                     )
             assert state_of(hard_state) == before
-            assert set(hard_state.conditions) == {SOUND}
+            assert set(hard_state.conditions) == {INTACT}
 
     run(story())
 

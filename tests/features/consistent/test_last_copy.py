@@ -11,7 +11,7 @@ from sadik.features.consistent import copying
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.sessions import ReplicaSession
-from sadik.features.consistent.voting import MIXED, SOUND
+from sadik.features.consistent.voting import INTACT, MIXED
 from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
@@ -117,7 +117,7 @@ async def lose_the_owner_in_a_copy(one, monkeypatch, pages):
 def test_a_follower_stays_sound_while_it_copies_and_the_owner_writes(monkeypatch):
     async def story():
         async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as one:
-            assert await lose_the_owner_in_a_copy(one, monkeypatch, pages=0) == SOUND
+            assert await lose_the_owner_in_a_copy(one, monkeypatch, pages=0) == INTACT
             assert await call(one, "n1", "MGET", "{k}0", "{k}7") == b"*2\r\n" + 2 * bulk(b"old")
             assert not any(one.node(name).exact.counts.salvaged for name in one.lives)
 

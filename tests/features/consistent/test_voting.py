@@ -9,10 +9,10 @@ import pytest
 from sadik.features.consistent.voting import (
     DOUBTED,
     INCOMPLETE,
+    INTACT,
     MIXED,
     NO_BALLOT,
     NOWHERE,
-    SOUND,
     Ballot,
     Copy,
     Position,
@@ -30,14 +30,14 @@ def voters(*sets):
     return tuple(tuple(Voter(node, 1) for node in one) for one in sets)
 
 
-def copy(timestamp, sets=("abc",), *, ballot=FIRST, condition=SOUND, life=1):
+def copy(timestamp, sets=("abc",), *, ballot=FIRST, condition=INTACT, life=1):
     return Copy(life, NO_BALLOT, Position(ballot, timestamp, voters(*sets)), condition, 0, "")
 
 
 @pytest.mark.parametrize("nodes", ["a", "ab", "abc", "abcd"])
 def test_a_source_has_every_write_that_a_majority_had(nodes):
     """A replica that has lost its disk is at the start again, with another life."""
-    states = [(timestamp, fate) for timestamp in (1, 2, 3) for fate in (SOUND, MIXED, "wiped")]
+    states = [(timestamp, fate) for timestamp in (1, 2, 3) for fate in (INTACT, MIXED, "wiped")]
     found = 0
     for had in product(states, repeat=len(nodes)):
         confirmed = sorted(timestamp for timestamp, _ in had)[(len(nodes) - 1) // 2]
@@ -51,7 +51,7 @@ def test_a_source_has_every_write_that_a_majority_had(nodes):
             for answered in combinations(nodes, count):
                 if source := source_of({node: copies[node] for node in answered}, "a"):
                     found += 1
-                    assert copies[source].condition == SOUND
+                    assert copies[source].condition == INTACT
                     assert copies[source].position.stamp >= confirmed
     assert found
 

@@ -113,7 +113,7 @@ class Replica:
     async def wait_until_current(self, name, partitions):
         return self.is_current
 
-    def is_sound(self, name, partitions):
+    def is_intact(self, name, partitions):
         return self.has_all_writes
 
 
