@@ -83,7 +83,7 @@ def user() -> None:
     """
 
 
-def _rights_options(function: _Decorated) -> _Decorated:
+def _permissions_options(function: _Decorated) -> _Decorated:
     """Add the options for permissions and limits, which ``add`` and ``set`` share."""
     for name, setting in reversed(LIMITS.items()):
         flag = f"--{name.removesuffix('_max').replace('_', '-')}"
@@ -104,11 +104,13 @@ def _rights_options(function: _Decorated) -> _Decorated:
 
 @user.command(cls=RemoteCommand, short_help="Add a user.", help=f"Add a user.\n\n{_PATTERNS}")
 @click.argument("name")
-@_rights_options
+@_permissions_options
 @click.pass_obj
-def add(session: CliSession, /, name: str, password_file: str | None, new_token: bool, **rights: Any) -> None:
+def add(
+    session: CliSession, /, name: str, password_file: str | None, new_token: bool, **permissions: Any
+) -> None:
     """Add a user. If no password is given, one is generated."""
-    _post_user(session, "add", name, password_file, {"new_token": new_token}, rights)
+    _post_user(session, "add", name, password_file, {"new_token": new_token}, permissions)
 
 
 @user.command(
@@ -119,7 +121,7 @@ def add(session: CliSession, /, name: str, password_file: str | None, new_token:
     f"and --read '' removes them; --write and --admin work the same way.\n\n{_PATTERNS}",
 )
 @click.argument("name")
-@_rights_options
+@_permissions_options
 @click.option("--new-password", is_flag=True, help="Generate and print a new password.")
 @click.pass_obj
 def change(
@@ -129,11 +131,11 @@ def change(
     password_file: str | None,
     new_token: bool,
     new_password: bool,
-    **rights: Any,
+    **permissions: Any,
 ) -> None:
     if new_password and password_file:
         raise click.UsageError("--new-password does not go with --password-file")
-    given = {name: value for name, value in rights.items() if value not in ((), None)}
+    given = {name: value for name, value in permissions.items() if value not in ((), None)}
     if not (given or password_file or new_token or new_password):
         raise click.UsageError("say what is to change")
     _post_user(
@@ -164,7 +166,7 @@ def _post_user(
     name: str,
     password_file: str | None,
     request: Document,
-    rights: dict[str, Any],
+    permissions: dict[str, Any],
 ) -> None:
     if password_file is not None:
         try:
@@ -173,7 +175,7 @@ def _post_user(
             raise click.UsageError(f"--password-file {error}") from None
         except UnicodeDecodeError:
             raise click.UsageError("the file of --password-file is not UTF-8 text") from None
-    for what, given in rights.items():
+    for what, given in permissions.items():
         if what in _LEVELS:
             request[what] = [quote(os.fsencode(pattern), safe="*") for pattern in given if pattern]
         elif given is not None:

@@ -82,7 +82,7 @@ class NeedsTask(Interruption):
     """An interruption: the command must run as a series of other commands, in ``Command.awaited``."""
 
 
-_RIGHTS: Final = {"readonly": Right.READ, "write": Right.WRITE, "admin": Right.OPERATE}
+_PERMISSIONS: Final = {"readonly": Right.READ, "write": Right.WRITE, "admin": Right.OPERATE}
 BY_FLAGS: Final = cast("Right", None)
 """The default of ``Command.right``: derive the required permission from the command's flags."""
 
@@ -179,7 +179,7 @@ class Command:
         self.destination, self.positions, self.kind, self.skipped = destination, positions, kind, skipped
         self.element_at, self.element_step = elements
         self.tries_first, self.needs_task, self.is_lengthy = tries_first, needs_task, is_lengthy
-        by_flags = [_RIGHTS[flag] for flag in flags if flag in _RIGHTS]
+        by_flags = [_PERMISSIONS[flag] for flag in flags if flag in _PERMISSIONS]
         assert right or by_flags, f"{name} does not say who may run it"
         self.right = right or by_flags[0]
         self.level = self.right.level

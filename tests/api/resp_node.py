@@ -501,9 +501,9 @@ def run_with_secret(story: Callable[[World], Awaitable[None]]) -> None:
     asyncio.run(whole())
 
 
-async def add_user(world: World, name: str, **rights: tuple[bytes, ...]) -> None:
+async def add_user(world: World, name: str, **permissions: tuple[bytes, ...]) -> None:
     kept = await world.server.logins.hash_password(PASSWORD)
-    await world.server.logins.store(Account(name, 0, kept, **rights))
+    await world.server.logins.store(Account(name, 0, kept, **permissions))
 
 
 @contextmanager
