@@ -447,13 +447,13 @@ def test_read_that_one_disk_refuses_is_asked_of_the_others():
     """A rotten record is its node's alone; when all say so, it is the answer."""
 
     async def story() -> None:
-        rotten = b"-CORRUPT the stored record of this key cannot be read\r\n"
-        nodes = [FakeNode(lambda _: rotten), FakeNode(lambda _: rotten), FakeNode(nothing)]
+        corrupt = b"-CORRUPT the stored record of this key cannot be read\r\n"
+        nodes = [FakeNode(lambda _: corrupt), FakeNode(lambda _: corrupt), FakeNode(nothing)]
         async with fakes(*nodes):
             lay_out(nodes)
             async with client(*nodes) as session:
                 assert (await session.get(KEY)).value is None
-                nodes[2].script = lambda _: rotten
+                nodes[2].script = lambda _: corrupt
                 before = sum(len(node.commands) for node in nodes)
                 with pytest.raises(Exception, match="cannot be read"):
                     await session.get(KEY)

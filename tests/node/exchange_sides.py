@@ -58,13 +58,13 @@ class Disk(MemoryEngine):
 
     def __init__(self) -> None:
         super().__init__(_Rotting(self))
-        self.rotten: set[bytes] = set()
+        self.corrupt: set[bytes] = set()
         self.doubtful = False
         self.refusing = False
         self.spaceless = False
 
     def is_rotten(self, digest: bytes) -> bool:
-        return digest in self.rotten and not self.refusing
+        return digest in self.corrupt and not self.refusing
 
     @property
     def in_doubt(self) -> bool:
@@ -83,19 +83,19 @@ class _Rotting(MemoryStore):
     def fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
         keys = list(digests)
         for key, record in zip(keys, super().fetch(keys), strict=True):
-            yield Unreadable("rotten") if key in self.disk.rotten else record
+            yield Unreadable("rotten") if key in self.disk.corrupt else record
 
     def walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
         return [
             entry._replace(space=0 if self.disk.spaceless else entry.space, name=b"", value=None)
-            if entry.digest in self.disk.rotten
+            if entry.digest in self.disk.corrupt
             else entry
             for entry in super().walk(after, stop, count, bytes_max, space)
         ]
 
     def apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
         super().apply(changes)
-        self.disk.rotten.difference_update(key for key, _ in changes)
+        self.disk.corrupt.difference_update(key for key, _ in changes)
 
 
 def address(key: int, bucket: bytes = BUCKET) -> bytes:
@@ -182,7 +182,7 @@ class Side:
 
     def get(self, key: int, bucket: bytes = BUCKET) -> bytes | None:
         """What is stored; None when it cannot be read."""
-        if address(key, bucket) in self.engine.rotten:
+        if address(key, bucket) in self.engine.corrupt:
             return None
         return self.engine.get(address(key, bucket)) or b""
 
@@ -306,7 +306,7 @@ def varied() -> tuple[Side, Side]:
     left.put(31, one(1, 31))
     right.put(32, seen_only(1, 32))
     left.put(32, one(1, 32))
-    right.engine.rotten = {address(3)}
+    right.engine.corrupt = {address(3)}
     right.trees.rebuild()
     right.build()
     return left, right

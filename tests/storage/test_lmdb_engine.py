@@ -91,7 +91,7 @@ print(len(engine.get(bytes(16))), put(1000))
 
 
 @pytest.fixture
-def rotten(directory: str) -> LmdbEngine:
+def corrupt(directory: str) -> LmdbEngine:
     """Keys 0 to 2; a bit of the value of key 1 is flipped behind the engine's back."""
     engine = LmdbEngine.open(directory)
     engine.put_many([(digest(i), b"n", b"value-to-find-%d" % i) for i in range(3)], 1)
@@ -104,32 +104,32 @@ def rotten(directory: str) -> LmdbEngine:
     return LmdbEngine.open(directory)
 
 
-def test_rotten_record_is_an_error_everywhere_and_never_absent(rotten: LmdbEngine) -> None:
-    assert rotten.losses == 0
+def test_rotten_record_is_an_error_everywhere_and_never_absent(corrupt: LmdbEngine) -> None:
+    assert corrupt.losses == 0
     with pytest.raises(CorruptRecord, match=digest(1).hex()):
-        rotten.get(digest(1))
+        corrupt.get(digest(1))
     with pytest.raises(CorruptRecord):
-        rotten.get_many([digest(0), digest(1)])
-    assert list(rotten.read_batch(3, digest(0) + digest(1) + digest(2)).status) == [0, ERROR, 0]
-    assert rotten.scan(b"", LAST, 9)[1] == Entry(digest(1), 0, 0, b"", None)
-    assert (rotten.losses, rotten.statistics().corrupt_records) == (1, 1)
-    rotten.retire(0)
-    rotten.retire(1)
-    assert [rotten.maintain(1 << 20) for _ in range(2)][-1] is False, "the sweep ends all the same"
-    assert rotten.scan(b"", LAST, 9) == [Entry(digest(1), 0, 0, b"", None)]
+        corrupt.get_many([digest(0), digest(1)])
+    assert list(corrupt.read_batch(3, digest(0) + digest(1) + digest(2)).status) == [0, ERROR, 0]
+    assert corrupt.scan(b"", LAST, 9)[1] == Entry(digest(1), 0, 0, b"", None)
+    assert (corrupt.losses, corrupt.statistics().corrupt_records) == (1, 1)
+    corrupt.retire(0)
+    corrupt.retire(1)
+    assert [corrupt.maintain(1 << 20) for _ in range(2)][-1] is False, "the sweep ends all the same"
+    assert corrupt.scan(b"", LAST, 9) == [Entry(digest(1), 0, 0, b"", None)]
     with pytest.raises(CorruptRecord):
-        rotten.get(digest(1))
-    rotten.close()
+        corrupt.get(digest(1))
+    corrupt.close()
 
 
-def test_rotten_record_is_healed_by_a_write(rotten: LmdbEngine) -> None:
+def test_rotten_record_is_healed_by_a_write(corrupt: LmdbEngine) -> None:
     """Counts stay right, since the header that was counted by is whole."""
     with pytest.raises(CorruptRecord):
-        rotten.get(digest(1))
-    rotten.put(digest(1), b"n", b"repaired", 1)
-    assert (rotten.get(digest(1)), rotten.count(1)) == (b"repaired", 3)
-    assert (rotten.losses, rotten.statistics().corrupt_records) == (1, 0)
-    rotten.close()
+        corrupt.get(digest(1))
+    corrupt.put(digest(1), b"n", b"repaired", 1)
+    assert (corrupt.get(digest(1)), corrupt.count(1)) == (b"repaired", 3)
+    assert (corrupt.losses, corrupt.statistics().corrupt_records) == (1, 0)
+    corrupt.close()
 
 
 def test_record_of_another_key_is_not_taken_for_it(directory: str) -> None:

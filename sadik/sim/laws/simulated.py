@@ -98,7 +98,7 @@ class SimulatedMachines:
         self._steps = StepWatcher(cluster.trace)
         self._stopping: set[str] = set()
         self._leapt_ms = 0
-        self._rotten: set[str] = set()
+        self._corrupt: set[str] = set()
         for node in self._nodes.values():
             node.on_start = self._on_start
             if plan.cold_read_ms:
@@ -213,7 +213,7 @@ class SimulatedMachines:
 
     async def strike(self, kind: Any, name: str, lasts_s: float, seed: int) -> None:
         if kind == "flip":
-            self._rotten.add(name)
+            self._corrupt.add(name)
         # A crash whose amount is a multiple of 3 happens in the middle of a disk operation.
         amount = 3 * seed if kind == "crash" else seed
         number = list(self._nodes.values()).index(random.Random(seed).choice(self._processes[name]))
@@ -221,7 +221,7 @@ class SimulatedMachines:
 
     def wipe(self, name: str) -> None:
         self.use_disk(name, [SimFiles() for _ in self._processes[name]])
-        self._rotten.discard(name)
+        self._corrupt.discard(name)
 
     def copy_disk(self, name: str) -> list[SimFiles]:
         disks = [node.disk.fork() for node in self._processes[name]]
@@ -236,7 +236,7 @@ class SimulatedMachines:
 
     async def back_up(self, names: Sequence[str]) -> SimulatedBackup | None:
         serving = [name for name in names if all(node.up for node in self._processes[name])]
-        intact = [name for name in serving if name not in self._rotten]
+        intact = [name for name in serving if name not in self._corrupt]
         if not intact or any(node.node.buckets.paused for name in intact for node in self._processes[name]):
             return None
         return SimulatedBackup([disk for name in intact for disk in self.copy_disk(name)])

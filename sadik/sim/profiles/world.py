@@ -304,13 +304,15 @@ class World:
         if is_old or (node.failure.startswith("WrongFormat") and (foreign or slept)):
             self._adopt_empty_disk(node)
             return
-        rotten = any(fault.kind in ROT for fault in own_faults)
-        if node.name not in self._retried_nodes and not (rotten and node.failure.startswith("CorruptRecord")):
+        corrupt = any(fault.kind in ROT for fault in own_faults)
+        if node.name not in self._retried_nodes and not (
+            corrupt and node.failure.startswith("CorruptRecord")
+        ):
             # The disk may be intact after a failed read or sync, so it gets a second try.
             self._retried_nodes.add(node.name)
             self.history.add(Fault("crash", now_ms, now_ms, (node.name,)))
             return
-        if not node.failure.startswith("CorruptRecord") or not rotten:
+        if not node.failure.startswith("CorruptRecord") or not corrupt:
             self.findings.add("X", f"{node.name} has ended by itself: {node.failure}")
         self.sometimes.see("damaged disk refused")
         self._adopt_empty_disk(node)

@@ -53,7 +53,7 @@ def test_a_merge_over_an_unreadable_record_asks_for_its_repair(size):
     """The lost record may have been newer. Large values make the store merge in several parts."""
     side = Side()
     side.fill(range(4), bytes(size))
-    side.engine.rotten = {address(3)}
+    side.engine.corrupt = {address(3)}
     side.merge([(address(key), name_of(key), one(1, 9)) for key in range(4)])
     assert [side.get(key) for key in range(4)] == 4 * [one(1, 9)]
     assert list(side.trees.unreadable) == [address(3)]

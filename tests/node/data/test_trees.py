@@ -32,14 +32,14 @@ class Disk(MemoryEngine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.rotten: set[bytes] = set()
+        self.corrupt: set[bytes] = set()
 
     def scan(
         self, after: bytes, stop: bytes, count: int, bytes_max: int = VALUE_BYTES_MAX, space: int = 0
     ) -> list[Entry]:
         found = super().scan(after, stop, count, bytes_max, space)
         return [
-            entry._replace(name=b"", value=None) if entry.digest in self.rotten else entry for entry in found
+            entry._replace(name=b"", value=None) if entry.digest in self.corrupt else entry for entry in found
         ]
 
 
@@ -230,7 +230,7 @@ def test_retired_and_unreadable_records_are_not_counted() -> None:
     store.write(b"two", 1, 1)
     store.write(b"two", 2, 2)
     store.trees.rebuild()
-    store.engine.rotten = {digest.digest(digest.address_name(b"two", b"1"))}
+    store.engine.corrupt = {digest.digest(digest.address_name(b"two", b"1"))}
     store.build()
     expected = merkle.Tree(leaf_bits_for(BITS), BITS)
     address = digest.digest(digest.address_name(b"two", b"2"))

@@ -215,12 +215,12 @@ def test_unreadable_records_go_where_no_bucket_may_need_them() -> None:
             giver = Giver(made, "n3")
             giver.keep_all()
             engine: Any = giver.node.engine
-            rotten = made.digest(giver.keys[0], TWO)
-            found = engine._keydir.find(rotten)
+            corrupt = made.digest(giver.keys[0], TWO)
+            found = engine._keydir.find(corrupt)
             path = engine._log.segments[found.segment].path
             made.disks["n3"].flip(path, found.offset + 60)
             assert await giver.give() == set(giver.owners)
-            assert engine.get(rotten) is None
+            assert engine.get(corrupt) is None
 
     run(story())
 

@@ -61,7 +61,7 @@ def test_a_replica_that_is_down_gets_a_hint_for_a_revived_key():
 def test_a_hint_for_an_unreadable_record_starts_its_repair():
     side, repair = Side(), Mock()
     side.fill(range(2))
-    side.engine.rotten = {address(1)}
+    side.engine.corrupt = {address(1)}
     delivery = RecordDelivery(side.store, None, None, None, None, repair)
     assert delivery.local_sets([address(key) for key in range(3)], 1 << 20) == [side.get(0), None, b""]
     repair.assert_called_once_with(address(1))

@@ -171,8 +171,8 @@ def test_unreadable_record_is_asked_from_the_peer_and_never_sent() -> None:
     left, right = Side(1), Side(2)
     for side in (left, right):
         side.fill(range(50))
-    left.engine.rotten = {address(1), address(3)}
-    right.engine.rotten = {address(2), address(3)}
+    left.engine.corrupt = {address(1), address(3)}
+    right.engine.corrupt = {address(2), address(3)}
     for side in (left, right):
         side.trees.rebuild()
         side.build()
@@ -192,7 +192,7 @@ def test_record_that_rots_unseen_differs_from_nothing_and_harms_nothing() -> Non
     left, right = Side(1, partition_bits=0), Side(2, partition_bits=0)
     for side in (left, right):
         side.fill(range(20_000))
-    left.engine.rotten = {address(1)}
+    left.engine.corrupt = {address(1)}
     assert Talk(left, right).run().keys_compared == 0
     leaf = int.from_bytes(address(1), "big") >> (128 - 10)
     neighbour = next(

@@ -77,7 +77,7 @@ def test_a_partition_is_covered_only_if_all_of_its_records_have_arrived(fault):
             case messages.Nodes(), "rebuilt there":
                 there.trees.rebuild()
             case messages.Sets(), "unreadable":
-                there.engine.rotten = {address(1)}
+                there.engine.corrupt = {address(1)}
             case messages.Sets(), "refused":
                 there.engine.put(address(1), name_of(1), one(1, STAMP), there.buckets.get(BUCKET).space)
         return there.answers.answer(question)

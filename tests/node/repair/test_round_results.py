@@ -123,7 +123,7 @@ async def test_an_unreadable_record_is_fetched_at_once():
     cluster, service = started()
     for side in cluster.sides.values():
         side.fill([1])
-    cluster.sides[FIRST].engine.rotten = {address(1)}
+    cluster.sides[FIRST].engine.corrupt = {address(1)}
     service.repair_record(address(1))
     await pass_ms(1000)
     assert (cluster.sides[FIRST].get(1), service.whole_rounds) == (one(1, 1), 0)

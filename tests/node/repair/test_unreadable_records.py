@@ -22,7 +22,7 @@ KEY = 7
 
 def rot(side: Side, key: int = KEY) -> None:
     """A record rots, and the trees are built anew, as when a read has met it."""
-    side.engine.rotten.add(address(key))
+    side.engine.corrupt.add(address(key))
     side.trees.rebuild()
     side.build()
 
@@ -154,7 +154,7 @@ def test_an_older_set_in_its_place_does_not_end_the_search(is_listed: bool) -> N
         if is_listed:
             rot(first)
         else:
-            first.engine.rotten.add(address(KEY))
+            first.engine.corrupt.add(address(KEY))
         first.put(KEY, one(8, 1))
         assert first.get(KEY) == one(8, 1)
         silence(cluster, cluster.names[2])
@@ -203,7 +203,7 @@ def test_the_same_is_not_nothing() -> None:
         for side in cluster.sides.values():
             side.put(KEY, one(8, 1))
         assert first.trees.unreadable
-        listen(cluster, cluster.names[2], lambda: first.engine.rotten.add(address(KEY)))
+        listen(cluster, cluster.names[2], lambda: first.engine.corrupt.add(address(KEY)))
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) is None
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
@@ -246,7 +246,7 @@ def test_who_does_not_answer_is_asked_once_in_a_round() -> None:
         first = only_copy(cluster)
         for key in range(10, 30):
             first.put(key, one(9, key))
-            first.engine.rotten.add(address(key))
+            first.engine.corrupt.add(address(key))
         rot(first)
         silence(cluster, cluster.names[1])
         await cluster.repair(cluster.names[0])
@@ -282,7 +282,7 @@ def test_single_copies_are_not_given_up_and_no_others_are_kept_for_them() -> Non
         first = only_copy(cluster)
         first.buckets.set_properties(b"single", BucketProperties(n=1))
         first.put(KEY, one(9, 9), b"single")
-        first.engine.rotten.add(address(KEY, b"single"))
+        first.engine.corrupt.add(address(KEY, b"single"))
         rot(first)
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == b""
@@ -333,7 +333,7 @@ def test_so_many_are_known_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     side = Side()
     side.fill(range(5))
     for key in range(3):
-        side.engine.rotten.add(address(key))
+        side.engine.corrupt.add(address(key))
     side.trees.rebuild()
     side.build()
     assert len(side.trees.unreadable) == 2

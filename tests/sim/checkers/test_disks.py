@@ -24,12 +24,12 @@ def test_rot_that_is_served_held_or_left_is_reported() -> None:
     store = ModelStore()
     write = store.write()
     history = store.finish()
-    rotten = (write.value or b"")[:-1] + b"~"
+    corrupt = (write.value or b"")[:-1] + b"~"
     assert judge(history) == []
-    history.operations[-1].values = (Seen(rotten),)
+    history.operations[-1].values = (Seen(corrupt),)
     assert found(history, "S4")
     history.operations[-1].values = (Seen(write.value or b""),)
-    spoil_sets(history, "n2", lambda _: StoredSet(KEY, write.dots, (StoredValue(write.dots[0], rotten),)))
+    spoil_sets(history, "n2", lambda _: StoredSet(KEY, write.dots, (StoredValue(write.dots[0], corrupt),)))
     assert found(history, "S4")
     spoil_sets(history, "n2", lambda _: StoredSet(KEY, readable=False))
     (one,) = found(history, "S4")
