@@ -76,7 +76,7 @@ class _Outdated(Unavailable):
     """Clients have changed the bucket in a way that requires another attempt."""
 
 
-_CALLED_OFF: Final = "an operator or another node has called the conversion off"
+_CANCELLED: Final = "an operator or another node has called the conversion off"
 _ATTEMPTS: Final = 5
 _CATCH_UPS_MAX: Final = 8
 _CAUGHT_UP_NS: Final = 50_000_000
@@ -193,7 +193,7 @@ class Conversions(Feature):
         conversion = self._buckets.get(name).conversion
         if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
             raise InvalidRequest("the keys are copied already, so the conversion cannot be called off")
-        self._buckets.convert(name, conversion.called_off())
+        self._buckets.convert(name, conversion.cancelled())
 
     async def wait_for_rebalancing(self) -> None:
         """Wait a while for the rebalancing that a change of N has started, as it blocks copying keys."""
@@ -241,9 +241,9 @@ class Conversions(Feature):
             has_vote = not conversion.generation or self._buckets.get(name).has_staged(conversion.stamp)
             is_orphaned = not self._is_up(conversion.driver) and self._me not in conversion.absent
             if is_own or (is_orphaned and has_vote):
-                self._buckets.convert(name, conversion.called_off())
+                self._buckets.convert(name, conversion.cancelled())
             elif is_orphaned:
-                self._spawn(name, self._call_off_orphan(name, conversion))
+                self._spawn(name, self._cancel_orphan(name, conversion))
         elif conversion.is_switching and not (is_own or self._is_up(conversion.driver)):
             self._spawn(name, self._end(name, conversion))
         elif is_own:
@@ -345,8 +345,8 @@ class Conversions(Feature):
             if (
                 known := self._conversion_of(name)
             ).stamp != timestamp or known.phase > ConversionPhase.PREPARED:
-                raise Unavailable(_CALLED_OFF) from error
-            self._buckets.convert(name, known.called_off())
+                raise Unavailable(_CANCELLED) from error
+            self._buckets.convert(name, known.cancelled())
             if copies:
                 # The replies also bring any flush that this node has not learned of yet.
                 await self._announce(name)
@@ -448,7 +448,7 @@ class Conversions(Feature):
         ):
             raise LimitReached(f"for a copy of the bucket, {shortages[0]}")
 
-    async def _call_off_orphan(self, name: bytes, conversion: Conversion) -> None:
+    async def _cancel_orphan(self, name: bytes, conversion: Conversion) -> None:
         """Cancel a copy whose driver is down, on a node that has staged no part of it.
 
         The driver may have continued without this node. In that case the other members report a later phase,
@@ -459,14 +459,14 @@ class Conversions(Feature):
         if self._members.view.me >= 0 or conversion.driver not in self._members.present():
             await self._pauses.tell(name, others)
             if self._conversion_of(name) == conversion:
-                self._buckets.convert(name, conversion.called_off())
+                self._buckets.convert(name, conversion.cancelled())
 
     async def _complete(self, name: bytes, conversion: Conversion) -> None:
         """Complete or abort a conversion that only its driver can end, even after a restart or takeover."""
         if conversion.phase == ConversionPhase.PREPARED:
             # This fails if a member has seen a switch that this node has lost, which prevents the abort.
             await self._propose_phase(name, conversion)
-            self._buckets.convert(name, conversion.called_off())
+            self._buckets.convert(name, conversion.cancelled())
             await self._announce(name)
             return
         if conversion.are_keys_in_spare:
@@ -544,7 +544,7 @@ class Conversions(Feature):
 
     def _check_unchanged(self, name: bytes, conversion: Conversion) -> None:
         if self._conversion_of(name) != conversion:
-            raise Unavailable(_CALLED_OFF)
+            raise Unavailable(_CANCELLED)
 
     def _advance(
         self, name: bytes, conversion: Conversion, phase: ConversionPhase, **fields: Any

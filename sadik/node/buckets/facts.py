@@ -129,7 +129,7 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
         """Whether a node may have the new properties a round trip before the others."""
         return self.is_switching or (self.phase == ConversionPhase.FILLING and node == self.driver)
 
-    def called_off(self) -> Conversion:
+    def cancelled(self) -> Conversion:
         phase = ConversionPhase.FILLING if self.are_keys_in_spare else ConversionPhase.OVER
         return msgspec.structs.replace(self, phase=phase)
 

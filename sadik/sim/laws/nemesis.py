@@ -445,10 +445,10 @@ class Nemesis(Faults):
             self._trial.ever_eventual.add(bucket.name)
         work = [self.operator.set_properties(bucket.name, properties)]
         if rng.random() < 0.15:
-            work.append(self._call_off(bucket.name, rng))
+            work.append(self._cancel(bucket.name, rng))
         return any(await asyncio.gather(*work))
 
-    async def _call_off(self, bucket: str, rng: random.Random) -> bool:
+    async def _cancel(self, bucket: str, rng: random.Random) -> bool:
         await self._trial.wait(rng.choice((0.02, 0.1, 1)) * rng.random())
         return (await self.operator.ask("DELETE", f"/v1/conversions/{bucket}")).ok
 

@@ -38,7 +38,7 @@ def phases(conversion, condition):
 def test_clients_wait_only_in_some_phases(conversion, writes, reads, in_spare):
     assert phases(conversion, lambda step: bucket_in(step).stops_writes) == writes
     assert phases(conversion, lambda step: bucket_in(step).stops_reads) == reads
-    assert phases(conversion, lambda step: step.called_off().phase != Phase.OVER) == in_spare
+    assert phases(conversion, lambda step: step.cancelled().phase != Phase.OVER) == in_spare
 
 
 def test_the_driver_and_switched_nodes_may_be_ahead():
