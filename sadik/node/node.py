@@ -172,7 +172,7 @@ class Node:
                 min(READ_BYTES_MAX, config.resp.output_bytes_max // 2), limits.value_bytes_max
             ),
             horizon=_HORIZON_ALONE,
-            underway_ms=limits.request_timeout_ms + offset_max_ms,
+            in_flight_ms=limits.request_timeout_ms + offset_max_ms,
             clock_offset_max_ms=offset_max_ms,
             # This limits only the APPENDs of the fast path.
             value_bytes_max=min(limits.value_bytes_max, REWRITE_BYTES),
@@ -668,7 +668,7 @@ class Node:
     def _on_empty(self, is_empty: bool) -> None:
         with contextlib.suppress(StorageError):
             self.cluster_state.store(_REFILL, b"%d" % is_empty)
-        self.takeover.on_refill(is_under_way=is_empty)
+        self.takeover.on_refill(is_in_flight=is_empty)
 
     def _refill(self, peer: NodeId, progress: ExchangeProgress, on_page: Callable[[], None]) -> Refill:
         return Refill(peer, progress, on_page, fetcher=self._fetcher, source=self.copies, peers=self.peers)

@@ -94,7 +94,7 @@ class RespServer:
         self.limits = config.resp
         self.value_bytes_max = config.limits.value_bytes_max
         self.clock_offset_max_ms = config.limits.clock_offset_max_ms
-        self._underway_ms = config.limits.request_timeout_ms + config.limits.clock_offset_max_ms
+        self._in_flight_ms = config.limits.request_timeout_ms + config.limits.clock_offset_max_ms
         self.instruments = instruments
         self.logins = logins
         logins.users.on_change.subscribe(self._on_user)
@@ -164,12 +164,12 @@ class RespServer:
         self._stopping = False
 
     @property
-    def underway_ms(self) -> int:
+    def in_flight_ms(self) -> int:
         """The longest time that a write can be in flight, measured from its timestamp.
 
         A write with an older timestamp has ended, whichever node has coordinated it.
         """
-        return self._underway_ms + self.node.peers.limits.request_extra_ms
+        return self._in_flight_ms + self.node.peers.limits.request_extra_ms
 
     # Start and stop.
 

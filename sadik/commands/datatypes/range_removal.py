@@ -114,7 +114,7 @@ def _max_clear_timestamp(call: Call, collection: kernel.CollectionIndex) -> int:
     if not call.transaction.asks:
         return _TIMESTAMP_MAX
     # Writes of other nodes that are newer than this may still be in flight.
-    latest = stamp_at(call.now_ms - call.server.underway_ms)
+    latest = stamp_at(call.now_ms - call.server.in_flight_ms)
     view = call.server.node.batches.view
     if call.is_nested or not (all(view.up) and view.layout.is_settled):
         return 0

@@ -35,7 +35,7 @@ def is_settled(call: Call, key_record: Record, written_ms: int) -> bool:
         return True
     store = call.transaction.store
     proven_ms = max(store.proven, store.horizon) >> STAMP_LOGIC_BITS
-    return not key_record.is_foreign and written_ms + call.server.underway_ms < proven_ms
+    return not key_record.is_foreign and written_ms + call.server.in_flight_ms < proven_ms
 
 
 def put_number(call: Call, name: bytes, number: int) -> None:

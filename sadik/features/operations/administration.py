@@ -140,10 +140,10 @@ class Administration:
             **plan.as_document(),
             **({"warnings": warnings} if warnings else {}),
             "duration_ms": self._overview.takes_ms(largest_transfer),
-            "under_way": await self._under_way(),
+            "under_way": await self._in_flight(),
         }
 
-    async def _under_way(self) -> str:
+    async def _in_flight(self) -> str:
         """Describe the rebalancing that blocks the next commit, and what it waits for; empty if none."""
         layout = self._members.state.layout
         if layout.is_settled:
@@ -242,7 +242,7 @@ class Administration:
             raise InvalidRequest(
                 f"the plan has changed since {plan_name}: it is {plan.name} now; look at it again"
             )
-        if plan.changes and (under_way := await self._under_way()):
+        if plan.changes and (under_way := await self._in_flight()):
             raise InvalidRequest(f"{under_way}. Commit when that is over")
         if refusal := self._require_replicas(plan, force=force).refusal:
             raise InvalidRequest(refusal)

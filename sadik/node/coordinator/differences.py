@@ -91,7 +91,7 @@ class DivergentReads:
             differences = direct_reads.take_first_answers(pending, request.index, differences)
         if not differences:
             return None
-        in_flight_since = self._underway_before(pending, in_flight)
+        in_flight_since = self._in_flight_before(pending, in_flight)
         is_counted = merge_differences(
             pending, request.node, request.index, differences, self._store, self._instruments, in_flight_since
         )
@@ -119,7 +119,7 @@ class DivergentReads:
                     known = later.merged.get(i) or later.after(i)
                     later.merged[i] = versions.merge(known, pending.merged[source])
 
-    def _underway_before(self, pending: PendingBatch, in_flight: Iterable[PendingBatch]) -> int:
+    def _in_flight_before(self, pending: PendingBatch, in_flight: Iterable[PendingBatch]) -> int:
         """Return a timestamp below all writes of earlier batches in flight, or 0 if there are none."""
         earlier = takewhile(lambda other: other is not pending, in_flight)
         oldest = next((other for other in earlier if other.batch.writes), None)

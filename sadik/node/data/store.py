@@ -63,11 +63,11 @@ class Store(BatchStore):
         horizon: int,
         clock_offset_max_ms: int,
         value_bytes_max: int = VALUE_BYTES_MAX,
-        underway_ms: int = 0,
+        in_flight_ms: int = 0,
     ) -> None:
         limits = read_bytes_max, value_bytes_max, clock_offset_max_ms
         super().__init__(engine, buckets, clock, hybrid, entropy, *limits)
-        self.backdating.reach_ms = min(underway_ms, WALL_MS_MAX)
+        self.backdating.reach_ms = min(in_flight_ms, WALL_MS_MAX)
         self.horizon = horizon
         self.proven = 0
         self.census: Census | None = None

@@ -242,9 +242,9 @@ class Takeover:
         if self._modes.update(name):
             self._update()
 
-    def on_refill(self, *, is_under_way: bool) -> None:
+    def on_refill(self, *, is_in_flight: bool) -> None:
         """This node has lost its data, or has all of it again."""
-        if not is_under_way:
+        if not is_in_flight:
             self._fitness.refill = Refill.NONE
         elif self._fitness.refill is Refill.NONE:
             # Otherwise ``before_drop`` has already noted which data is lost.

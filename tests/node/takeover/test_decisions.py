@@ -422,7 +422,7 @@ async def test_refilling_and_unreached_nodes_count_once_each():
     assert (node.routes.refilling, node.routes.unreached) == (set(), 0)
     for peer in ("b", "b~2"):
         node.hear(peer, is_refilling=True)
-    node.takeover.on_refill(is_under_way=True)
+    node.takeover.on_refill(is_in_flight=True)
     assert (node.routes.refilling, node.routes.unreached, node.told.is_refilling) == (
         {"a", "b", "b~2"},
         1,
