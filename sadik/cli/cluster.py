@@ -32,7 +32,7 @@ _REPAIR_PAUSES: Final = Backoff(200, 5000)
 """The pauses before partitions with unbuilt Merkle trees are compared again."""
 _LINK_ROUNDS: Final = 5
 """Maximum repair retries while running nodes are not yet connected. They take about six seconds."""
-_BUILD_PATIENCE_S: Final = 300.0
+_BUILD_TIMEOUT_S: Final = 300.0
 """A repair gives up if no further tree is built for this time."""
 # A commit asks a majority of the nodes, and may have to wait for the timeouts of dead ones.
 _COMMIT_TIMEOUT_S: Final = 60.0
@@ -440,7 +440,7 @@ async def _repair(
             if not unbuilt_min:
                 session.note(f"waiting until the trees of {counted(unbuilt, 'partition')} are built")
             changed_ns, unbuilt_min = clock.monotonic_ns(), unbuilt
-        elif clock.monotonic_ns() - changed_ns > _BUILD_PATIENCE_S * 1e9:
+        elif clock.monotonic_ns() - changed_ns > _BUILD_TIMEOUT_S * 1e9:
             break
         await asyncio.sleep(_REPAIR_PAUSES.after(rounds) / 1000)
         rounds += 1

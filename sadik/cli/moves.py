@@ -25,7 +25,7 @@ _POLL_S: Final = 1.0
 """The polling interval. Each poll asks all nodes."""
 _LINE_S: Final = 60.0
 """The interval between progress lines if the output is no terminal."""
-_PATIENCE_S: Final = 300.0
+_TIMEOUT_S: Final = 300.0
 """The wait ends after this long without progress. A machine restarts in less time."""
 
 _STALL_S: Final = 10.0
@@ -98,7 +98,7 @@ async def _follow(session: CliSession, version: int | None) -> int:
     with live or nullcontext():
         while document["running"] and version in (None, document["version"]):
             now_ns = clock.monotonic_ns()
-            if now_ns - changed_ns > _PATIENCE_S * 1e9:
+            if now_ns - changed_ns > _TIMEOUT_S * 1e9:
                 why = reason or "no node reports a reason"
                 session.note(
                     f"no progress for five minutes: {why}. Rebalancing resumes automatically when it can.",

@@ -12,7 +12,7 @@ from sadik.commands.job import Job, Pipeline
 from sadik.commands.services import Services
 from sadik.errors import Misrouted
 from sadik.node.buckets.registry import Bucket
-from sadik.node.keyspace.pauses import PATIENCE_MS, being_converted
+from sadik.node.keyspace.pauses import TIMEOUT_MS, being_converted
 
 
 def is_held_back(bucket: Bucket, pipeline: Pipeline, job: Job) -> bool:
@@ -36,7 +36,7 @@ async def wait_for_pause_end(server: Services, pipeline: Pipeline, job: Job) -> 
         raise Misrouted(str(being_converted(name)))
     pipeline.deadline_ns = 0
     try:
-        async with asyncio.timeout((job.options.timeout_ms or PATIENCE_MS) / 1000):
+        async with asyncio.timeout((job.options.timeout_ms or TIMEOUT_MS) / 1000):
             while is_held_back(bucket, pipeline, job):
                 await services.pauses.next_change(name)
     except TimeoutError:

@@ -39,7 +39,7 @@ class HedgeDelays:
         error_ns = took_ns - time_ns
         self._times[node] = time_ns + error_ns // 8, deviation_ns + (abs(error_ns) - deviation_ns) // 4
 
-    def patience_ns(self, node: NodeId) -> int:
+    def timeout_ns(self, node: NodeId) -> int:
         """Return the time after which reads that were forwarded to a node are hedged."""
         if node not in self._times:
             return FIRST_NS

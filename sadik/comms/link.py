@@ -198,12 +198,12 @@ class Link:
         """Note that the wire's queue has risen above its high-water mark, or has drained."""
         self.room = 0 if congested else UNCHECKED_BYTES
 
-    def set_up(self, inbox: frames.Inbox, counters: LaneCounters, patience_ns: int) -> None:
+    def set_up(self, inbox: frames.Inbox, counters: LaneCounters, timeout_ns: int) -> None:
         """End the handshake: from here on messages go to ``inbox``, and ``counters`` count."""
         now_ns = self._clock.monotonic_ns()
         self.stream.open(inbox, self.identity.node, self.lane)
         self.counters = self.stream.traffic = self.writer.traffic = counters
-        self.silence = Silence(counters, patience_ns)
+        self.silence = Silence(counters, timeout_ns)
         self._bytes_in = -1
         self._frames_out = counters.frames_out
         self.up = True
@@ -211,9 +211,9 @@ class Link:
         self.resting = self.lane == BULK
         self._measure_round_trip(now_ns)
 
-    def is_live(self, now_ns: int, patience_ns: int) -> bool:
-        """Whether any input has arrived within ``patience_ns``, or since the last tick."""
-        return self._bytes_in != self.counters.bytes_in or now_ns - self._heard_ns < patience_ns
+    def is_live(self, now_ns: int, timeout_ns: int) -> bool:
+        """Whether any input has arrived within ``timeout_ns``, or since the last tick."""
+        return self._bytes_in != self.counters.bytes_in or now_ns - self._heard_ns < timeout_ns
 
     def tick(self, now_ns: int, *, heartbeat_ns: int, timeout_ns: int) -> str:
         """Send a heartbeat if one is due. Returns the reason to close the link, or ``""``."""

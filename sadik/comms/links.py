@@ -120,7 +120,7 @@ class Links(ABC):
         self.on_not_admitted: Callable[[NodeId, str], None] = lambda node, reason: None
         self.take_view: Callable[[NodeId, bytes], None] = lambda node, payload: None
         self._view = b""
-        self._patience_ns = config.takeover_ms * _MS
+        self._takeover_ns = config.takeover_ms * _MS
         self._timeout_ns = config.peer_timeout_ms * _MS
         self._heartbeat_ns = config.heartbeat_interval_ms * _MS
         self.tick_ns = min(50 * _MS, self._heartbeat_ns // 4, self._timeout_ns // 8)
@@ -165,8 +165,8 @@ class Links(ABC):
         for lane in LANES:
             dial = self._dials.get((node, lane))
             if dial is None:
-                patience_ns = 0 if self.identity.node < node else jittered_ns(GRACE_MS, self._entropy)
-                dial = Dial(address, lane, node, now_ns + patience_ns)
+                timeout_ns = 0 if self.identity.node < node else jittered_ns(GRACE_MS, self._entropy)
+                dial = Dial(address, lane, node, now_ns + timeout_ns)
                 self._dials[node, lane] = dial
             elif dial.address != address:
                 dial.address = address
@@ -282,7 +282,7 @@ class Links(ABC):
     def on_failed(self, dial: Dial, attempt: int, reason: str) -> None:
         """Schedule another attempt, because no connection could be opened."""
         if dial.pending and attempt == dial.attempts:
-            self._retry_later(dial, f"cannot be reached: {reason}", patience_ms=AWAY_MS)
+            self._retry_later(dial, f"cannot be reached: {reason}", timeout_ms=AWAY_MS)
 
     def tick(self) -> None:
         """Send heartbeats, close links that have timed out, and dial the addresses that are due."""
@@ -318,7 +318,7 @@ class Links(ABC):
         for link in self._up[BULK].values():
             link.keep_alive(now_ns, self._heartbeat_ns)
         for link in self._up[DATA].values():
-            link.keep_alive(now_ns, min(self._heartbeat_ns, self._patience_ns // 5))
+            link.keep_alive(now_ns, min(self._heartbeat_ns, self._takeover_ns // 5))
 
     def pause(self, seconds: float) -> None:  # noqa: B027
         """Block the event loop for some time, or until a link has input. Simulated links do nothing."""
@@ -407,7 +407,7 @@ class Links(ABC):
             self._cancel_attempt(known)
         counters = self._counters_of(node, lane)
         counters.links += 1
-        link.set_up(self._receiver.inbox, counters, self._patience_ns)
+        link.set_up(self._receiver.inbox, counters, self._takeover_ns)
         self._up[lane][node] = link
         if lane == DATA and self._view:
             link.ping(self._clock.monotonic_ns(), self._view)
@@ -536,10 +536,10 @@ class Links(ABC):
         dial.attempts += 1
         self._open(dial, dial.attempts)
 
-    def _retry_later(self, dial: Dial, reason: str, *, patience_ms: int = 0) -> None:
+    def _retry_later(self, dial: Dial, reason: str, *, timeout_ms: int = 0) -> None:
         """Schedule the next attempt with backoff. An empty ``reason`` logs nothing.
 
-        Failures are logged only once they have lasted for ``patience_ms``.
+        Failures are logged only once they have lasted for ``timeout_ms``.
         """
         now_ns = self._clock.monotonic_ns()
         if not dial.failures:
@@ -547,7 +547,7 @@ class Links(ABC):
         dial.pending = False
         dial.failures += 1
         dial.due_ns = now_ns + jittered_ns(PAUSES.after(dial.failures), self._entropy)
-        if now_ns - dial.failing_ns < patience_ms * _MS:
+        if now_ns - dial.failing_ns < timeout_ms * _MS:
             return
         if dial.lane == BULK and dial.node not in self._up[DATA]:
             # The node is down, and the data lane logs that.

@@ -36,11 +36,11 @@ class Silence:
         traffic: Counts the link's input.
     """
 
-    def __init__(self, traffic: frames.Traffic, patience_ns: int) -> None:
+    def __init__(self, traffic: frames.Traffic, timeout_ns: int) -> None:
         # The bytes received when the oldest unanswered request was sent. Any further input ends the wait.
         self._bytes_at_request = -1
         self._traffic = traffic
-        self._patience_ns = patience_ns
+        self._timeout_ns = timeout_ns
         self._round_trip_ns = self._deviation_ns = 0
         self._requested_ns = self._checked_ns = self._waited_ns = 0
         self._was_late = False
@@ -57,13 +57,13 @@ class Silence:
     @property
     def spent(self) -> float:
         """The fraction of the probe's timeout that has elapsed. From 1 on, the node is overdue."""
-        patience_ns = self._patience_ns
-        busy_ns = min(_BUSY_DEVIATIONS * self._deviation_ns, _BUSY_TIMEOUTS_MAX * patience_ns)
-        return self._waited_ns / (max(patience_ns, busy_ns) - patience_ns // 5 + self.usual_ns)
+        timeout_ns = self._timeout_ns
+        busy_ns = min(_BUSY_DEVIATIONS * self._deviation_ns, _BUSY_TIMEOUTS_MAX * timeout_ns)
+        return self._waited_ns / (max(timeout_ns, busy_ns) - timeout_ns // 5 + self.usual_ns)
 
     def observe(self, sample_ns: int) -> None:
         """Add a measured round trip. A single outlier is ignored, or one pause would mask the next."""
-        is_late = sample_ns > self._patience_ns + self.usual_ns
+        is_late = sample_ns > self._timeout_ns + self.usual_ns
         if not self._round_trip_ns:
             self._round_trip_ns, is_late = sample_ns, False
         elif self._was_late or not is_late:
@@ -81,7 +81,7 @@ class Silence:
     def is_silent(self, now_ns: int) -> bool:
         if self._bytes_at_request != self._traffic.bytes_in:
             return False
-        return now_ns - self._requested_ns > self._patience_ns // 5 + self.usual_ns
+        return now_ns - self._requested_ns > self._timeout_ns // 5 + self.usual_ns
 
     def count(self, now_ns: int) -> float:
         """Advance the timer of a silent node's probe, which starts at the first call. Returns ``spent``."""

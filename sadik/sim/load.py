@@ -35,7 +35,7 @@ from sadik.sim.records.recording import key_in
 from sadik.sim.runtime.loop import SimulationError, VirtualLoop
 from sadik.sim.runtime.outside import true_ms
 
-PATIENCE_S: Final = 10.0
+TIMEOUT_S: Final = 10.0
 """A client gives up on a request after this time. Nodes time out sooner."""
 _LIMITS: Final = Limits(connect_timeout_ms=10_000)
 _FILL_KEYS: Final = 200
@@ -468,7 +468,7 @@ class Client:
             return connection
         for earlier in after:
             connection.send(encode(earlier), lambda reply: None)
-        return await wait_for_reply(connection, connection.ask(encode(words)), PATIENCE_S)
+        return await wait_for_reply(connection, connection.ask(encode(words)), TIMEOUT_S)
 
     async def _connect(self, address: Address) -> Connection | Lost:
         connection = self._connections.get(address)
@@ -504,7 +504,7 @@ class Pool:
         began_s = loop.time()
         await asyncio.gather(*(client.open() for client in self._idle))
         # If an attempt has timed out, its duration says nothing about the RTT.
-        if (took_s := loop.time() - began_s) < PATIENCE_S:
+        if (took_s := loop.time() - began_s) < TIMEOUT_S:
             wanted = min(int(_POOL_FACTOR * per_s * took_s), _SPARES_MAX)
             await asyncio.gather(*(self._open(first.twin()) for _ in range(wanted - len(self._idle))))
 

@@ -355,7 +355,7 @@ def test_repair_waits_for_trees_that_are_being_built(sadik, scripted, monkeypatc
     assert ran.code == 0
     assert ran.out.startswith("1,024 of 1,024 comparisons done: 1,000,000 keys looked at, 19 repaired")
     assert ran.err == "waiting until the trees of 1,024 partitions are built\n"
-    monkeypatch.setattr(cluster, "_BUILD_PATIENCE_S", 0.0)
+    monkeypatch.setattr(cluster, "_BUILD_TIMEOUT_S", 0.0)
     scripted.on("POST", "/v1/repair", early)
     ran = sadik("repair")
     assert (ran.code, "1,024 partitions not compared" in ran.out) == (1, True)

@@ -106,7 +106,7 @@ def test_node_that_is_away_for_a_moment_does_not_end_the_wait(sadik, scripted):
 )
 def test_move_that_stands_still_ends_the_wait(sadik, scripted, monkeypatch, answer, reason):
     """With code 1 and the reason, so that a script does not hang until somebody looks."""
-    monkeypatch.setattr(moves, "_PATIENCE_S", 0.1)
+    monkeypatch.setattr(moves, "_TIMEOUT_S", 0.1)
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
     scripted.on("GET", "/v1/moves", MOVES, answer)
     ran = sadik("commit", "3", "--wait")

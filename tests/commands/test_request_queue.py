@@ -29,9 +29,9 @@ def new_load(clock=now_ns):
 class Server:
     """A request is the time of its arrival."""
 
-    def __init__(self, patience_s, window=4):
+    def __init__(self, timeout_s, window=4):
         self.load = new_load()
-        self.load.is_busy, self.patience_ns = True, patience_s * 1e9
+        self.load.is_busy, self.timeout_ns = True, timeout_s * 1e9
         self.queue = RequestQueue(self, self.load, NodeConfig(), None, window, 16)
         self.admitted, self.in_time, self.refused = deque(), [], []
 
@@ -44,7 +44,7 @@ class Server:
             self.admit(request)
 
     def has_left(self, request, since_ns):
-        return now_ns() - request > self.patience_ns
+        return now_ns() - request > self.timeout_ns
 
     def work_of(self, request):
         return 1
@@ -68,11 +68,11 @@ class Server:
                     self.in_time.append(request)
 
 
-@pytest.mark.parametrize("patience_s", [0.6, 1, 3])
+@pytest.mark.parametrize("timeout_s", [0.6, 1, 3])
 @pytest.mark.parametrize("factor", [2, 5])
-def test_goodput_stays_at_the_capacity_and_the_queue_recovers(factor, patience_s):
+def test_goodput_stays_at_the_capacity_and_the_queue_recovers(factor, timeout_s):
     async def story():
-        server = Server(patience_s)
+        server = Server(timeout_s)
         await server.offer(factor, 9)
         await server.offer(factor, 20)
         assert len(server.in_time) > 0.9 * 2000

@@ -18,9 +18,9 @@ def test_patience_follows_what_answers_take() -> None:
     for number in range(100):
         hedge.observe(NEAR, 1 * MS + number % 3)
         hedge.observe(FAR, (300 + number % 7) * MS)
-    assert hedge.patience_ns(NEAR) == LEAST_NS
-    assert 300 * MS < hedge.patience_ns(FAR) < 400 * MS
-    assert hedge.patience_ns(NodeId("new")) == FIRST_NS
+    assert hedge.timeout_ns(NEAR) == LEAST_NS
+    assert 300 * MS < hedge.timeout_ns(FAR) < 400 * MS
+    assert hedge.timeout_ns(NodeId("new")) == FIRST_NS
 
 
 @given(st.integers(1, 10_000 * MS), st.lists(st.integers(0, 100), min_size=200, max_size=200))
@@ -29,4 +29,4 @@ def test_answers_within_a_tenth_of_the_usual_are_not_hedged(usual_ns: int, share
     hedge = HedgeDelays()
     for one in share:
         hedge.observe(NEAR, usual_ns + usual_ns * one // 1000)
-    assert hedge.patience_ns(NEAR) >= usual_ns
+    assert hedge.timeout_ns(NEAR) >= usual_ns

@@ -18,7 +18,7 @@ from sadik.env.entropy import SystemEntropy
 from sadik.ids import NodeId
 from sadik.kernels import frames
 from tests.certificates import certificates_of_this_machine
-from tests.comms.worlds import PATIENCE_S, PAYLOAD_BYTES_MAX, SECRET, Node, Stranger, World, identity
+from tests.comms.worlds import PAYLOAD_BYTES_MAX, SECRET, TIMEOUT_S, Node, Stranger, World, identity
 
 VERSION = bytes((frames.VERSION, 0, 0, 0))
 QUICK = ClusterConfig(heartbeat_interval_ms=20, peer_timeout_ms=300)
@@ -122,7 +122,7 @@ class Dialler:
 async def is_reset(stranger: Stranger) -> bool:
     """Wait until nobody takes what is sent; an end in order says nothing of that."""
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while True:
                 stranger.writer.write(b"x")
                 await stranger.writer.drain()

@@ -29,7 +29,7 @@ from tests.network import ScriptedNetwork, SimulatedLinks, pass_ms
 CLUSTER_ID = "0123456789abcdef" * 2
 SECRET = b"a secret of the cluster"
 PAYLOAD_BYTES_MAX = 1 << 20
-PATIENCE_S = 20
+TIMEOUT_S = 20
 ANY_PORT = Address("127.0.0.1", 0)
 TIMEOUT_MS = ClusterConfig().peer_timeout_ms
 TICK_MS = 50
@@ -126,7 +126,7 @@ class World:
         return node
 
     async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not condition():  # noqa: ASYNC110
                 await asyncio.sleep(0.002)
 
@@ -173,7 +173,7 @@ class Stranger:
 
     async def read(self) -> Frame:
         """The next frame; EOFError when the connection has ended."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not self.frames:
                 data = await self.reader.read(1 << 16)
                 if not data:
@@ -184,7 +184,7 @@ class Stranger:
     async def ended(self) -> bool:
         """Wait for the end, whatever comes before it."""
         with contextlib.suppress(ConnectionError):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 while await self.reader.read(1 << 16):
                     pass
         return True

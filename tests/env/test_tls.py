@@ -18,7 +18,7 @@ from sadik.env.tls import TlsError, TlsStream, reason_of
 from tests.certificates import certificates_of_this_machine
 
 NOTICE = b"-ERR speak TLS\r\n"
-PATIENCE_S = 20
+TIMEOUT_S = 20
 
 
 class Above(asyncio.Protocol):
@@ -60,7 +60,7 @@ class Above(asyncio.Protocol):
 
 
 async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0.001)
 

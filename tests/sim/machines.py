@@ -38,7 +38,7 @@ def client(cluster: SimCluster, kind: type[SimClient] = SimClient, **named: Any)
     loop = cluster.loop
     journal = OperationJournal(History(), cluster.trace, lambda: true_ms(loop))
     addresses = [(node.name, node.address) for node in cluster.nodes.values()]
-    return kind(0, loop, journal, addresses, patience_s=1.0, **named)
+    return kind(0, loop, journal, addresses, timeout_s=1.0, **named)
 
 
 async def ask(cluster: SimCluster, one: SimClient, work: Awaitable[T]) -> T:

@@ -28,7 +28,7 @@ from sadik.sim.shape import shipped
 from tests.commands.nodes import Error, parse
 
 ROUND_TRIPS_MS = (2, 200, 1500)
-PATIENCE_S = 600.0
+TIMEOUT_S = 600.0
 _CLUSTER_PORT = 7390
 _NEAR_S = 0.00005
 
@@ -52,7 +52,7 @@ class Connection:
             try:
                 reply, end = parse(self._received)
             except EOFError:
-                piece = await asyncio.wait_for(self._reader.read(1 << 20), PATIENCE_S)
+                piece = await asyncio.wait_for(self._reader.read(1 << 20), TIMEOUT_S)
                 if not piece:
                     return Error("the node has closed the connection")
                 self._received += piece
@@ -133,7 +133,7 @@ class Sites:
             *([f"Authorization: Bearer {secret.decode()}"] if secret else []),
         ]
         address = Address(self.cluster.nodes[name].host, HTTP_PORT)
-        received = await send_request(address, "\r\n".join([*head, "", ""]).encode() + body, PATIENCE_S)
+        received = await send_request(address, "\r\n".join([*head, "", ""]).encode() + body, TIMEOUT_S)
         assert not isinstance(received, Lost), received
         response = parse_response(received)
         return Response(response.status, response.read())
@@ -148,7 +148,7 @@ class Sites:
         await asyncio.sleep(round_trips * self.round_trip_s)
 
     async def until(self, condition: Callable[[], bool], what: str) -> None:
-        await self.cluster.wait_until(condition, what, PATIENCE_S)
+        await self.cluster.wait_until(condition, what, TIMEOUT_S)
 
 
 def at_distance(round_trip_ms: float, story: Callable[[Sites], Awaitable[T]], **shape: Any) -> T:

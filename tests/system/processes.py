@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.system.cluster_harness import ClusterNode, wait_until
 
-PATIENCE_S = 100.0
+TIMEOUT_S = 100.0
 
 
 def options(count: int | None) -> list[str]:
@@ -44,7 +44,7 @@ def kill_whole(node: ClusterNode) -> None:
     """Kill the supervisor with kill -9, and wait until the system has ended its processes."""
     pids = children(node)
     node.kill()
-    wait_until(lambda: all(map(is_gone, pids)), PATIENCE_S, "no process outlives its supervisor")
+    wait_until(lambda: all(map(is_gone, pids)), TIMEOUT_S, "no process outlives its supervisor")
 
 
 def entry(asked: ClusterNode, name: str) -> dict[str, Any]:

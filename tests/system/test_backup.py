@@ -15,7 +15,7 @@ import pytest
 from tests.system.backups import Writer, content
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
 from tests.system.command_lines import sadik
-from tests.system.processes import PATIENCE_S, kill_whole, live_processes, options
+from tests.system.processes import TIMEOUT_S, kill_whole, live_processes, options
 
 pytestmark = pytest.mark.deep
 
@@ -200,7 +200,7 @@ def test_an_exact_bucket_through_backups_and_other_numbers_of_processes(tmp_path
             is_settled = (layout["version"], layout["step"]) == (version, "settled")
             return is_settled and len(live_processes(node, "n1")) == count
 
-        wait_until(has_moved, PATIENCE_S, f"the data is in {count} processes")
+        wait_until(has_moved, TIMEOUT_S, f"the data is in {count} processes")
         assert node.pipeline(reads) == [*keys, b":2500"]
 
     with Cluster.form(tmp_path / "source", 1, options=options(1)) as cluster:

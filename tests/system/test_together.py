@@ -76,7 +76,7 @@ def test_a_start_with_more_processes_names_the_bucket(tmp_path):
         node.stop()
         node.options = processes.options(2)
         node.start()
-        wait_until(lambda: CURE in node.log.read_text(), processes.PATIENCE_S, "the log warns")
+        wait_until(lambda: CURE in node.log.read_text(), processes.TIMEOUT_S, "the log warns")
 
 
 def test_python_redis_lock_in_an_exact_bucket_that_is_together(tmp_path, tmp_path_factory):

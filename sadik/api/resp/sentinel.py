@@ -151,7 +151,7 @@ class Sentinel:
         self._is_informed = False
         self._is_stopped = False
         self._cut_off_ns: int | None = None
-        self._patience_ns = config.peers.peer_timeout_ms * 1_000_000
+        self._timeout_ns = config.peers.peer_timeout_ms * 1_000_000
         self._has_released = False
         # The hosts that have asked for a master since this node lost its quorum.
         self._stranded_hosts: set[str] = set()
@@ -238,7 +238,7 @@ class Sentinel:
         unhealthy = {
             node_of(process) for process, is_up in processes.items() if not is_up or process in degraded
         }
-        since_ns = self._clock.monotonic_ns() - self._patience_ns
+        since_ns = self._clock.monotonic_ns() - self._timeout_ns
         failed = {
             *self._batches.health.troubled,
             *(process for process, is_up in processes.items() if not is_up),
@@ -328,7 +328,7 @@ class Sentinel:
             self._cut_off_ns, self._has_released, self._stranded_hosts = None, False, set()
         elif self._cut_off_ns is None:
             self._cut_off_ns = now_ns
-        elif not self._has_released and now_ns - self._cut_off_ns >= self._patience_ns:
+        elif not self._has_released and now_ns - self._cut_off_ns >= self._timeout_ns:
             self._has_released = True
             if any(choice.node == node_of(self._me) for choice in self._announced.values()):
                 log.warning(

@@ -36,7 +36,7 @@ from sadik.storage.cold_reads import ColdRead
 
 log = logging.getLogger("sadik.coordinator")
 
-_PATIENCE_NS: Final = 500_000_000
+_TIMEOUT_NS: Final = 500_000_000
 """After this timeout plus a round trip, the comparison by parts takes over. Its error names silent nodes."""
 _SKEW_MS: Final = 1000
 """The assumed bound on the skew between the clocks of two nodes."""
@@ -272,7 +272,7 @@ class CollectionComparer:
         for request, (node, asked, sent_ns) in list(self._asked.items()):
             for comparison in asked:
                 self._end_if_decided(comparison)
-            late_ns = now_ns - sent_ns - _PATIENCE_NS
+            late_ns = now_ns - sent_ns - _TIMEOUT_NS
             if late_ns >= 0 and late_ns >= extra_ms_to(node) * 1_000_000:
                 overdue.append(request)
         self._lose(overdue)

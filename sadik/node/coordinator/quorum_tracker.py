@@ -289,7 +289,7 @@ class QuorumTracker:
             if share_kind == _FORWARD:
                 self._forwarded.value += len(index) // 4
                 if self.selector is not None:
-                    self.selector.on_forward(request, self.hedge.patience_ns(node))
+                    self.selector.on_forward(request, self.hedge.timeout_ns(node))
             elif share_kind == _HINT:
                 self._instruments.sloppy.value += len(index) // 4
             if relayed and position in relayed:
@@ -313,13 +313,13 @@ class QuorumTracker:
     def _defer_spare_reads(self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share]) -> None:
         """Hold back the reads for spare replicas for as long as the near replicas usually take to reply."""
         near = [nodes[number] for what, number, *_ in shares if what == quorum.READ]
-        patience_ns = max(map(self.near_hedge.patience_ns, near), default=0)
+        timeout_ns = max(map(self.near_hedge.timeout_ns, near), default=0)
         deferred = [(quorum.READ, *share[1:]) for share in shares if share[0] == quorum.SPARE]
         if self.selector is not None:
             has_fallback = max([owner for _, _, owner, _, _ in deferred]) >= 0
-            delays_ns = {node: self.near_hedge.patience_ns(node) for node in near}
-            patience_ns = self.selector.defer(pending, delays_ns, has_fallback)
-        pending.deferred = DeferredReads(pending.started_ns + patience_ns, nodes, deferred)
+            delays_ns = {node: self.near_hedge.timeout_ns(node) for node in near}
+            timeout_ns = self.selector.defer(pending, delays_ns, has_fallback)
+        pending.deferred = DeferredReads(pending.started_ns + timeout_ns, nodes, deferred)
 
     def send_deferred_reads(self, pending: PendingBatch) -> bool:
         """Send the deferred reads to the spare replicas, unless all operations are decided.

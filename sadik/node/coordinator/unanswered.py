@@ -107,9 +107,9 @@ class UnansweredRequests:
 
     def hedge_slow_reads(self, now_ns: int, scheduled: Collection[int]) -> None:
         """Hedge the forwarded reads that take longer than usual, except those that a policy has scheduled."""
-        patience_ns = self._quorums.hedge.patience_ns
+        timeout_ns = self._quorums.hedge.timeout_ns
         for number, request in [pair for pair in self._asked.items() if pair[1].what == quorum.FORWARD]:
-            if number not in scheduled and now_ns - request.sent_ns > patience_ns(request.node):
+            if number not in scheduled and now_ns - request.sent_ns > timeout_ns(request.node):
                 self.hedge_forwarded_reads(request)
 
     def hedge_forwarded_reads(self, request: ReplicaRequest) -> None:

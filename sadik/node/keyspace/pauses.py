@@ -35,7 +35,7 @@ from sadik.node.repair.hints import HintStore
 from sadik.node.room import UsageMeter
 from sadik.storage.service import SyncService
 
-PATIENCE_MS: Final = 30_000
+TIMEOUT_MS: Final = 30_000
 """The longest time that a request without a timeout of its own waits for a pause to end."""
 _HOLD_MS: Final = 250
 """A hold waits this long for the requests in flight. One of them may be waiting for the hold itself."""
@@ -306,10 +306,10 @@ def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
 async def outlast_switch(buckets: BucketRegistry, name: bytes) -> None:
     """Wait until a conversion has switched to the bucket's new key digests on all nodes.
 
-    Raises ``Unavailable`` after ``PATIENCE_MS``.
+    Raises ``Unavailable`` after ``TIMEOUT_MS``.
     """
     if buckets.get(name).stops_reads and not await until(
-        lambda: not buckets.get(name).stops_reads, PATIENCE_MS
+        lambda: not buckets.get(name).stops_reads, TIMEOUT_MS
     ):
         raise being_converted(name)
 

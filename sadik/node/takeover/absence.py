@@ -26,9 +26,9 @@ class DemotionBackoff:
         reason: Why the node was last demoted.
     """
 
-    def __init__(self, patience_ns: int, now_ns: int) -> None:
+    def __init__(self, timeout_ns: int, now_ns: int) -> None:
         self.reason = STARTS
-        self._first_ns = _FIRST_BACKOFF_TIMEOUTS * patience_ns
+        self._first_ns = _FIRST_BACKOFF_TIMEOUTS * timeout_ns
         self._backoff_ns = 0
         self._healthy_since_ns = self._returned_ns = now_ns
 

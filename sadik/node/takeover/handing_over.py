@@ -32,7 +32,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.hooks import Feature
 from sadik.node.takeover.service import Takeover
 
-_PATIENCE_MS: Final = 500
+_TIMEOUT_MS: Final = 500
 """The longest wait of each step on fast links."""
 _STEP_ROUND_TRIPS: Final = 2
 
@@ -56,7 +56,7 @@ class HandOver:
         self._request_ms = config.limits.request_timeout_ms
         self._finish_ms = min(config.drain_timeout_ms, self._request_ms)
         # Requests wait during all three steps, and must have time left for the next coordinator.
-        self._fast_step_ms = min(self._request_ms // 6, _PATIENCE_MS)
+        self._fast_step_ms = min(self._request_ms // 6, _TIMEOUT_MS)
         self._drain_ms = config.drain_timeout_ms
         peers.serve(Kind.STOPPING, self._on_stopping)
 

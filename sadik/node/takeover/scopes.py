@@ -89,12 +89,12 @@ class Scope:
         terms: RoutingTerms,
         choice: RoutingInputs,
         updates: EarlierUpdates,
-        patience_ns: int,
+        timeout_ns: int,
         now_ns: int,
     ) -> None:
         self.merged_epochs = terms.epochs
         self.agreement = Agreement(me, terms, choice)
-        self.absence = DemotionBackoff(patience_ns, now_ns)
+        self.absence = DemotionBackoff(timeout_ns, now_ns)
         self.is_leaving = False
         self.changed_ns = self._started_ns = now_ns
         self._me, self._updates = me, updates

@@ -108,7 +108,7 @@ class Takeover:
         self._batches, self._buckets, self._hints = batches, buckets, hints
         self._members, self._peers, self._links, self._store = members, peers, links, store
         self._me, self._health, self._now_ns = batches.node, batches.health, batches.now_ns
-        self._patience_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
+        self._takeover_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
         self._backdating, self._load, self._fitness = backdating, load, Fitness(batches, load)
         self._loop, self._resume_guard = asyncio.get_running_loop(), resume_guard
         self._view = view = batches.view
@@ -146,7 +146,7 @@ class Takeover:
         epochs = demoting(epochs, [self._me] * (view.me >= 0 and is_shared))
         terms = RoutingTerms(epochs, view.layout.mark, self._modes.digest)
         choice = RoutingInputs(view, modes=self._modes.by_name)
-        return kind(self._me, terms, choice, self._earlier, self._patience_ns, self._now_ns())
+        return kind(self._me, terms, choice, self._earlier, self._takeover_ns, self._now_ns())
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -281,7 +281,7 @@ class Takeover:
 
     def _note_stall(self, now_ns: int) -> None:
         """Detect from a late tick that this process was paused, and restart its backoff."""
-        if now_ns - self._ticked_ns > TICK_NS + self._patience_ns:
+        if now_ns - self._ticked_ns > TICK_NS + self._takeover_ns:
             self._woke_ns = now_ns
             for scope in self._scopes:
                 scope.absence.note_unhealthy(now_ns)
@@ -413,7 +413,7 @@ class Takeover:
             modes=self._modes.by_name,
             modes_digest=self._modes.digest,
             linking_ns=linking_ns,
-            grace_ns=self._patience_ns + 3 * slowest_ns,
+            grace_ns=self._takeover_ns + 3 * slowest_ns,
             is_linking=bool(up) and now_ns - self._first_link_ns < linking_ns,
             trusts_link_failures=now_ns - self._woke_ns > self._timeout_ns,
             own_reason=self._fitness.reason,

@@ -108,7 +108,7 @@ class SimClient:
         journal: OperationJournal,
         addresses: Sequence[tuple[str, Address]],
         *,
-        patience_s: float,
+        timeout_s: float,
         copies: int = 1,
     ) -> None:
         self.number = number
@@ -119,7 +119,7 @@ class SimClient:
         self._loop = loop
         self._journal = journal
         self._addresses = addresses
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._connections = Connections(BUCKET)
         self._last_with_context: dict[bytes, Operation] = {}
 
@@ -378,4 +378,4 @@ class SimClient:
             return connection
         for words in commands:
             pending = connection.ask(encode(words))
-        return await wait_for_reply(connection, pending, self._patience_s)
+        return await wait_for_reply(connection, pending, self._timeout_s)

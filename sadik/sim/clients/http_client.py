@@ -34,11 +34,11 @@ class HttpClient(SimClient):
         if commands[0][0] not in _METHODS:
             return await super()._send(node, *commands)
         address = Address(self._addresses[node][1].host, HTTP_PORT)
-        return await over_http(address, BUCKET, commands[0], self._patience_s)
+        return await over_http(address, BUCKET, commands[0], self._timeout_s)
 
 
 async def over_http(
-    address: Address, bucket: bytes, words: Sequence[bytes], patience_s: float, token: bytes | None = None
+    address: Address, bucket: bytes, words: Sequence[bytes], timeout_s: float, token: bytes | None = None
 ) -> object:
     """Send SADIK.GET, SADIK.PUT or SADIK.DEL as an HTTP request. Returns the command's reply, or ``Lost``."""
     method = _METHODS[words[0]]
@@ -58,7 +58,7 @@ async def over_http(
         *([f"Authorization: Bearer {token.decode()}"] if token else []),
     ]
     request = "\r\n".join([*head, "", ""]).encode() + body
-    response = await send_request(address, request, patience_s)
+    response = await send_request(address, request, timeout_s)
     if isinstance(response, Lost):
         return response
     try:
@@ -67,12 +67,12 @@ async def over_http(
         return Lost(f"closed in the middle of an answer: {type(error).__name__}", sent=True)
 
 
-async def send_request(address: Address, request: bytes, patience_s: float) -> bytes | Lost:
+async def send_request(address: Address, request: bytes, timeout_s: float) -> bytes | Lost:
     """Send the bytes of a request on a new connection, and return all that comes until the node closes it."""
     sent = False
     writer: asyncio.StreamWriter | None = None
     try:
-        async with asyncio.timeout(patience_s):
+        async with asyncio.timeout(timeout_s):
             reader, writer = await asyncio.open_connection(address.host, address.port)
             sent = True
             writer.write(request)

@@ -45,14 +45,14 @@ class StrongClient:
         journal: OperationJournal,
         addresses: Sequence[tuple[str, Address]],
         seen: dict[str, str],
-        patience_s: float,
+        timeout_s: float,
     ) -> None:
         self.number = number
         self.process = Process(f"c{number}", client_host(number))
         self._journal = journal
         self._addresses = addresses
         self._last_read_values = seen
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._connections = Connections(EXACT)
 
     async def run(self, steps: Sequence[StrongStep], within_s: float) -> None:
@@ -84,7 +84,7 @@ class StrongClient:
                 *map(str.encode, value),
             ]
             address = Address(self._addresses[node][1].host, HTTP_PORT)
-            reply = await over_http(address, EXACT, words, self._patience_s)
+            reply = await over_http(address, EXACT, words, self._timeout_s)
             shown = [sibling[0] for sibling in reply[1]] or [None] if isinstance(reply, list) else None
             self._finish_request(requests[0], reply, shown)
         else:
@@ -162,7 +162,7 @@ class StrongClient:
         if isinstance(connection, Lost):
             return [connection] * len(commands)
         futures = [connection.ask(encode([word.encode() for word in words])) for words in commands]
-        await asyncio.wait(futures[-1:], timeout=self._patience_s)
+        await asyncio.wait(futures[-1:], timeout=self._timeout_s)
         replies = [future.result() if future.done() else TIMED_OUT for future in futures]
         if not futures[-1].done():
             self._connections.abort(address)

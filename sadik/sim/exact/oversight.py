@@ -57,9 +57,9 @@ class StrongBucketChecks:
 
     def _client(self, number: int) -> StrongClient:
         addresses = [(node.name, node.address) for node in self._cluster.nodes.values()]
-        patience_s = 1.5 * self._plan.shape.request_timeout_ms / 1000
+        timeout_s = 1.5 * self._plan.shape.request_timeout_ms / 1000
         return StrongClient(
-            _FIRST_CLIENT + number, self._journal, addresses, self._last_read_values, patience_s
+            _FIRST_CLIENT + number, self._journal, addresses, self._last_read_values, timeout_s
         )
 
     def _spawn(self, client: StrongClient, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -19,7 +19,7 @@ from sadik.sim.clients.replies import TIMED_OUT, outcome_of, wait_for_reply
 from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.trial import Trial
 
-PATIENCE_BEATS: Final = 4
+TIMEOUT_BEATS: Final = 4
 """The default reply timeout of a client, in beats. It is longer than a node's request timeout."""
 _IMPATIENT_BEATS: Final = 0.5
 _IMPATIENT_ROUND_TRIPS: Final = 6
@@ -179,7 +179,7 @@ class Client:
         if self.timeout_s:
             return self.timeout_s
         if not self._is_impatient:
-            return self._trial.patience_s(PATIENCE_BEATS)
+            return self._trial.timeout_s(TIMEOUT_BEATS)
         plan = self._trial.plan
         return max(_IMPATIENT_BEATS * plan.beat_s, _IMPATIENT_ROUND_TRIPS * plan.link_ms / 1000)
 
@@ -257,7 +257,7 @@ async def over_http(
         *([header] if header else []),
     ]
     request = "\r\n".join([*head, "", ""]).encode() + content
-    received = await send_request(trial.ports[node].http, request, trial.patience_s(beats))
+    received = await send_request(trial.ports[node].http, request, trial.timeout_s(beats))
     if isinstance(received, Lost):
         return Response(0, received.reason.encode())
     try:

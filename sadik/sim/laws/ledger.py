@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final
 
 from sadik.sim.laws.calls import Call
-from sadik.sim.laws.clients import PATIENCE_BEATS
+from sadik.sim.laws.clients import TIMEOUT_BEATS
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Finding, Law
 
@@ -174,7 +174,7 @@ class Ledger:
         """The latest time at which a node may execute a call. A recovered cluster delays no request."""
         if not call.may_run_late:
             return call.end_ms
-        limit_ms = 1000 * self._trial.patience_s(PATIENCE_BEATS)
+        limit_ms = 1000 * self._trial.timeout_s(TIMEOUT_BEATS)
         until_ms = call.end_ms + limit_ms
         for first_ms, last_ms in self._trial.troubled.spans:
             if first_ms <= until_ms:

@@ -19,7 +19,7 @@ from sadik.sim.laws.machines import Backup
 from sadik.sim.laws.trial import Trial
 
 _POLL_BEATS: Final = 0.4
-_PATIENCE_BEATS: Final = 100
+_TIMEOUT_BEATS: Final = 100
 _CONVERSION_BEATS: Final = 20
 _ATTEMPTS: Final = 5
 
@@ -42,7 +42,7 @@ class Operator:
             self._trial.note(f"{method} {path} {shown} at {node}: {response.status} {response.body[:200]!r}")
         return response
 
-    async def wait_for(self, obstacle: Callable[[], Awaitable[str]], beats: float = _PATIENCE_BEATS) -> str:
+    async def wait_for(self, obstacle: Callable[[], Awaitable[str]], beats: float = _TIMEOUT_BEATS) -> str:
         """Poll until ``obstacle`` returns an empty text, or the timeout passes. Returns its last text."""
         loop = asyncio.get_running_loop()
         until_s, pause = loop.time() + beats * self._trial.plan.beat_s, _POLL_BEATS / 4
@@ -147,7 +147,7 @@ class Operator:
                     )
             return "" if len(layouts) == 1 else "the layouts differ"
 
-        return None if await self.wait_for(is_moving, _PATIENCE_BEATS / 3) else list(layouts.pop())
+        return None if await self.wait_for(is_moving, _TIMEOUT_BEATS / 3) else list(layouts.pop())
 
     async def change_layout(self, change: Mapping[str, Any]) -> bool:
         """Plan and commit one change. Returns whether the commit was acknowledged."""

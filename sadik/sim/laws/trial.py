@@ -127,7 +127,7 @@ class Trial:
         }
         self.verdict = Verdict(plan.seed)
 
-    def patience_s(self, beats: float) -> float:
+    def timeout_s(self, beats: float) -> float:
         """A client's reply timeout. Slow links extend it just as they extend the timeouts of nodes."""
         return beats * self.plan.beat_s + extra_ms_for(self.slowest_ms, REQUEST_ROUND_TRIPS) / 1000
 

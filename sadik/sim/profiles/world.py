@@ -243,7 +243,7 @@ class World:
         addresses = [(node.name, node.address) for node in self.cluster.nodes.values()]
         arguments = (number, self.loop, self._journal, addresses)
         named: Any = {
-            "patience_s": 2.5 * self.plan.shape.request_timeout_ms / 1000,
+            "timeout_s": 2.5 * self.plan.shape.request_timeout_ms / 1000,
             "copies": self.plan.shape.replicas,
         }
         if number < self.plan.sessions:

@@ -69,7 +69,7 @@ T = TypeVar("T")
 LATENCY_S: Final = 0.001
 LINGER_S: Final = 0.05
 """The wait after a reply, so that the request's remaining messages appear in its output."""
-PATIENCE_S: Final = 5.0
+TIMEOUT_S: Final = 5.0
 SETTLE_S: Final = 60.0
 _POLL_S: Final = 0.01
 _HOUR_MS: Final = 3_600_000
@@ -165,8 +165,8 @@ class _ScenarioClient:
     async def ask(self, connection: Connection, words: list[bytes]) -> object:
         """Send a command. Returns its reply, or ``Lost``."""
         answer = connection.ask(encode(words))
-        done, _ = await asyncio.wait([answer], timeout=PATIENCE_S)
-        return answer.result() if done else Lost(f"no answer within {PATIENCE_S:g} s", sent=True)
+        done, _ = await asyncio.wait([answer], timeout=TIMEOUT_S)
+        return answer.result() if done else Lost(f"no answer within {TIMEOUT_S:g} s", sent=True)
 
 
 class Stage:

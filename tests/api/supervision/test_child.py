@@ -19,7 +19,7 @@ from tests.system.backups import content
 from tests.system.cluster_harness import Cluster, HttpProblem, free_ports, wait_until
 from tests.system.cluster_load import Load, missing, value_of
 from tests.system.command_lines import sadik
-from tests.system.processes import PATIENCE_S, children, entry, is_gone, kill_whole, live_processes, options
+from tests.system.processes import TIMEOUT_S, children, entry, is_gone, kill_whole, live_processes, options
 
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(400)]
 
@@ -52,7 +52,7 @@ def test_clients_of_the_nodes_ports_reach_all_processes(tmp_path: Path) -> None:
         assert all(node.metric("sadik_resp_connections_total", process=number) > 0 for number in "12")
         assert node.metric("sadik_processes_live", process="2") == 2
         assert entry(node, "n1")["resp"] == f"{node.host}:{node.resp_port}"
-        with urllib.request.urlopen(f"http://127.0.0.1:{probe}/ready", timeout=PATIENCE_S) as answer:
+        with urllib.request.urlopen(f"http://127.0.0.1:{probe}/ready", timeout=TIMEOUT_S) as answer:
             assert answer.status == 200
 
         # The Python client goes to the process of each key.
@@ -70,12 +70,12 @@ def test_clients_of_the_nodes_ports_reach_all_processes(tmp_path: Path) -> None:
         os.kill(slow, signal.SIGSTOP)
         assert node.process is not None
         node.process.terminate()
-        wait_until(lambda: "[2] stopping" in node.log_tail(), PATIENCE_S, "the second process stops")
+        wait_until(lambda: "[2] stopping" in node.log_tail(), TIMEOUT_S, "the second process stops")
         for _ in range(20):
             time.sleep(0.05)
             assert not is_gone(fast)
         os.kill(slow, signal.SIGCONT)
-        assert node.process.wait(PATIENCE_S) == 0
+        assert node.process.wait(TIMEOUT_S) == 0
         manager.setblocking(False)
         assert [manager.recv(99), manager.recv(99)] == [b"READY=1", b"STOPPING=1"]
         with pytest.raises(BlockingIOError):
@@ -92,7 +92,7 @@ def test_an_operator_deals_with_whole_nodes(tmp_path: Path) -> None:
         cluster.start()
         for name in ("n1", "n2"):
             wait_until(
-                lambda it=name: len(live_processes(first, it)) == 2, PATIENCE_S, "both processes are there"
+                lambda it=name: len(live_processes(first, it)) == 2, TIMEOUT_S, "both processes are there"
             )
         cluster.join(cluster.nodes)
         assert set(first.pipeline([(b"SET", key, value_of(key)) for key in KEYS])) == {b"+OK"}
@@ -110,21 +110,21 @@ def test_an_operator_deals_with_whole_nodes(tmp_path: Path) -> None:
         with pytest.raises(HttpProblem, match="this node has several processes"):
             second.document("POST", "/v1/checkpoints", {"of": "log"})
 
-        wait_until(lambda: first.document("GET", "/v1/can-stop?node=n2"), PATIENCE_S, "n2 may stop")
+        wait_until(lambda: first.document("GET", "/v1/can-stop?node=n2"), TIMEOUT_S, "n2 may stop")
         with Load([first, third], b"load", rate=300) as load:
             kill_whole(second)
             load.wait_for(100)
         assert len(content(second.directory)) > 0.75 * len(KEYS), "each process has half of the keys"
         second.wipe()
         second.start()
-        wait_until(lambda: len(live_processes(first, "n2")) == 2, PATIENCE_S, "n2 is back")
+        wait_until(lambda: len(live_processes(first, "n2")) == 2, TIMEOUT_S, "n2 is back")
         count = len(KEYS) + len(load.acknowledged())
-        wait_until(lambda: second.document("GET", "/v1/status")["keys"] >= count, PATIENCE_S, "n2 is filled")
+        wait_until(lambda: second.document("GET", "/v1/status")["keys"] >= count, TIMEOUT_S, "n2 is filled")
 
         plan = sadik(first, "leave", "n2")
-        cluster.commit(plan["version"], within_s=PATIENCE_S)
-        wait_until(lambda: second.document("POST", "/v1/leave", {}), PATIENCE_S, "n2 leaves")
-        wait_until(lambda: entry(third, "n2")["state"] == "left", PATIENCE_S, "all its processes have left")
+        cluster.commit(plan["version"], within_s=TIMEOUT_S)
+        wait_until(lambda: second.document("POST", "/v1/leave", {}), TIMEOUT_S, "n2 leaves")
+        wait_until(lambda: entry(third, "n2")["state"] == "left", TIMEOUT_S, "all its processes have left")
         assert missing(third, [*KEYS, *load.acknowledged()]) == []
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
 from tests.system.cluster_load import Load, missing, value_of
-from tests.system.processes import PATIENCE_S, children, is_gone, kill_whole, live_processes, options
+from tests.system.processes import TIMEOUT_S, children, is_gone, kill_whole, live_processes, options
 
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(400)]
 
@@ -28,7 +28,7 @@ def fill(node: ClusterNode) -> None:
 def refusal(node: ClusterNode, *more: str) -> tuple[int, str]:
     """Exit code and log of a start that fails."""
     command = [sys.executable, "-m", "sadik.cli.node", *node.arguments(), *more]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     return done.returncode, done.stderr
 
 
@@ -42,16 +42,16 @@ def test_a_process_that_dies_is_started_again_and_none_outlives_the_supervisor(t
                 before = children(node)
                 os.kill(before[place], number)
                 wait_until(
-                    lambda old=before: len({*children(node)} - {*old}) == 1, PATIENCE_S, "a new process"
+                    lambda old=before: len({*children(node)} - {*old}) == 1, TIMEOUT_S, "a new process"
                 )
                 assert len({*children(node)} & {*before}) == 2
-                wait_until(lambda: not missing(node, KEYS), PATIENCE_S, "all keys are served")
+                wait_until(lambda: not missing(node, KEYS), TIMEOUT_S, "all keys are served")
                 load.wait_for(100)
         kill_whole(node)
         # The directory knows the number of processes.
         node.options = options(None)
         node.start()
-        wait_until(lambda: not missing(node, [*KEYS, *load.acknowledged()]), PATIENCE_S, "nothing is lost")
+        wait_until(lambda: not missing(node, [*KEYS, *load.acknowledged()]), TIMEOUT_S, "nothing is lost")
         pids = children(node)
         os.kill(node.pid, signal.SIGHUP)
         assert (len(pids), node.stop()) == (3, 0)
@@ -72,22 +72,22 @@ def test_the_directory_of_one_process_gets_processes_and_loses_them_again(tmp_pa
             # The limit keeps the move going until the node is killed.
             node.options = [*options(count), "--move-rate-max", "1KiB"]
             node.start()
-            wait_until(lambda: node.layout()["version"] == version, PATIENCE_S, "the move has begun")
+            wait_until(lambda: node.layout()["version"] == version, TIMEOUT_S, "the move has begun")
             with Load([node], b"load%d" % count, rate=300) as load:
                 load.wait_for(50)
                 assert node.layout()["step"] == "copying"
                 kill_whole(node)
                 node.options = options(None)
                 node.start()
-                cluster.wait_settled(version, PATIENCE_S)
+                cluster.wait_settled(version, TIMEOUT_S)
                 load.wait_for(50)
             written.extend(load.acknowledged())
-            wait_until(lambda: not missing(node, written), PATIENCE_S, "nothing is lost")
+            wait_until(lambda: not missing(node, written), TIMEOUT_S, "nothing is lost")
 
         change(3, 2)
         assert node.stop() == 0
         change(1, 3)
-        wait_until(lambda: live_processes(node, "n1") == ["n1"], PATIENCE_S, "the spare processes are gone")
+        wait_until(lambda: live_processes(node, "n1") == ["n1"], TIMEOUT_S, "the spare processes are gone")
         assert node.stop() == 0
         assert sorted(os.listdir(node.directory)) == ["BIRTH", "LOCK", "LOCK-processes", "hints", "log"]
         node.start()
@@ -113,7 +113,7 @@ def test_starts_that_are_refused(tmp_path: Path) -> None:
         assert (code, "process-2 is missing or empty" in log) == (4, True)
         node.options.append("--accept-loss")
         node.start()
-        wait_until(node.ready, PATIENCE_S, "the node serves")
+        wait_until(node.ready, TIMEOUT_S, "the node serves")
         fill(node)
 
 
@@ -128,6 +128,6 @@ def test_a_process_that_hangs_is_killed_and_started_again(tmp_path: Path) -> Non
         fill(node.start())
         stopped = children(node)[1]
         os.kill(stopped, signal.SIGSTOP)
-        wait_until(lambda: is_gone(stopped), PATIENCE_S, "the process is killed")
-        wait_until(lambda: not missing(node, KEYS), PATIENCE_S, "all keys are served")
+        wait_until(lambda: is_gone(stopped), TIMEOUT_S, "the process is killed")
+        wait_until(lambda: not missing(node, KEYS), TIMEOUT_S, "all keys are served")
         assert "process 2 hangs, and is killed" in node.log.read_text()

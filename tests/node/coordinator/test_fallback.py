@@ -58,9 +58,9 @@ def test_a_quick_answer_in_the_place_of_others_does_not_spoil_the_patience_with_
             aside, _, far = await one_copy(one)
             assert (await one.get("n1", far)).ok
             hedge = one.node("n1").batches.quorums.hedge
-            before = hedge.patience_ns("n3")
+            before = hedge.timeout_ns("n3")
             await one.answer(one.submit("n1", [(GET, aside, b""), (GET, far, b"")], stops=[1, 2]))
-            assert hedge.patience_ns("n3") <= 2 * before
+            assert hedge.timeout_ns("n3") <= 2 * before
 
     run(story())
 

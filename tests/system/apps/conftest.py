@@ -53,7 +53,7 @@ def large_cluster(directory: Path) -> Iterator[Cluster]:
                 )
                 and all(one.layout()["step"] == "settled" for one in cluster.nodes)
             ),
-            processes.PATIENCE_S,
+            processes.TIMEOUT_S,
             "all processes are up",
         )
         cluster[0].document("PATCH", "/v1/buckets/0", {"together": True})

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 BACKLOG_PATIENCE_S = 180
 PROGRAMS = Path(__file__).with_name("queue_programs")
 
@@ -43,7 +43,7 @@ class Program:
         print(number, file=self._process.stdin, flush=True)
 
     def receive(self):
-        return json.loads(self._lines.get(timeout=PATIENCE_S))
+        return json.loads(self._lines.get(timeout=TIMEOUT_S))
 
     def last_line(self):
         """End the input, and return the program's summary."""

@@ -16,7 +16,7 @@ import pytest
 import redis
 
 from tests.system.apps.conftest import HOST, needs_package
-from tests.system.apps.programs import PATIENCE_S, PROGRAMS, fetch_package, output_of
+from tests.system.apps.programs import PROGRAMS, TIMEOUT_S, fetch_package, output_of
 from tests.system.conftest import needs
 
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(600), pytest.mark.filterwarnings("ignore")]
@@ -26,7 +26,7 @@ JOBS = 1000
 
 @pytest.fixture
 def client(port):
-    with redis.Redis(HOST, port, decode_responses=True, socket_timeout=PATIENCE_S) as client:
+    with redis.Redis(HOST, port, decode_responses=True, socket_timeout=TIMEOUT_S) as client:
         yield client
 
 
@@ -78,8 +78,8 @@ def test_dramatiq_works_off_its_messages(url, client, delay_ms):
     worker = dramatiq.Worker(broker, worker_timeout=100)
     worker.start()
     try:
-        numbers = [done.get(timeout=PATIENCE_S) for _ in range(JOBS)]
-        broker.join(actor.queue_name, timeout=1000 * PATIENCE_S)
+        numbers = [done.get(timeout=TIMEOUT_S) for _ in range(JOBS)]
+        broker.join(actor.queue_name, timeout=1000 * TIMEOUT_S)
     finally:
         worker.stop()
     assert sorted(numbers) == list(range(JOBS))

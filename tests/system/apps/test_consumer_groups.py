@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from tests.system.apps.conftest import HOST, needs_package
-from tests.system.apps.programs import PATIENCE_S
+from tests.system.apps.programs import TIMEOUT_S
 from tests.system.cluster_harness import Cluster
 
 pytestmark = [pytest.mark.deep, pytest.mark.filterwarnings("ignore")]
@@ -25,7 +25,7 @@ def nodes(tmp_path):
 
 
 async def until(condition) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while not condition():  # noqa: ASYNC110  The condition asks a node.
             await asyncio.sleep(0.02)
 
@@ -42,7 +42,7 @@ async def check_jobs(nodes, send, done: list[int]) -> None:
             if number == JOBS + JOBS // 2:
                 coordinator.kill()
             await send_until_taken(send, number)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while len(set(done)) < 2 * JOBS:
                 # taskiq claims idle entries only after it has got a new one.
                 await send_until_taken(send, 0)
@@ -50,7 +50,7 @@ async def check_jobs(nodes, send, done: list[int]) -> None:
 
 
 async def send_until_taken(send, number: int) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
                 return await send(number)
@@ -106,7 +106,7 @@ def test_taskiq(nodes):
         finally:
             for worker in workers:
                 worker.cancel()
-            await asyncio.wait(workers, timeout=PATIENCE_S)
+            await asyncio.wait(workers, timeout=TIMEOUT_S)
             for broker in brokers:
                 await broker.shutdown()
 

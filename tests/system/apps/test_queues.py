@@ -16,7 +16,7 @@ import redis
 
 from sadik.kernels import digest
 from tests.system.apps.conftest import HOST, large_cluster, needs_package, one_node, real_redis
-from tests.system.apps.programs import PATIENCE_S, PROGRAMS, fetch_package, running
+from tests.system.apps.programs import PROGRAMS, TIMEOUT_S, fetch_package, running
 from tests.system.cluster_harness import Cluster, wait_until
 from tests.system.conftest import needs
 from tests.system.processes import kill_whole
@@ -96,7 +96,7 @@ def work(number):
 
 
 def done():
-    return DONE.get(timeout=PATIENCE_S)
+    return DONE.get(timeout=TIMEOUT_S)
 
 
 @pytest.fixture(autouse=True)
@@ -117,11 +117,11 @@ def test_celery(serve):
     def receive():
         # The node must not die while the worker stores a result, because Celery would drop it.
         number = done()
-        return results[number].get(timeout=PATIENCE_S) // 2
+        return results[number].get(timeout=TIMEOUT_S) // 2
 
     with start_worker(app, pool="threads", concurrency=2, perform_ping_check=False, loglevel="ERROR"):
         server.both_halves(lambda number: results.append(task.delay(number)), receive)
-        assert results[-1].get(timeout=PATIENCE_S) == 2 * (2 * HALF - 1)
+        assert results[-1].get(timeout=TIMEOUT_S) == 2 * (2 * HALF - 1)
 
 
 @pytest.mark.torture
@@ -234,7 +234,7 @@ def test_channels(serve, configured_django):
                     "room" if number % 2 else "guests", {"type": "chat", "number": number}
                 )
             ),
-            lambda: wait(asyncio.wait_for(layer.receive("room"), PATIENCE_S))["number"],
+            lambda: wait(asyncio.wait_for(layer.receive("room"), TIMEOUT_S))["number"],
         )
         wait(layer.flush())
     finally:

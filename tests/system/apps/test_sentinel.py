@@ -123,7 +123,7 @@ def test_node_of_several_processes_hands_its_shared_port_over(tmp_path: Path) ->
     with Cluster.form(tmp_path, 3, options=processes.options(2)) as cluster:
         wait_until(
             lambda: all(len(processes.live_processes(cluster[0], one.name)) == 2 for one in cluster.nodes),
-            processes.PATIENCE_S,
+            processes.TIMEOUT_S,
             "all processes are up",
         )
         old = agreed_master(cluster)

@@ -38,7 +38,7 @@ USERS: Final = Section("security.md", "Users")
 TLS: Final = ("--tls-cert", "db1.pem", "--tls-key", "db1.key", "--tls-ca", "ca.pem")
 SECRET: Final = ("--secret-file", "secret")
 PASSWORD: Final = "password of the shop"
-PATIENCE_S: Final = 30
+TIMEOUT_S: Final = 30
 DOCTOR_PATIENCE_S: Final = 90
 """A busy machine can cause findings about slow nodes, which last a minute."""
 _NODES: Final = 7
@@ -107,7 +107,7 @@ class Application:
             node.resp_port,
             single_connection_client=True,
             decode_responses=True,
-            socket_timeout=PATIENCE_S,
+            socket_timeout=TIMEOUT_S,
             retry=redis.retry.Retry(redis.backoff.NoBackoff(), 0),
             **self.login,
         )
@@ -203,13 +203,13 @@ class Deployment(Cluster):
         """Start nodes, and wait until all running nodes know each other."""
         for node in [self.named(name).start(wait=False) for name in names]:
             node.wait_ready_line()
-        wait_until(self._have_met, PATIENCE_S, "the nodes have met", every_s=0.2)
+        wait_until(self._have_met, TIMEOUT_S, "the nodes have met", every_s=0.2)
 
     def _have_met(self) -> bool:
         alive = {node.name: "alive" for node in self.running()}
         return all(alive.items() <= node.members().items() for node in self.running())
 
-    def wait_ready(self, timeout_s: float = PATIENCE_S) -> None:
+    def wait_ready(self, timeout_s: float = TIMEOUT_S) -> None:
         """Like the base class with fewer requests, because each costs a TLS handshake."""
         wait_until(
             lambda: self._have_met() and all(node.ready() for node in self.running()),
@@ -227,7 +227,7 @@ class Deployment(Cluster):
     def wait_down(self, *names: str) -> None:
         wait_until(
             lambda: all(node.members()[name] != "alive" for node in self.running() for name in names),
-            PATIENCE_S,
+            TIMEOUT_S,
             f"{names} are down",
         )
 
@@ -260,7 +260,7 @@ class Deployment(Cluster):
                 return True
 
             if _WAITS.match(command):
-                wait_until(shows_it, PATIENCE_S, command, every_s=0.2)
+                wait_until(shows_it, TIMEOUT_S, command, every_s=0.2)
             else:
                 shows_it()
 
@@ -313,7 +313,7 @@ class Deployment(Cluster):
         node = self.named(arguments[arguments.index("--node-id") + 1])
         assert isinstance(node, SecuredNode)
         if node.process is not None:
-            node.process.wait(PATIENCE_S)
+            node.process.wait(TIMEOUT_S)
         node.typed = arguments
         node.start()
         return ""
@@ -335,7 +335,7 @@ class Deployment(Cluster):
             assert finding in output, output
             return output
 
-        return wait_until(reported, PATIENCE_S, finding, every_s=1)
+        return wait_until(reported, TIMEOUT_S, finding, every_s=1)
 
     def check(self, lasting: str = "") -> None:
         """Assert that the application has its data and can write, and that the doctor finds nothing.
@@ -352,7 +352,7 @@ class Deployment(Cluster):
                 self.application.read(node)
             else:
                 # Buckets with local quorums reach other sites after the acknowledgement.
-                wait_until(lambda node=node: self.application.read(node), PATIENCE_S, "replication")
+                wait_until(lambda node=node: self.application.read(node), TIMEOUT_S, "replication")
 
         def is_clean() -> bool:
             output = self.run("sadik doctor", 1 if lasting else 0)

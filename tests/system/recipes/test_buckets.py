@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.system.cluster_harness import wait_until
-from tests.system.recipes.deployment import MARKS, PATIENCE_S, deployed
+from tests.system.recipes.deployment import MARKS, TIMEOUT_S, deployed
 from tests.system.recipes.manual import Section
 
 pytestmark = [*MARKS, pytest.mark.torture]
@@ -38,7 +38,7 @@ def test_a_bucket_is_changed_converted_and_removed(setting):
         cluster.run(f"{convert} together=false >conversion.log 2>&1 &")
         wait_until(
             lambda: "conversion" in cluster.run(CONVERT["sadik moves"]),
-            PATIENCE_S,
+            TIMEOUT_S,
             "a conversion",
             every_s=0.5,
         )

@@ -14,7 +14,7 @@ import redis
 
 from tests.examples import ROOT
 from tests.system.cluster_harness import wait_until
-from tests.system.recipes.deployment import MARKS, PATIENCE_S, Deployment, deployed
+from tests.system.recipes.deployment import MARKS, TIMEOUT_S, Deployment, deployed
 from tests.system.recipes.manual import Section
 from tests.system.torture import stepped_node
 
@@ -227,7 +227,7 @@ def test_a_full_disk_is_relieved_by_another_node_and_a_lower_weight(small_disk, 
         cluster.run("sadik join n4")
         cluster.run(f"{ERRORS['sadik weight']} n3 20")
         cluster.commit_plan()
-        wait_until(cluster[2].ready, 4 * PATIENCE_S, "n3 has room")
+        wait_until(cluster[2].ready, 4 * TIMEOUT_S, "n3 has room")
         cluster.run(f"{REFUSALS['sadik hints --wait']} --all")
         assert lengths(cluster, cluster[2], keys) == [100_000] * len(keys)
         cluster.check()
@@ -244,7 +244,7 @@ def test_a_node_whose_clock_was_ahead_needs_only_a_restart(setting):
         with cluster.application.connect(node, "ballast") as client, suppress(redis.ResponseError):
             client.set("key", "written an hour ahead")
         cluster.diagnosis("Clock skew: n3")
-        wait_until(lambda: not node.ready(), PATIENCE_S, "n3 is degraded")
+        wait_until(lambda: not node.ready(), TIMEOUT_S, "n3 is degraded")
         cluster.application.write(cluster[0])
 
         stepped_node.set_offset(clock, 0)
@@ -267,7 +267,7 @@ def test_a_node_takes_writes_again_when_restarted_after_a_failed_fsync(setting, 
         assert "restart the node" in cluster.diagnosis("n3 is rejecting writes after a disk failure")
         fault.unlink()
         cluster.application.write(cluster[0])
-        wait_until(lambda: not node.ready(), PATIENCE_S, "n3 is degraded")
+        wait_until(lambda: not node.ready(), TIMEOUT_S, "n3 is degraded")
         assert ERRORS["writes are refused until the engine is opened again"] in node.log.read_text()
 
         node.stop()

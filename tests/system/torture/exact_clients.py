@@ -30,7 +30,7 @@ PAIRS: Final = 2
 _LOOKS_FIRST: Final = 0.9
 """The share of requests that avoid nodes which are down or still starting."""
 _PAUSE_S: Final = 0.01
-_PATIENCE_S: Final = 3.0
+_TIMEOUT_S: Final = 3.0
 _SWAP: Final = """
 local old = redis.call('GET', KEYS[1])
 if old == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2]) end
@@ -119,7 +119,7 @@ class Client:
             node.name: redis.Redis(
                 node.host,
                 node.resp_port,
-                socket_timeout=_PATIENCE_S,
+                socket_timeout=_TIMEOUT_S,
                 socket_connect_timeout=1,
                 retry=Retry(NoBackoff(), 0),
                 protocol=2,

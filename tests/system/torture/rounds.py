@@ -87,7 +87,7 @@ class Client(SimClient):
             asyncio.get_running_loop(),
             journal,
             [(node.name, Address(node.host, node.resp_port)) for node in nodes],
-            patience_s=2.5 * REQUEST_TIMEOUT_MS / 1000,
+            timeout_s=2.5 * REQUEST_TIMEOUT_MS / 1000,
         )
         self._nodes = nodes
         self._rng = rng

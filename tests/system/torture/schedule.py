@@ -20,7 +20,7 @@ CLOCKS: Final = {"clock": 1}
 _INTERVAL_S: Final = (2.0, 5.0)
 _PATIENT: Final = 0.6
 """The share of kills that wait until all nodes serve, so that there are acknowledged writes to lose."""
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 _STEPS_MS: Final = (300, 5000, 120_000, 3_600_000)
 
 
@@ -36,7 +36,7 @@ class DenseNemesis(Nemesis):
             while True:
                 await asyncio.sleep(rng.uniform(*_INTERVAL_S))
                 if lane is KILLS and rng.random() < _PATIENT:
-                    await self._machines.wait_serving(_PATIENCE_S)
+                    await self._machines.wait_serving(_TIMEOUT_S)
                 if loop.time() > until_s:
                     return
                 (kind,) = rng.choices(list(lane), list(lane.values()))
