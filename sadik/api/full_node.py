@@ -36,7 +36,7 @@ from sadik.features.keyspace.requests import BucketRequests
 from sadik.features.limit_hits import LimitHits
 from sadik.features.operations.administration import Administration
 from sadik.features.operations.bucket_changes import BucketChanges
-from sadik.features.operations.rebalancing import MoveOverview
+from sadik.features.operations.rebalancing import RebalancingOverview
 from sadik.features.operations.status_documents import StatusDocuments
 from sadik.features.operations.stop_claims import StopClaims
 from sadik.features.transactions.calls import CommandForwarder
@@ -182,7 +182,7 @@ class FullNode(Node):
         self.conversions: Conversions = Conversions(
             members, store, self.pauses, participant, flusher, records, peers
         )
-        self._rebalancing_overview = MoveOverview(
+        self._rebalancing_overview = RebalancingOverview(
             members=members,
             moves=self.moves,
             peers=peers,

@@ -54,7 +54,7 @@ from sadik.members.health import MemberHealth
 from sadik.members.layout import STEP_DESCRIPTIONS, Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.levels import OLDEST, MemberLevels, version_refusal
-from sadik.members.move_reports import MoveReport, MoveReports
+from sadik.members.move_reports import RebalancingReport, RebalancingReports
 from sadik.members.ordering import PreferenceBuilder
 from sadik.members.own_record import OwnRecord, admission
 from sadik.members.persistence import ALIVE, Persistence
@@ -146,7 +146,7 @@ class Membership:
         self._seeds = tuple(seeds)
         self._table = open_members(stored or told or {})
         self.state: LayoutState = open_layout(facts, stored or told or {})
-        self.reports = MoveReports()
+        self.reports = RebalancingReports()
         self.health = MemberHealth(clock)
         self.proofs = ProofRecord(stored, store, is_founder=facts.founder, directory=facts.directory)
         self._gossip = Gossip([self._table, self.state, self.reports, *shared])
@@ -304,7 +304,7 @@ class Membership:
             self.local_change()
 
     def report(self, mark: int, *, is_whole: bool) -> None:
-        """Gossip which step of the layout this node has reached (``MoveReport``)."""
+        """Gossip which step of the layout this node has reached (``RebalancingReport``)."""
         is_moving = not self.state.layout.is_settled
         unlinked = tuple(sorted(node for node in self.present() if is_moving and not self._is_up(node)))
         known = self.reports.get(self.me)
@@ -312,7 +312,7 @@ class Membership:
         if known is None or (known.mark, known.is_whole, known.unlinked) != (mark, is_whole, unlinked):
             number = known.number + 1 if known and known.incarnation >= incarnation else 1
             incarnation = max(incarnation, known.incarnation if known else 0)
-            self.reports.put(MoveReport(self.me, incarnation, number, mark, unlinked, is_whole))
+            self.reports.put(RebalancingReport(self.me, incarnation, number, mark, unlinked, is_whole))
             self.local_change()
 
     def remove(self, node: NodeId) -> None:

@@ -29,7 +29,7 @@ from sadik.members.plan import gains, owners_change
 from sadik.members.records import NodeRecordTable
 
 
-class MoveReport(msgspec.Struct, frozen=True, array_like=True):
+class RebalancingReport(msgspec.Struct, frozen=True, array_like=True):
     """A node's report on its own progress through a change of the layout.
 
     Attributes:
@@ -56,10 +56,10 @@ class CopiesChange(NamedTuple):
     before: Copies
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(list[MoveReport])
+_DECODER: Final = msgspec.msgpack.Decoder(list[RebalancingReport])
 
 
-class MoveReports(NodeRecordTable[MoveReport]):
+class RebalancingReports(NodeRecordTable[RebalancingReport]):
     """The last report of each node; shared by gossip."""
 
     name: Final = "moves"
@@ -67,7 +67,7 @@ class MoveReports(NodeRecordTable[MoveReport]):
     def __init__(self) -> None:
         super().__init__(_rank)
 
-    def put(self, report: MoveReport) -> bool:
+    def put(self, report: RebalancingReport) -> bool:
         """Store a report if it is later than the known one; returns True if it is."""
         return self._join([report])
 
@@ -89,12 +89,15 @@ class MoveReports(NodeRecordTable[MoveReport]):
         return self._merge(reports, "reports on a layout")
 
 
-def _rank(report: MoveReport) -> tuple[int, int, bytes]:
+def _rank(report: RebalancingReport) -> tuple[int, int, bytes]:
     return report.incarnation, report.number, msgspec.msgpack.encode(report)
 
 
 def waits_for(
-    layout: Layout, reports: MoveReports, members: Collection[NodeId], changes: Collection[CopiesChange]
+    layout: Layout,
+    reports: RebalancingReports,
+    members: Collection[NodeId],
+    changes: Collection[CopiesChange],
 ) -> str:
     """Return why the layout cannot take its next step, or ``""`` if enough nodes are ready.
 
@@ -115,7 +118,7 @@ def waits_for(
     return missing_majority(layout, away, changes)
 
 
-def _connected_to(nodes: Collection[NodeId], reports: Mapping[NodeId, MoveReport]) -> set[NodeId]:
+def _connected_to(nodes: Collection[NodeId], reports: Mapping[NodeId, RebalancingReport]) -> set[NodeId]:
     """These nodes, and all nodes that report a direct or indirect link to one of them."""
     connected = set(nodes)
     while more := {

@@ -68,7 +68,7 @@ class NodeChanges:
     Args:
         copies: Gives the numbers of replicas of all buckets.
         sync_layout: Makes this node's layout durable.
-        obstacle: ``MoveService.obstacle``.
+        obstacle: ``RebalancingService.obstacle``.
     """
 
     def __init__(

@@ -70,7 +70,7 @@ from sadik.node.purging.participant import ProofParticipant
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copy_source import CopySource
 from sadik.node.rebalancing.copying import PartitionFetcher
-from sadik.node.rebalancing.moves import MoveService
+from sadik.node.rebalancing.moves import RebalancingService
 from sadik.node.rebalancing.refills import Refill
 from sadik.node.repair.delivery import RecordDelivery
 from sadik.node.repair.exchange_comparison import ExchangeProgress
@@ -370,7 +370,7 @@ class Node:
             layout=lambda: members.state.layout.mark,
             before_removal=self.fallback.copy_into_hints,
         )
-        self.moves = MoveService(
+        self.moves = RebalancingService(
             members=members,
             buckets=self.buckets,
             fetcher=self._fetcher,

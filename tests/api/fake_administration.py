@@ -220,8 +220,8 @@ class FakeAdministration:
             "nodes": [{"node": "n1", "up": True, **counts, "surplus": 0, "error": ""}],
         }
 
-    async def limit_moves(self, bytes_per_second: int) -> dict[str, Any]:
-        self.orders.append(("limit_moves", bytes_per_second))
+    async def limit_rebalancing(self, bytes_per_second: int) -> dict[str, Any]:
+        self.orders.append(("limit_rebalancing", bytes_per_second))
         self.bytes_per_second_max = bytes_per_second
         return await self.moves()
 

@@ -19,7 +19,7 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
 from sadik.members.levels import LEVEL
 from sadik.members.membership import QUIET_MAX
-from sadik.members.move_reports import MoveReport, MoveReports
+from sadik.members.move_reports import RebalancingReport, RebalancingReports
 from sadik.members.records import MEMBERS_MAX
 from sadik.members.staging import LayoutState
 from sadik.members.state import Member, MemberTable, raised
@@ -130,15 +130,15 @@ def test_a_change_costs_the_same_with_any_number_of_nodes(count: int) -> None:
     nodes = tuple(LayoutNode(name, name, "z") for name in names)
     assignment = np.arange(3 * 16_384, dtype=np.uint16).reshape(-1, 3) % count
     layout = Layout(7, 16_384, 3, nodes, assignment)
-    here, there = [(MemberTable(members), MoveReports(), LayoutState(layout)) for _ in range(2)]
+    here, there = [(MemberTable(members), RebalancingReports(), LayoutState(layout)) for _ in range(2)]
     for reports in (here[1], there[1]):
         for name in names:
-            reports.put(MoveReport(name, 1, 1, 28))
+            reports.put(RebalancingReport(name, 1, 1, 28))
     sides = Gossip(here), Gossip(there)
     meet(*sides)
     here[0].put(raised(members[7], members[7]))
     assert max(meet(*sides)) < 250
-    here[1].put(MoveReport(names[7], 1, 2, 30))
+    here[1].put(RebalancingReport(names[7], 1, 2, 30))
     assert max(meet(*sides)) < 250
     here[2].stage(LayoutChange("leave", names[7]))
     assert max(meet(*sides)) < 250

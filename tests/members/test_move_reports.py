@@ -15,8 +15,8 @@ from sadik.members.layout import COPYING, Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.move_reports import (
     CopiesChange,
-    MoveReport,
-    MoveReports,
+    RebalancingReport,
+    RebalancingReports,
     changing_partitions,
     incoming,
     waits_for,
@@ -33,16 +33,19 @@ def joined() -> Layout:
     return replace(changed(before, LayoutChange("join", N9)), before=before, step=COPYING)
 
 
-def reports_of(layout: Layout, *nodes: NodeId, unlinked: tuple[NodeId, ...] = ()) -> MoveReports:
-    reports = MoveReports()
+def reports_of(layout: Layout, *nodes: NodeId, unlinked: tuple[NodeId, ...] = ()) -> RebalancingReports:
+    reports = RebalancingReports()
     for node in nodes:
-        reports.put(MoveReport(node, 1, 1, layout.mark, unlinked))
+        reports.put(RebalancingReport(node, 1, 1, layout.mark, unlinked))
     return reports
 
 
 def test_step_waits_for_every_node_that_is_there() -> None:
     layout = joined()
-    assert waits_for(layout, MoveReports(), layout.everybody, THREE) == "no node has applied the layout yet"
+    assert (
+        waits_for(layout, RebalancingReports(), layout.everybody, THREE)
+        == "no node has applied the layout yet"
+    )
     assert "n002" in waits_for(layout, reports_of(layout, N0, N1, N9), layout.everybody, THREE)
     assert waits_for(layout, reports_of(layout, N0, N1, N2, N9), layout.everybody, THREE) == ""
     assert "no node" in waits_for(
@@ -55,7 +58,7 @@ def test_step_does_not_wait_for_a_node_without_any_link() -> None:
     assert waits_for(layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.everybody, THREE) == ""
     # One that still hears it might be asked together with it.
     partly = reports_of(layout, N0, N1, unlinked=(N2,))
-    partly.put(MoveReport(N9, 1, 1, layout.mark))
+    partly.put(RebalancingReport(N9, 1, 1, layout.mark))
     assert "n002" in waits_for(layout, partly, layout.everybody, THREE)
 
 
@@ -74,14 +77,14 @@ def test_step_does_not_wait_for_nodes_that_hear_each_other_at_most() -> None:
         if not any({*pair} <= them for them in replicas.values())
     )
     reports = reports_of(layout, *({*layout.everybody} - {acted, late}), unlinked=(acted, late))
-    reports.put(MoveReport(acted, 1, 1, layout.mark))
+    reports.put(RebalancingReport(acted, 1, 1, layout.mark))
     assert waits_for(layout, reports, layout.everybody, THREE) == ""
     # Two that might answer requests among themselves.
     acted, late = next(
         pair for pair in combinations(layout.names, 2) if any({*pair} <= them for them in replicas.values())
     )
     reports = reports_of(layout, *({*layout.everybody} - {acted, late}), unlinked=(acted, late))
-    reports.put(MoveReport(acted, 1, 1, layout.mark))
+    reports.put(RebalancingReport(acted, 1, 1, layout.mark))
     assert "most replicas" in waits_for(layout, reports, layout.everybody, THREE)
 
 
@@ -115,15 +118,15 @@ def test_any_read_quorum_of_the_new_replicas_knows_every_write(
 
 
 def test_reports_come_together_in_any_order() -> None:
-    one, other = MoveReports(), MoveReports()
-    one.put(MoveReport(N0, 1, 1, 8))
-    one.put(MoveReport(N0, 1, 2, 9))
-    other.put(MoveReport(N0, 2, 1, 8, (N1,)))
-    other.put(MoveReport(N1, 1, 1, 8))
+    one, other = RebalancingReports(), RebalancingReports()
+    one.put(RebalancingReport(N0, 1, 1, 8))
+    one.put(RebalancingReport(N0, 1, 2, 9))
+    other.put(RebalancingReport(N0, 2, 1, 8, (N1,)))
+    other.put(RebalancingReport(N1, 1, 1, 8))
     exported = one.export()
     assert one.merge(other.export())
     assert not other.merge(exported)
     assert one.digest() == other.digest()
-    assert not one.put(MoveReport(N0, 1, 3, 10))
+    assert not one.put(RebalancingReport(N0, 1, 3, 10))
     with pytest.raises(ProtocolError, match="reports"):
         one.merge(b"\x01")

@@ -17,7 +17,7 @@ from sadik.node.data.store import Store
 from sadik.node.garbage_collection import collector
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.participant import ProofParticipant
-from sadik.node.rebalancing.moves import MoveService
+from sadik.node.rebalancing.moves import RebalancingService
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.storage.engine import STORED, ReadBatch
 from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
@@ -105,7 +105,7 @@ def deletes_are_forgotten_when_the_last_node_is_back() -> Iterator[None]:
         self._catch_up_ms = 0
         return look(self, up, now_ms, rounds)
 
-    with replaced(Horizon, "look", hasty), replaced(MoveService, "is_over", lambda self: True):
+    with replaced(Horizon, "look", hasty), replaced(RebalancingService, "is_over", lambda self: True):
         yield
 
 

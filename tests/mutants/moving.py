@@ -194,7 +194,7 @@ def an_actor_is_kept_after_giving_back() -> Iterator[None]:
 def deletes_are_forgotten_once_a_layout_is_settled() -> Iterator[None]:
     """An old replica was cut off during a whole move, and still has its data. When it sends the data to the
     new replicas, they have forgotten which values were deleted."""
-    with replaced(moves.MoveService, "is_over", lambda self: True):
+    with replaced(moves.RebalancingService, "is_over", lambda self: True):
         yield
 
 
@@ -230,7 +230,7 @@ def n_changes_while_its_bucket_moves() -> Iterator[None]:
 @mutant("D2", claims=("test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it",))
 def a_move_misses_a_bucket_with_a_new_n() -> Iterator[None]:
     """A new replica fetches buckets by their N. One whose N changes meanwhile is in none of the copies."""
-    with replaced(moves.MoveService, "_fetch_again", lambda self: None):
+    with replaced(moves.RebalancingService, "_fetch_again", lambda self: None):
         yield
 
 

@@ -24,7 +24,7 @@ from sadik.features.transactions import calls
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica
-from sadik.members import bootstrap, gossip, layout, move_reports, staging, state, voting
+from sadik.members import bootstrap, gossip, layout, rebalancing_reports, staging, state, voting
 from sadik.node.buckets import facts
 from sadik.node.coordinator import refusals
 from sadik.node.data.batch_store import NOT_STORED
@@ -84,7 +84,7 @@ def test_control_payloads_have_the_fields_of_the_document(kind: Kind) -> None:
 
 def test_payloads_without_a_struct_on_one_side() -> None:
     assert f"| CALLS | {fields(calls.CallsRequest)} | an array of values |" in CONTROL
-    assert f"| MOVES | {fields(overview.MovesRequest)} | a map of figures |" in CONTROL
+    assert f"| MOVES | {fields(overview.RebalancingRequest)} | a map of figures |" in CONTROL
     assert f"| PUBLISH | {fields(PublishedMessage)} | |" in CONTROL
     assert f"| USE | {fields(UsageMessage)} | |" in CONTROL
     assert f"| STEP | {fields(history.HistorySample)} | |" in CONTROL
@@ -104,7 +104,7 @@ def test_exports_have_the_fields_of_the_document() -> None:
         == f"{fields(layout._StoredLayout)}, step, before, resized, takes_back"
     )
     assert "while its data moves, also: step, before, resized, takes_back)" in CONTROL
-    assert f"| moves | an array of reports: {fields(move_reports.MoveReport)} |" in CONTROL
+    assert f"| moves | an array of reports: {fields(rebalancing_reports.RebalancingReport)} |" in CONTROL
     assert f"(arrays: {fields(staging.LayoutChange)})" in CONTROL
     assert f"| buckets | an array of: {fields(facts.GossipedBucket)} (" in CONTROL
 

@@ -37,7 +37,7 @@ def _layout_handlers(administration: Administration) -> dict[str, Callable[..., 
         "revert": administration.revert,
         "commit": lambda version, force, name: administration.commit(version, force=force, plan_name=name),
         "moves": administration.moves,
-        "limit_moves": administration.limit_moves,
+        "limit_moves": administration.limit_rebalancing,
     }
 
 

@@ -28,7 +28,7 @@ from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.quorums.staleness import OPERATIONS
-from sadik.node.rebalancing.statistics import MoveStatistics
+from sadik.node.rebalancing.statistics import RebalancingStatistics
 from sadik.node.repair.oversized import OversizedKey
 from sadik.storage.engine import count_tombstones
 
@@ -122,7 +122,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     status: dict[str, Any]
     hints: dict[str, Any]
     repair: dict[str, Any]
-    moves: MoveStatistics
+    moves: RebalancingStatistics
     recent: RecentLoad
     reads: int
     stale_reads: int

@@ -28,7 +28,7 @@ from sadik.features.keyspace.messages import (
 from sadik.features.keyspace.sampling import KeySampler
 from sadik.ids import NodeId
 from sadik.kernels import typed, versions
-from sadik.members.move_reports import MoveReports
+from sadik.members.move_reports import RebalancingReports
 from sadik.members.view import NO_NODE
 from sadik.node.buckets.quorum_names import name_of
 from sadik.node.coordinator.batches import Batches
@@ -67,7 +67,7 @@ class BucketRequests:
         hints: HintStore,
         exact: StrongService,
         listing: BucketLister,
-        reports: MoveReports,
+        reports: RebalancingReports,
         entropy: Entropy,
         timeout_ms: int,
     ) -> None:

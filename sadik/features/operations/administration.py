@@ -24,7 +24,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.features.capacity import layout_shortages
 from sadik.features.keyspace.scattering import at_risk, is_scattered, still_whole, warning
 from sadik.features.operations.bucket_summaries import count_like, sample_buckets
-from sadik.features.operations.rebalancing import MoveOverview
+from sadik.features.operations.rebalancing import RebalancingOverview
 from sadik.features.operations.status_documents import StatusDocuments
 from sadik.features.operations.stop_check import UnsafeStop, absences, losses, non_voters, terminating_nodes
 from sadik.features.operations.stop_claims import StopClaims
@@ -68,7 +68,7 @@ class Administration:
         buckets: BucketRegistry,
         hints: HintStore,
         exchange: Exchanges,
-        overview: MoveOverview,
+        overview: RebalancingOverview,
         stops: StopClaims,
         wait_hints: Callable[[float], Awaitable[bool]],
         sync_layout: Callable[[], Awaitable[None]],
@@ -90,7 +90,7 @@ class Administration:
         self._stops = stops
         self.moves = overview.document
         self.moves_of = overview.document_of
-        self.limit_moves = overview.limit
+        self.limit_rebalancing = overview.limit
         self._wait_hints = wait_hints
         self._sync_layout = sync_layout
         self._timeout_ms = timeout_ms

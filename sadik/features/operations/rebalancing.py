@@ -1,7 +1,7 @@
 """Cluster-wide rebalancing progress, which is gathered from all nodes on request.
 
-``administration.py`` calls ``MoveOverview``, which sends each member a MOVES request. A node's reply is
-called its *part*. It also reports the node's memory and disk usage, for capacity checks. The rebalancing
+``administration.py`` calls ``RebalancingOverview``, which sends each member a MOVES request. A node's reply
+is called its *part*. It also reports the node's memory and disk usage, for capacity checks. The rebalancing
 itself is in ``node/rebalancing``.
 """
 
@@ -19,15 +19,15 @@ from sadik.features.processes import whole_nodes
 from sadik.ids import NodeId
 from sadik.members.layout import STEP_NAMES
 from sadik.members.membership import Membership
-from sadik.node.rebalancing.moves import MoveService
-from sadik.node.rebalancing.statistics import MoveStatistics
+from sadik.node.rebalancing.moves import RebalancingService
+from sadik.node.rebalancing.statistics import RebalancingStatistics
 from sadik.node.room import Amount, Usage
 
 _ASSUMED_BYTES_PER_SECOND: Final = 5 << 20
 """The assumed rebalancing rate until one is measured: that of a small node under client load."""
 
 
-class MovesRequest(Packed, frozen=True):
+class RebalancingRequest(Packed, frozen=True):
     """MOVES: asks a node for its rebalancing progress.
 
     Attributes:
@@ -39,14 +39,14 @@ class MovesRequest(Packed, frozen=True):
     buckets: tuple[bytes, ...] = ()
 
 
-class MoveOverview:
+class RebalancingOverview:
     """Gathers the rebalancing progress of all nodes, and reports that of this node."""
 
     def __init__(
         self,
         *,
         members: Membership,
-        moves: MoveService,
+        moves: RebalancingService,
         peers: Peers,
         amount_of: Callable[[bytes], Amount],
         timeout_ms: int,
@@ -56,20 +56,20 @@ class MoveOverview:
         self._moves = moves
         self._bytes_per_second = _ASSUMED_BYTES_PER_SECOND
         self._endpoint = Endpoint(
-            peers, Kind.MOVES, MovesRequest, MoveStatistics, self._answer, timeout_ms=timeout_ms
+            peers, Kind.MOVES, RebalancingRequest, RebalancingStatistics, self._answer, timeout_ms=timeout_ms
         )
 
-    def _answer(self, sender: NodeId, request: MovesRequest) -> MoveStatistics:
+    def _answer(self, sender: NodeId, request: RebalancingRequest) -> RebalancingStatistics:
         if request.bytes_per_second_max is not None:
             self._moves.limit(request.bytes_per_second_max)
         return replace(
             self._moves.statistics(), buckets={name: self._amount_of(name) for name in request.buckets}
         )
 
-    async def parts(self, buckets: Iterable[bytes] = ()) -> dict[NodeId, MoveStatistics]:
+    async def parts(self, buckets: Iterable[bytes] = ()) -> dict[NodeId, RebalancingStatistics]:
         """The statistics of all members that answer, including this one, with their data of some buckets."""
         nodes = sorted({*self._members.present(), self._members.me})
-        return replies_in(await self._endpoint.ask_all(nodes, MovesRequest(buckets=tuple(buckets))))
+        return replies_in(await self._endpoint.ask_all(nodes, RebalancingRequest(buckets=tuple(buckets))))
 
     async def usages_of(self, bucket: bytes) -> dict[NodeId, Usage]:
         """Return each member's usage, counting only one bucket. Omits older versions and silent nodes."""
@@ -81,7 +81,7 @@ class MoveOverview:
 
     async def document(self) -> dict[str, Any]:
         """Return the JSON document of the current or last rebalancing, with an entry for each node."""
-        return await self._ask(MovesRequest())
+        return await self._ask(RebalancingRequest())
 
     async def limit(self, bytes_per_second: int) -> dict[str, Any]:
         """Limit the rate of rebalancing on every node until its restart; 0 means no limit.
@@ -89,7 +89,7 @@ class MoveOverview:
         Raises:
             Unavailable: Some node could not be reached.
         """
-        document = await self._ask(MovesRequest(bytes_per_second))
+        document = await self._ask(RebalancingRequest(bytes_per_second))
         missed = [entry["node"] for entry in document["nodes"] if not entry["up"]]
         if missed:
             raise Unavailable(f"all nodes have the limit but {', '.join(missed)}", maybe_applied=True)
@@ -100,13 +100,13 @@ class MoveOverview:
         limit = self._moves.bytes_per_second_max
         return 1000 * size // min(self._bytes_per_second, limit or self._bytes_per_second)
 
-    async def _ask(self, request: MovesRequest) -> dict[str, Any]:
+    async def _ask(self, request: RebalancingRequest) -> dict[str, Any]:
         # A node that has left the layout may still be cleaning up.
         nodes = sorted(self._members.present())
         parts = replies_in(await self._endpoint.ask_all(nodes, request))
         return self.document_of({node: parts.get(node) for node in nodes})
 
-    def document_of(self, answers: Mapping[NodeId, MoveStatistics | None]) -> dict[str, Any]:
+    def document_of(self, answers: Mapping[NodeId, RebalancingStatistics | None]) -> dict[str, Any]:
         """Build the JSON document from the nodes' answers. None stands for a node that did not answer."""
         layout = self._members.state.layout
         parts = [part for part in answers.values() if part is not None]
@@ -139,13 +139,13 @@ class MoveOverview:
             ],
             "nodes": whole_nodes.moves(
                 [
-                    {"node": node, "up": part is not None, **_node_entry(part or MoveStatistics())}
+                    {"node": node, "up": part is not None, **_node_entry(part or RebalancingStatistics())}
                     for node, part in answers.items()
                 ]
             ),
         }
 
 
-def _node_entry(part: MoveStatistics) -> dict[str, Any]:
+def _node_entry(part: RebalancingStatistics) -> dict[str, Any]:
     names = ("partitions_total", "partitions_done", "keys", "bytes", "bytes_per_second", "surplus", "error")
     return {name: getattr(part, name) for name in names}

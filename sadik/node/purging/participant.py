@@ -30,7 +30,7 @@ from sadik.node.data.purges import Purges
 from sadik.node.data.store import Store
 from sadik.node.purging.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
 from sadik.node.purging.partial import PartialProofs
-from sadik.node.rebalancing.moves import MoveService
+from sadik.node.rebalancing.moves import RebalancingService
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
 
@@ -54,7 +54,7 @@ class ProofParticipant:
         store: Store,
         hints: HintStore,
         exchange: Exchanges,
-        moves: MoveService,
+        moves: RebalancingService,
         barrier: Barrier,
         has_cleared: Callable[[int], bool],
         sync: Callable[[], Awaitable[None]],

@@ -50,7 +50,7 @@ from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copying import PartitionFetcher
-from sadik.node.rebalancing.statistics import MoveStatistics
+from sadik.node.rebalancing.statistics import RebalancingStatistics
 from sadik.node.room import Usage
 
 CLEANED_UP: Final = "returned"
@@ -68,7 +68,7 @@ _REST_S: Final = 60.0
 """The interval between two searches for keys that arrived after their cleanup, as by a late hint."""
 
 
-class MoveService(BackgroundWorker):
+class RebalancingService(BackgroundWorker):
     """Runs this node's part of each rebalancing, and advances the layout when all nodes are ready.
 
     Args:
@@ -304,7 +304,7 @@ class MoveService(BackgroundWorker):
         """The limit on the rate of rebalancing data; 0 means no limit."""
         return self._throttle.bytes_per_second_max
 
-    def statistics(self) -> MoveStatistics:
+    def statistics(self) -> RebalancingStatistics:
         """Return a snapshot of this node's progress in the rebalancing."""
         layout, progress = self._members.state.layout, self._fetcher.progress
         cleaned = self._cleanup.progress
@@ -322,7 +322,7 @@ class MoveService(BackgroundWorker):
             else min(progress.copied, total)
         )
         keys, size = progress.keys - self._before[0], progress.bytes - self._before[1]
-        return MoveStatistics(
+        return RebalancingStatistics(
             step=STEP_NAMES[layout.step],
             partitions_total=total,
             partitions_done=done,

@@ -12,7 +12,7 @@ _ByBucket = dict[bytes, Amount]
 
 
 @dataclass(frozen=True, slots=True)
-class MoveStatistics:
+class RebalancingStatistics:
     """A snapshot of one node's progress in a rebalancing.
 
     The counts are those of the current or last layout change. They start from 0 after a restart, but

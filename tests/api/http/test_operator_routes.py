@@ -143,7 +143,7 @@ def test_moves_are_told_and_limited() -> None:
         assert (await order(http, "/v1/moves", {"bytes_per_second_max": 50_000_000})).status == 200
         moves = (await http.request("GET", "/v1/moves")).json()
         assert (moves["step"], moves["bytes_per_second_max"]) == ("copying", 50_000_000)
-        assert http.cluster.orders == [("limit_moves", 50_000_000)]
+        assert http.cluster.orders == [("limit_rebalancing", 50_000_000)]
 
     run(test)
 

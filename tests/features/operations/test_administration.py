@@ -66,7 +66,7 @@ def test_a_plan_says_how_long_it_takes_within_the_limit_of_moves() -> None:
             free = await operator.stage({"action": "join", "node": "n4"})
             assert free["bytes"] > 100_000
             assert free["duration_ms"] < 1000
-            await operator.limit_moves(10_000)
+            await operator.limit_rebalancing(10_000)
             assert (await operator.plan())["duration_ms"] == free["bytes"] // 10
 
     run(story())

@@ -6,9 +6,9 @@ import pytest
 
 from sadik.comms.messages import encode
 from sadik.errors import ProtocolError, Unavailable
-from sadik.features.operations.rebalancing import MovesRequest
+from sadik.features.operations.rebalancing import RebalancingRequest
 from sadik.ids import NodeId
-from sadik.node.rebalancing.statistics import MoveStatistics
+from sadik.node.rebalancing.statistics import RebalancingStatistics
 from tests.node.cluster import cluster, run
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
@@ -21,10 +21,12 @@ def test_parts_of_all_nodes_add_up() -> None:
             assert len(await overview.parts()) == 3
             found = overview.document_of(
                 {
-                    N1: MoveStatistics(
+                    N1: RebalancingStatistics(
                         partitions_total=4, partitions_done=1, bytes=10, bytes_total=100, surplus=2
                     ),
-                    N2: MoveStatistics(partitions_total=2, partitions_done=2, keys=7, bytes=5, bytes_total=5),
+                    N2: RebalancingStatistics(
+                        partitions_total=2, partitions_done=2, keys=7, bytes=5, bytes_total=5
+                    ),
                     N3: None,
                 }
             )
@@ -60,7 +62,7 @@ def test_question_that_is_none_changes_nothing() -> None:
     async def story() -> None:
         async with cluster(1) as one:
             overview = one.node("n1").administration._overview
-            for payload in (b"", b"\x91\xa1x", encode(MovesRequest(5))[:1]):
+            for payload in (b"", b"\x91\xa1x", encode(RebalancingRequest(5))[:1]):
                 with pytest.raises(ProtocolError, match="a MovesRequest cannot be read"):
                     overview._endpoint._serve(N2, payload)
             assert one.node("n1").moves.statistics().bytes_per_second_max == 0

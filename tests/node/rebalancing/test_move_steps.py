@@ -40,7 +40,7 @@ class Mover:
         self.clean_up = AsyncMock(side_effect=lambda n, partitions, owners: partitions)
         self.buckets, self.sync_layout = BucketRegistry(MemoryEngine()), AsyncMock()
         self.oldest_view, self.blocker, self.has_late_writes = 1, "", False
-        self.service = moves.MoveService(
+        self.service = moves.RebalancingService(
             members=self.members,
             buckets=self.buckets,
             fetcher=self.fetcher,
