@@ -20,7 +20,7 @@ from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
 from sadik.features.consistent.places import PartitionRoute
 from sadik.features.consistent.service import StrongService
-from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
+from sadik.features.consistent.term import LEADER_CHANGED, Term, outcome_of
 from sadik.features.consistent.voting import INCOMPLETE, INTACT
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum, replica, resp, versions
@@ -70,7 +70,7 @@ def _missing_majority_error(bucket: StrongBucket, partition: int) -> QuorumMisse
     return None
 
 
-def no_owner(bucket: StrongBucket, partition: int) -> Unavailable:
+def no_leader(bucket: StrongBucket, partition: int) -> Unavailable:
     """Return the error for a request on a partition that currently has no reachable leader."""
     if (shortage := _missing_majority_error(bucket, partition)) is not None:
         return shortage
@@ -159,7 +159,7 @@ class StrongBatches:
                 else:
                     refused.extend(share)
             if refused:
-                self._refuse(pending, refused.tobytes(), [no_owner(bucket, partitions[i]) for i in refused])
+                self._refuse(pending, refused.tobytes(), [no_leader(bucket, partitions[i]) for i in refused])
         for term, numbers in shares.items():
             self._run_here(term, pending, numbers.tobytes())
 
@@ -199,7 +199,7 @@ class StrongBatches:
         """Run operations on the leader's records. A ``SadikError`` means that none was applied."""
         store = self._store
         if not term.is_open:
-            raise Misrouted(OWNER_CHANGED)
+            raise Misrouted(LEADER_CHANGED)
         store.lay_out(part)
         now_ms = store.clock.wall_ms()
         stored = store.read(part)

@@ -32,7 +32,7 @@ from sadik.features.consistent.election import Election
 from sadik.features.consistent.election_schedule import NEVER_NS, ElectionSchedule
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import HardState
-from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, Join, Message, NoOwner
+from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, Join, Message, NoLeader
 from sadik.features.consistent.openings import OpenedPartitions
 from sadik.features.consistent.owners import with_common_leaders
 from sadik.features.consistent.places import PartitionRoute, PartitionRoutes
@@ -387,7 +387,7 @@ class StrongBucket:
             self._follow(session, message)
         elif isinstance(message, Compare):
             self._give_records(session, message)
-        elif isinstance(message, NoOwner):
+        elif isinstance(message, NoLeader):
             self._check_partitions(message.partitions)
             self._routes.avoid(session.node, message.partitions, self.clock.monotonic_ns())
             self.on_change()
@@ -476,7 +476,7 @@ class StrongBucket:
         return any(
             [
                 self._routes.end_avoidance(now_ns),
-                self._announce_no_owner(self._schedule.ownerless),
+                self._announce_no_leader(self._schedule.ownerless),
                 self._openings.tell(),
                 self._reunite_terms(),
                 self._start_cleanup(),
@@ -519,7 +519,7 @@ class StrongBucket:
         due, cut_off, next_ns = self._schedule.due(now_ns)
         if not self._schedule.ownerless.issuperset(cut_off):
             self._schedule.ownerless.update(cut_off)
-            self._announce_no_owner(cut_off)
+            self._announce_no_leader(cut_off)
         if due and not self._may_elect():
             self._is_queued = True
             return
@@ -542,23 +542,23 @@ class StrongBucket:
                 partition for partition in election.partitions if self.roles[partition] is election
             ]:
                 self._set_role(not_won, None)
-            if is_early and election.has_met_owner:
+            if is_early and election.has_met_leader:
                 # That leader will probably be gone by the next tick, so do not count this as a failure.
                 not_won = []
             if not_won:
                 self._schedule.on_failed(not_won, self.clock.monotonic_ns())
                 self._counts.failed_elections += election.ballot is not None
-        self._announce_no_owner(not_won)
+        self._announce_no_leader(not_won)
 
-    def _announce_no_owner(self, partitions: Collection[int]) -> bool:
-        """Send ``NoOwner`` to the live non-replicas of some partitions. Returns False if there are none."""
+    def _announce_no_leader(self, partitions: Collection[int]) -> bool:
+        """Send ``NoLeader`` to the live non-replicas of some partitions. Returns False if there are none."""
         has_sent = False
         for node in filter(self.is_up, sorted(self.members() - {self.me}) if partitions else ()):
             if foreign := sorted(
                 [partition for partition in partitions if node not in self.wanted[partition]]
             ):
                 session = self.sessions.begin(node, lambda message: None)
-                session.send(NoOwner(self.name, foreign))
+                session.send(NoLeader(self.name, foreign))
                 session.forget()
                 has_sent = True
         return has_sent

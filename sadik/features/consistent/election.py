@@ -134,13 +134,13 @@ class Election:
     Attributes:
         ballot: None until step 2.
         is_copying: Step 3 is in progress, and other replicas should not start an election.
-        has_met_owner: Some replica reported a leader during the pre-vote.
+        has_met_leader: Some replica reported a leader during the pre-vote.
     """
 
     def __init__(self, bucket: Candidate, partitions: Sequence[int]) -> None:
         self.partitions = partitions
         self.ballot: Ballot | None = None
-        self.is_copying = self.has_met_owner = False
+        self.is_copying = self.has_met_leader = False
         self._bucket = bucket
         self._hard_state = bucket.hard_state
         self._me = bucket.me
@@ -238,7 +238,7 @@ class Election:
         """Whether to start a ballot. If another replica has a leader, requests are routed via it instead."""
         via = next(iter([node for node, copy in copies.items() if copy.owner]), None)
         self._bucket.route_via(partition, via)
-        self.has_met_owner |= via is not None
+        self.has_met_leader |= via is not None
         choice = None if via else self._choose(partition, copies)
         if choice is None:
             return False

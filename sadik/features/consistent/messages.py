@@ -150,12 +150,12 @@ class End(_StrongMessage, tag=8, frozen=True):
     is_outbid: bool = False
 
 
-class NoOwner(_StrongMessage, tag=9, frozen=True):
+class NoLeader(_StrongMessage, tag=9, frozen=True):
     """Tells a non-replica that the sender reaches no leader, so that it tries another replica."""
 
     bucket: bytes
     partitions: list[int]
 
 
-Message = Ask | Copies | Join | Round | Confirm | Compare | Differences | End | NoOwner
+Message = Ask | Copies | Join | Round | Confirm | Compare | Differences | End | NoLeader
 DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)

@@ -31,9 +31,9 @@ from sadik.errors import (
 )
 from sadik.features.collections.local import LocalCollections
 from sadik.features.consistent import expiry, restoring
-from sadik.features.consistent.batches import no_owner
+from sadik.features.consistent.batches import no_leader
 from sadik.features.consistent.service import StrongService
-from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
+from sadik.features.consistent.term import LEADER_CHANGED, Term, outcome_of
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
@@ -66,7 +66,7 @@ class _CopyDotSource(DotSource):
 COPIED: Final = _CopyDotSource(STRONG_ACTOR, 0)
 
 
-class _OwnerRequest(Packed, array_like=True, frozen=True):
+class _LeaderRequest(Packed, array_like=True, frozen=True):
     """A request for the leader of a partition."""
 
     bucket: BucketName
@@ -74,37 +74,37 @@ class _OwnerRequest(Packed, array_like=True, frozen=True):
     timeout_ms: Unsigned
 
 
-class ReadSets(_OwnerRequest, tag=1, frozen=True):
+class ReadSets(_LeaderRequest, tag=1, frozen=True):
     """Requests records. Each of ``places`` is ``(key,)`` or ``(key, element)``."""
 
     places: list[tuple[bytes, ...]]
 
 
-class ReadCollection(_OwnerRequest, tag=2, frozen=True):
+class ReadCollection(_LeaderRequest, tag=2, frozen=True):
     key: bytes
     kind: int
 
 
-class Clear(_OwnerRequest, tag=3, frozen=True):
+class Clear(_LeaderRequest, tag=3, frozen=True):
     """Deletes all keys of the partition."""
 
 
-class Restore(_OwnerRequest, tag=4, frozen=True):
+class Restore(_LeaderRequest, tag=4, frozen=True):
     """Writes the keys of a backup that the partition lacks."""
 
     pieces: list[restoring.Piece]
 
 
-class Mark(_OwnerRequest, tag=5, frozen=True):
+class Mark(_LeaderRequest, tag=5, frozen=True):
     """Requests a key's mark, the value that ``WATCH`` compares to detect a change."""
 
     key: bytes
 
 
-OwnerRequest = ReadSets | ReadCollection | Clear | Restore | Mark
+LeaderRequest = ReadSets | ReadCollection | Clear | Restore | Mark
 
 
-class OwnerReply(Packed, array_like=True, frozen=True):
+class LeaderReply(Packed, array_like=True, frozen=True):
     """The leader's reply, which a majority has confirmed.
 
     Attributes:
@@ -210,7 +210,7 @@ class StrongRecords:
             if not loaded.is_whole:
                 self.mark_unverified(term, named.bucket.name, named.digest)
                 raise CorruptRecord("a record of this collection cannot be read")
-        raise Misrouted(OWNER_CHANGED)
+        raise Misrouted(LEADER_CHANGED)
 
     async def clear(self, name: bytes, options: RequestOptions) -> None:
         """Delete all keys of a bucket, partition by partition. Raises ``Unavailable``."""
@@ -253,7 +253,7 @@ class StrongRecords:
             raise Unavailable(str(error))
         await asyncio.sleep(TICK_MS / 1000)
 
-    async def ask(self, request: OwnerRequest, deadline_ns: int) -> OwnerReply:
+    async def ask(self, request: LeaderRequest, deadline_ns: int) -> LeaderReply:
         """Return the confirmed reply of a partition's leader, which may be this node.
 
         Retries until the deadline while there is no leader. Raises ``Unavailable``.
@@ -265,13 +265,13 @@ class StrongRecords:
                 await self._pause(error, deadline_ns)
 
     async def _run_or_forward(
-        self, request: OwnerRequest, deadline_ns: int, *, is_passed: bool
-    ) -> OwnerReply:
+        self, request: LeaderRequest, deadline_ns: int, *, is_passed: bool
+    ) -> LeaderReply:
         if (bucket := self._buckets.get(request.bucket)) is None:
             raise Unavailable("the bucket has just become plain; nothing was done")
         route = bucket.places(is_passed=is_passed)[request.partition]
         if route is None:
-            raise no_owner(bucket, request.partition)
+            raise no_leader(bucket, request.partition)
         if isinstance(route, Term):
             reply = await self._answer(route, request)
             try:
@@ -285,7 +285,7 @@ class StrongRecords:
         payload = encode(msgspec.structs.replace(request, timeout_ms=left_ms))
         try:
             call = self._peers.call(route, Kind.OWNER, payload, timeout_ms=left_ms, round_trips=0)
-            return decoded(await call, OwnerReply)
+            return decoded(await call, LeaderReply)
         except Unavailable as error:
             # A late ``Clear`` would delete keys that were written after the flush was acknowledged.
             if not error.maybe_applied or isinstance(request, Clear):
@@ -294,7 +294,7 @@ class StrongRecords:
             raise Misrouted(f"{str(error).partition('; ')[0]}; nothing was read") from None
 
     async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
-        request: OwnerRequest = decoded(payload, OwnerRequest)  # type: ignore[arg-type]
+        request: LeaderRequest = decoded(payload, LeaderRequest)  # type: ignore[arg-type]
         if request.bucket not in self._buckets:
             raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
         if isinstance(request, Clear) and self._is_stale(peer):
@@ -304,7 +304,7 @@ class StrongRecords:
         deadline_ns = self._now_ns() + request.timeout_ms * 1_000_000
         return encode(await self._run_or_forward(request, deadline_ns, is_passed=True))
 
-    async def _answer(self, term: Term, request: OwnerRequest) -> OwnerReply:
+    async def _answer(self, term: Term, request: LeaderRequest) -> LeaderReply:
         """Execute a request as the leader. The caller must still have a majority confirm the reply."""
         if isinstance(request, ReadSets):
             now_ms = self._store.clock.wall_ms()
@@ -321,7 +321,7 @@ class StrongRecords:
                         await self._local_collection(
                             term, HashedKey.of(term.hard_state.bucket, record.key), typed.HASH
                         )
-            return OwnerReply(
+            return LeaderReply(
                 now_ms, [(record.digest, record.name, record.stored) for record in records], exist
             )
         if isinstance(request, Mark):
@@ -333,16 +333,18 @@ class StrongRecords:
                     await self._local_collection(
                         term, HashedKey.of(term.hard_state.bucket, request.key), record.kind
                     )
-            return OwnerReply(self._local.marks.of(record.digest, term))
+            return LeaderReply(self._local.marks.of(record.digest, term))
         if isinstance(request, ReadCollection):
             named = HashedKey.of(term.hard_state.bucket, request.key)
             collection = await self._local_collection(term, named, request.kind)
-            return OwnerReply() if collection is None else OwnerReply(collection.floor, self._elements(named))
+            return (
+                LeaderReply() if collection is None else LeaderReply(collection.floor, self._elements(named))
+            )
         if isinstance(request, Restore):
             read = partial(self._readable, term, request.bucket)
-            return OwnerReply(await restoring.restore(term, request.pieces, read))
+            return LeaderReply(await restoring.restore(term, request.pieces, read))
         await self._clear(term, request.partition)
-        return OwnerReply()
+        return LeaderReply()
 
     def _readable(self, term: Term, name: bytes, key: bytes) -> Record:
         """Read a key as the leader. A salvaged term treats an unreadable record as missing."""
@@ -375,7 +377,7 @@ class StrongRecords:
         after, last = digest_range(partition, hard_state.partition_bits)
         while page := self._store.engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, hard_state.bucket.space):
             if not term.is_open:
-                raise Misrouted(OWNER_CHANGED)
+                raise Misrouted(LEADER_CHANGED)
             lost = [entry.digest for entry in page if entry.value is None]
             keys = [(entry.digest, entry.name, entry.value) for entry in page if entry.value is not None]
             expiry.delete(term, keys, lost)

@@ -26,11 +26,11 @@ from sadik.features.collections.remote_copies import (
     SentFingerprints,
 )
 from sadik.features.consistent import expiry
-from sadik.features.consistent.batches import no_owner
+from sadik.features.consistent.batches import no_leader
 from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.records import COPIED, Mark, ReadCollection, ReadSets, StrongRecords
 from sadik.features.consistent.service import StrongService
-from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
+from sadik.features.consistent.term import LEADER_CHANGED, Term, outcome_of
 from sadik.features.consistent.voting import INTACT
 from sadik.features.transactions.interface import LIST_READER, THIS_NODE, CommitOutcome
 from sadik.features.transactions.transaction import Transaction
@@ -108,7 +108,7 @@ class StrongReplication(Feature):
         # A node that forwarded the command may not have known the leader, so route it again.
         route = strong_bucket.places(is_passed=is_sent)[partition]
         if route is None:
-            raise no_owner(strong_bucket, partition)
+            raise no_leader(strong_bucket, partition)
         return None if isinstance(route, Term) else route
 
     def _partition_of(self, bucket: Bucket, key: bytes) -> int:
@@ -313,7 +313,7 @@ class StrongReplication(Feature):
         for number, (term, records) in enumerate(changes.items()):
             try:
                 if not term.is_open:
-                    raise Misrouted(OWNER_CHANGED)
+                    raise Misrouted(LEADER_CHANGED)
                 expiry.write_records(term, records)
             except (LimitReached, Misrouted, StorageError) as error:
                 if not number:

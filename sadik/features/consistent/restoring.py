@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from sadik.errors import CorruptRecord, InvalidRequest, Misrouted
-from sadik.features.consistent.term import OWNER_CHANGED, Term
+from sadik.features.consistent.term import LEADER_CHANGED, Term
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.data.items import EXCHANGE, Item, encode_items, key_bytes
@@ -134,7 +134,7 @@ async def _flush(term: Term, waiting: list[Item]) -> None:
     waiting.clear()
     await asyncio.sleep(0)
     if not term.is_open:
-        raise Misrouted(OWNER_CHANGED)
+        raise Misrouted(LEADER_CHANGED)
 
 
 def _continues_collection(record: Record, piece: Piece) -> bool:

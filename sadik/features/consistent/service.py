@@ -20,7 +20,7 @@ from sadik.features.consistent import expiry
 from sadik.features.consistent.bucket import ElectionCounts, StrongBucket
 from sadik.features.consistent.election import Answers, poll_replicas
 from sadik.features.consistent.hard_state import HardState
-from sadik.features.consistent.messages import Ask, Compare, Join, Message, NoOwner
+from sadik.features.consistent.messages import Ask, Compare, Join, Message, NoLeader
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import INTACT, Ballot, Position, Voter, source_of
@@ -318,7 +318,7 @@ class StrongService(Feature):
                     hard_state.save()
 
     def _on_new(self, session: ReplicaSession, message: Message) -> None:
-        if not isinstance(message, Ask | Join | Compare | NoOwner):
+        if not isinstance(message, Ask | Join | Compare | NoLeader):
             session.end("the talk is over")
         elif message.bucket not in self.buckets or not self._is_running or self._is_unverified():
             raise Unavailable(f"node {self._me} takes no part in this exact bucket now")

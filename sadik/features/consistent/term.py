@@ -61,7 +61,7 @@ The text of an error does not say whether a write was applied.
 Used = Callable[[], Iterable[int]]
 """Returns the partitions that a request has used. It is called only when a term is divided."""
 
-OWNER_CHANGED: Final = "the owner of the exact partition has just changed; nothing was done"
+LEADER_CHANGED: Final = "the owner of the exact partition has just changed; nothing was done"
 """The error message for a request whose term has ended."""
 NO_MAJORITY_NS: Final = 2_000_000_000
 """A leader steps down after this long without a majority of followers."""

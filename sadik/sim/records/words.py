@@ -28,7 +28,7 @@ from sadik.features.consistent.messages import (
     End,
     Join,
     Message,
-    NoOwner,
+    NoLeader,
     Round,
 )
 from sadik.features.consistent.voting import CONDITIONS, Position
@@ -364,7 +364,7 @@ def _describe_strong(message: Message) -> str:
             return f"compare {[one.partition for one in ranges]}"
         case End(reason):
             return f"end: {reason}"
-        case NoOwner(_, partitions):
+        case NoLeader(_, partitions):
             return f"no owner of {partitions}"
         case Differences():
             return "differences"
