@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from sadik.commands.values import Reply, Special
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.features.transactions.interface import ANY_NODE, COORDINATOR
 from sadik.node.quorums.options import RequestOptions
 
@@ -82,8 +82,8 @@ class NeedsTask(Interruption):
     """An interruption: the command must run as a series of other commands, in ``Command.awaited``."""
 
 
-_PERMISSIONS: Final = {"readonly": Right.READ, "write": Right.WRITE, "admin": Right.OPERATE}
-BY_FLAGS: Final = cast("Right", None)
+_PERMISSIONS: Final = {"readonly": Permission.READ, "write": Permission.WRITE, "admin": Permission.OPERATE}
+BY_FLAGS: Final = cast("Permission", None)
 """The default of ``Command.right``: derive the required permission from the command's flags."""
 
 PUBLISHES: Final = frozenset({"publish", "spublish"})
@@ -169,7 +169,7 @@ class Command:
         elements: tuple[int, int] = (0, 0),
         skipped: Callable[[list[bytes]], int] | None = None,
         need: int = -1,
-        right: Right = BY_FLAGS,
+        right: Permission = BY_FLAGS,
     ) -> None:
         self.name, self.word, self.arity, self.flags = name, name.encode(), arity, flags
         self.first_key, self.last_key, self.step, self.count_at = first_key, last_key, step, count_at

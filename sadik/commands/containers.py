@@ -9,7 +9,7 @@ from typing import Final
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Handler
 from sadik.commands.values import Reply, Status
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 
 _HELP_FLAGS: Final = ("loading", "stale")
 
@@ -29,10 +29,21 @@ def container(
     helper = partial(_help, name, subcommands)
     row = Command(
         *(f"{name}|help", 2, _HELP_FLAGS, 0, 0, 0, group, since, "Lists the subcommands.", helper),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     )
     return Command(
-        name, arity, flags, 0, 0, 0, group, since, summary, handler, (*subcommands, row), right=Right.ANYONE
+        name,
+        arity,
+        flags,
+        0,
+        0,
+        0,
+        group,
+        since,
+        summary,
+        handler,
+        (*subcommands, row),
+        right=Permission.ANYONE,
     )
 
 

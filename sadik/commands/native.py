@@ -36,7 +36,7 @@ from sadik.commands.services import Services
 from sadik.commands.values import OK, Failure, Reply
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import InvalidRequest, Misrouted
-from sadik.features.access.rights import Right, refuse_spare
+from sadik.features.access.rights import Permission, refuse_spare
 from sadik.features.consistent.voting import Ballot
 from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 from sadik.features.transactions.calls import WriteReply, WriteRequest
@@ -393,18 +393,18 @@ ROWS: Final = (
             "Shows which node holds what.",
             layout,
         ),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("sadik.quorum", -1, ("loading", "stale", "fast"), 0, 0, 0, _GROUP, "0.1.0"),
         "Chooses quorums for a connection.",
         quorum,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("sadik.use", 2, ("loading", "stale", "fast"), 0, 0, 0, _GROUP, "0.1.0"),
         "Takes a bucket by name.",
         use,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
 )

@@ -1,6 +1,6 @@
 """Limits the size of replies that can be much larger than the stored data.
 
-A short request can ask for one element a million times. The handler charges each item to a ``ReplyRoom``
+A short request can ask for one element a million times. The handler charges each item to a ``ReplyLimit``
 before it keeps the item, so the command fails before the reply is built.
 """
 
@@ -19,7 +19,7 @@ def output_limit(bytes_max: int) -> str:
     return f"the output limit of {bytes_max} bytes (--resp-output-bytes-max)"
 
 
-class ReplyRoom:
+class ReplyLimit:
     """Counts the bytes of one reply, or of an intermediate result. The command must not have written yet.
 
     Args:

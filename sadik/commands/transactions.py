@@ -38,7 +38,7 @@ from sadik.commands.session import CommandError, Session
 from sadik.commands.values import NO_ARRAY, NOT_RUN, OK, Failure, Reply, size_of
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import LimitReached, SadikError
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.features.transactions.interface import COORDINATOR, LIST_READER
 from sadik.node.quorums.options import DEFAULT
 
@@ -282,22 +282,24 @@ _FLAGS: Final = ("noscript", "loading", "stale", "fast")
 _GROUP: Final = "transactions"
 
 ROWS: Final = (
-    Command("multi", 1, _FLAGS, 0, 0, 0, _GROUP, "1.2.0", "Begins a transaction.", multi, right=Right.ANYONE),
+    Command(
+        "multi", 1, _FLAGS, 0, 0, 0, _GROUP, "1.2.0", "Begins a transaction.", multi, right=Permission.ANYONE
+    ),
     Command(
         *("exec", 1, ("noscript", "loading", "stale"), 0, 0, 0, _GROUP, "1.2.0", "Runs a transaction."),
         run_as_one_step,
         awaited=run_in_order,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("discard", 1, _FLAGS, 0, 0, 0, _GROUP, "2.0.0", "Forgets a transaction.", discard),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("sadik.exec", 3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),
         "Runs a transaction at the coordinator of its keys.",
         run_as_one_step,
         awaited=run_in_order,
-        right=Right.OPERATE,
+        right=Permission.OPERATE,
     ),
 )

@@ -34,7 +34,7 @@ from sadik.commands.services import Services
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Failure, Reply, unwrapped
 from sadik.errors import LimitReached, SadikError
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.features.transactions.interface import COORDINATOR, ONE_NODE
 from sadik.kernels import typed
 from sadik.node.data.records import Record
@@ -194,7 +194,7 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
         return (await call.server.executor.execute(_session_for(call, address), [words], is_part=True))[0]
 
     # A user who may only read a key changes nothing there, and needs no guard.
-    guarded = [address for address in watched if call.session.user.may(Right.WRITE, address[0])]
+    guarded = [address for address in watched if call.session.user.may(Permission.WRITE, address[0])]
     taken: list[Address] = []
     try:
         # All clients lock in the same order, so that one of two competing transactions gets all its guards.
@@ -237,13 +237,13 @@ WATCH: Final = Command(
     mark,
     awaited=watch,
     need=COORDINATOR,
-    right=Right.READ,
+    right=Permission.READ,
 )
 ROWS: Final = (
     WATCH,
     Command(
         *("unwatch", 1, _FLAGS, 0, 0, 0, "transactions", "2.2.0", "Forgets the watched keys.", unwatch),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("sadik.guard", 3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),
@@ -255,5 +255,5 @@ ROWS: Final = (
 MARK: Final = Command(
     *("sadik.mark", 2, ("noscript",), 1, 1, 1, "sadik", "0.3.0", "Gives the mark that WATCH compares.", mark),
     need=COORDINATOR,
-    right=Right.READ,
+    right=Permission.READ,
 )

@@ -16,7 +16,7 @@ from sadik.members.layout import owners_of
 from sadik.members.plan import LayoutPlan
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.room import Amount, Room, Usage
+from sadik.node.room import Amount, NodeCapacity, Usage
 
 INDEX_BYTES: Final = 50
 """The memory per record in the index of the log engine: up to 41 bytes, plus heap fragmentation."""
@@ -44,7 +44,7 @@ def memory_for(engine: str, records: float, size: float) -> float:
     return stored + min(2 * size, _BUFFERS_BYTES_MAX)
 
 
-def shortage_of(capacity: Room, records: float, size: float) -> str:
+def shortage_of(capacity: NodeCapacity, records: float, size: float) -> str:
     """Describe the memory or disk that a node lacks for more records; empty if they fit."""
     extra_memory = memory_for(capacity.engine, records, size)
     if extra_memory and 0 < capacity.memory_max_bytes < capacity.memory_bytes + extra_memory:

@@ -19,7 +19,7 @@ class Amount(NamedTuple):
     size: int
 
 
-class Room(NamedTuple):
+class NodeCapacity(NamedTuple):
     """The memory and disk capacity of a node. All of its processes share it.
 
     Attributes:
@@ -36,7 +36,7 @@ class Room(NamedTuple):
 class Usage(NamedTuple):
     """The capacity of a process's node, and the data that the process holds."""
 
-    room: Room
+    room: NodeCapacity
     held: Amount
 
 
@@ -62,7 +62,9 @@ class UsageMeter:
             # The log refuses writes before it uses its reserve.
             free = max(0, free - reserve_of(statistics.stored_bytes + free, self.segment_bytes_max))
         held = Amount(statistics.keys, statistics.live_bytes) if bucket is None else self.amount(bucket)
-        return Usage(Room(statistics.engine, self._memory.used_bytes, self._memory.bytes_max, free), held)
+        return Usage(
+            NodeCapacity(statistics.engine, self._memory.used_bytes, self._memory.bytes_max, free), held
+        )
 
     def amount(self, bucket: Bucket) -> Amount:
         """The data of one bucket in this process."""

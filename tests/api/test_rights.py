@@ -21,7 +21,7 @@ from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.command import Command
 from sadik.commands.session import Session
 from sadik.config import HttpConfig, NodeConfig
-from sadik.features.access.rights import Level, Right, User
+from sadik.features.access.rights import Level, Permission, User
 from sadik.features.access.users import Account
 from sadik.metrics.registry import Registry
 from sadik.node.buckets.facts import spare_of
@@ -243,13 +243,13 @@ def test_scripts_learn_what_their_user_may_do() -> None:
     asyncio.run(story())
 
 
-def expected(user: User, right: Right, bucket: bytes) -> bool:
+def expected(user: User, right: Permission, bucket: bytes) -> bool:
     """The same said once more, without the code that decides."""
-    if right in (Right.STRANGER, Right.ANYONE):
+    if right in (Permission.STRANGER, Permission.ANYONE):
         return True
-    if right in (Right.READ_ALL, Right.WRITE_ALL, Right.OPERATE):
-        return right is Right.READ_ALL and user.name == "auditor"
-    need = {Right.READ: Level.READ, Right.WRITE: Level.WRITE, Right.ADMIN: Level.ADMIN}[right]
+    if right in (Permission.READ_ALL, Permission.WRITE_ALL, Permission.OPERATE):
+        return right is Permission.READ_ALL and user.name == "auditor"
+    need = {Permission.READ: Level.READ, Permission.WRITE: Level.WRITE, Permission.ADMIN: Level.ADMIN}[right]
     return level_of(user.name, bucket) >= need
 
 
@@ -257,7 +257,7 @@ def test_rights_are_not_weaker_than_what_commands_do() -> None:
     """What a command is told to do to data, by the flags that clients see, is the least that it asks for."""
     for row in rows():
         if "admin" in row.flags:
-            assert row.right is Right.OPERATE, row.name
+            assert row.right is Permission.OPERATE, row.name
         elif "write" in row.flags:
             assert row.right.level >= Level.WRITE, row.name
         elif "readonly" in row.flags or row.first_key or row.count_at:
@@ -305,7 +305,7 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
                             answer = await client.request(method, target, headers, body)
                             await client.close()
                             right = route.methods[method]
-                            if right is Right.STRANGER:
+                            if right is Permission.STRANGER:
                                 assert answer.status < 400 or answer.status == 503
                             elif name == "stranger":
                                 assert answer.status == 401, (method, target)

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from sadik.features.access.rights import Level, Right, User
+from sadik.features.access.rights import Level, Permission, User
 from sadik.node.buckets.facts import ConversionPhase, spare_of
 from tests.commands.nodes import serving
 from tests.features.keyspace.stories import filled, set_properties, wait_for_phase
@@ -18,7 +18,7 @@ SPARE = spare_of(b"theirs")
 @pytest.mark.parametrize("pattern", [b"s*", b"sadik.spare.*", SPARE, b"*"])
 def test_no_grant_covers_a_spare_bucket(pattern):
     user = User("tenant", [(pattern, Level.ADMIN)])
-    assert not any(user.may(right, SPARE) for right in (Right.READ, Right.WRITE, Right.ADMIN))
+    assert not any(user.may(right, SPARE) for right in (Permission.READ, Permission.WRITE, Permission.ADMIN))
 
 
 def test_a_conversion_shows_nothing_of_its_copy():

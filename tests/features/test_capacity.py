@@ -9,7 +9,7 @@ import pytest
 from sadik.errors import InvalidRequest
 from sadik.features.capacity import layout_shortages, memory_for, shortage_of
 from sadik.members.plan import compare
-from sadik.node.room import Amount, Room, Usage
+from sadik.node.room import Amount, NodeCapacity, Usage
 from tests.commands.nodes import serving
 from tests.features.keyspace.stories import set_properties
 from tests.members.layouts import layout_of, nodes_of
@@ -69,8 +69,8 @@ def test_a_conversion_without_room_leaves_the_bucket_as_it_was(what):
 
 
 def test_a_full_node_that_gets_nothing_blocks_no_move_and_processes_share_their_room():
-    full = Usage(Room("log", 2 * LIMIT, LIMIT, 0), Amount(100, 1000))
-    new = Usage(Room("log", 0, LIMIT, 500), Amount(0, 0))
+    full = Usage(NodeCapacity("log", 2 * LIMIT, LIMIT, 0), Amount(100, 1000))
+    new = Usage(NodeCapacity("log", 0, LIMIT, 500), Amount(0, 0))
     layout = layout_of(nodes_of(1))
     (name,) = layout.names
     usages = {name: full, "b": new, "b~2": new}
@@ -97,7 +97,9 @@ def test_the_estimate_covers_what_real_nodes_took(engine, records, size_mib, tak
     """Each row is the peak growth of a real node while one of four nodes left."""
 
     def shortage(free_mib):
-        return shortage_of(Room(engine, LIMIT, LIMIT + int(free_mib * MIB), None), records, size_mib * MIB)
+        return shortage_of(
+            NodeCapacity(engine, LIMIT, LIMIT + int(free_mib * MIB), None), records, size_mib * MIB
+        )
 
     assert "MiB of memory" in shortage(taken_mib)
     assert shortage(1.1 * taken_mib + 16) == ""

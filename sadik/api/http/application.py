@@ -53,7 +53,7 @@ from sadik.api.traces import Note, Tracer, overriding_method
 from sadik.commands.sibling_values import SiblingValues
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
-from sadik.features.access.rights import OPERATOR, Level, Right, User, refuse_spare
+from sadik.features.access.rights import OPERATOR, Level, Permission, User, refuse_spare
 from sadik.features.conversions.driver import Conversions
 from sadik.features.keyspace.requests import BucketRequests
 from sadik.features.operations.bucket_changes import BucketChanges
@@ -176,13 +176,13 @@ class Application:
     async def _authorize(self, request: web.BaseRequest, target: Target) -> User:
         """Authenticate and authorize a request, and return its user. Raises ``ProblemError`` (401, 403)."""
         # ``_check_request`` refuses methods that the route does not take.
-        needed = target.route.methods.get(request.method, Right.ANYONE)
+        needed = target.route.methods.get(request.method, Permission.ANYONE)
         if target.bucket.startswith(SPARE_PREFIX):
             # An operator may export and remove a spare bucket that a restore has created.
-            needed = Right.OPERATE
+            needed = Permission.OPERATE
             if (request.method, target.route) not in _SPARE_REQUESTS:
                 refuse_spare(target.bucket)
-        is_open = needed is Right.STRANGER or (target.route is Route.INDEX and _is_browser(request))
+        is_open = needed is Permission.STRANGER or (target.route is Route.INDEX and _is_browser(request))
         if is_open or not self._logins.wanted:
             return OPERATOR
         user = await self._log_in(request)
@@ -310,7 +310,7 @@ class Application:
                 trace_chunk = trace_routes.answer(self._tracer, target, request.method, body)
                 return _json(trace_chunk) if trace_chunk is not None else web.Response(status=204)
             case Route.BUCKETS:
-                readable = [name for name in self._buckets.listed() if user.may(Right.READ, name)]
+                readable = [name for name in self._buckets.listed() if user.may(Permission.READ, name)]
                 return _json({"buckets": [escape(name) for name in readable]})
             case Route.USERS if request.method == "POST":
                 body = await self._json_body(request, self._limits.document_bytes_max, reservation)
@@ -360,7 +360,9 @@ class Application:
     def _must_stop_waiting(self, request: web.BaseRequest, target: Target, user: User) -> bool:
         """Whether a blocking pop must end, because its client has left or lost write permission."""
         current = user if user is OPERATOR else self._logins.users.user(user.name)
-        return request.transport is None or current is None or not current.may(Right.WRITE, target.bucket)
+        return (
+            request.transport is None or current is None or not current.may(Permission.WRITE, target.bucket)
+        )
 
     async def _body(self, request: web.BaseRequest, bytes_max: int, reservation: Reservation) -> bytes:
         body = await read_body(request, bytes_max, reservation, self._limits)

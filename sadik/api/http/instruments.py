@@ -12,7 +12,7 @@ from sadik.api.http.problems import ProblemError
 from sadik.api.http.transfers import body_bytes
 from sadik.commands.client_errors import ClientErrors
 from sadik.errors import Overloaded
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.metrics import SECONDS, HistogramChild, Registry
 
 _METHODS: Final = ("GET", "HEAD", "PUT", "PATCH", "POST", "DELETE")
@@ -85,7 +85,7 @@ class HttpInstruments:
 
         Errors of probes, of the dashboard and of operator commands, such as conversions, are not counted.
         """
-        is_bucket_change = route is Route.BUCKET and route.methods.get(method) is Right.ADMIN
+        is_bucket_change = route is Route.BUCKET and route.methods.get(method) is Permission.ADMIN
         if route in _CLIENT_ROUTES and not is_bucket_change and problem.code != "NOTFOUND":
             self._client_errors.add(problem.code)
 

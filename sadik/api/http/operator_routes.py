@@ -21,7 +21,7 @@ from sadik.api.http.paths import Route
 from sadik.api.http.problems import ProblemError
 from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
-from sadik.features.access.rights import Right, User
+from sadik.features.access.rights import Permission, User
 from sadik.features.operations.stop_check import UnsafeStop
 
 if TYPE_CHECKING:
@@ -140,7 +140,7 @@ async def answer(
         case Route.TOKENS:
             return await administration.tokens()
         case Route.PLAN:
-            return await run_at_first_process("plan", user.may(Right.READ_ALL))
+            return await run_at_first_process("plan", user.may(Permission.READ_ALL))
         case Route.STAGE if query and (method, query) != ("DELETE", b"force=1"):
             raise InvalidRequest(f"{route.template} takes no query parameters, except force=1 with DELETE")
         case Route.STAGE if method == "DELETE":
@@ -196,14 +196,14 @@ async def can_stop(
         raise InvalidRequest(f"{Route.CAN_STOP.template} takes node=NAME and terminating=1, and nothing else")
     node, document = "".join(names), await overview.shared()
     if is_terminating:
-        if not user.may(Right.OPERATE):
-            raise ProblemError(403, "NOPERM", user.refusal(Right.OPERATE, b""))
+        if not user.may(Permission.OPERATE):
+            raise ProblemError(403, "NOPERM", user.refusal(Permission.OPERATE, b""))
         if node not in ("", document["node"]):
             raise InvalidRequest(f"this is {document['node']}: ask {node} itself when it is terminating")
         overview.note_terminating()
     try:
         return await administration.can_stop(
-            node, document, user.may(Right.READ_ALL), is_terminating=is_terminating
+            node, document, user.may(Permission.READ_ALL), is_terminating=is_terminating
         )
     except UnsafeStop as error:
         members = {"outcome": "refused", "permanent": error.is_permanent}

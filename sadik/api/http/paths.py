@@ -17,41 +17,41 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 from sadik.api.http.limits import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from sadik.api.http.problems import ProblemError
 from sadik.errors import InvalidRequest
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _ABSOLUTE: Final = re.compile(rb"https?://[^/?#]*", re.IGNORECASE)
 _PARAMETERS_MAX: Final = 16
 
 
-def _read(permission: Right) -> dict[str, Right]:
+def _read(permission: Permission) -> dict[str, Permission]:
     return {"GET": permission, "HEAD": permission}
 
 
-_ANY_USER_READS: Final = _read(Right.ANYONE)
-_OPERATE: Final = {"POST": Right.OPERATE}
-_KEY: Final = _read(Right.READ) | {"DELETE": Right.WRITE}
+_ANY_USER_READS: Final = _read(Permission.ANYONE)
+_OPERATE: Final = {"POST": Permission.OPERATE}
+_KEY: Final = _read(Permission.READ) | {"DELETE": Permission.WRITE}
 
 
 class Route(Enum):
     """A route: its path template, and the permission that each of its methods requires."""
 
     INDEX = ("/", _ANY_USER_READS)
-    DASHBOARD = ("/dashboard/{file}", _read(Right.STRANGER))
-    HEALTH = ("/health", _read(Right.STRANGER))
-    READY = ("/ready", _read(Right.STRANGER))
+    DASHBOARD = ("/dashboard/{file}", _read(Permission.STRANGER))
+    HEALTH = ("/health", _read(Permission.STRANGER))
+    READY = ("/ready", _read(Permission.STRANGER))
     METRICS = ("/metrics", _ANY_USER_READS)
     OPENAPI = ("/openapi.json", _ANY_USER_READS)
     STATUS = ("/v1/status", _ANY_USER_READS)
-    OVERVIEW = ("/v1/overview", _read(Right.READ_ALL))
-    HISTORY = ("/v1/history", _read(Right.READ_ALL))
+    OVERVIEW = ("/v1/overview", _read(Permission.READ_ALL))
+    HISTORY = ("/v1/history", _read(Permission.READ_ALL))
     CAN_STOP = ("/v1/can-stop", _ANY_USER_READS)
     MEMBERS = ("/v1/members", _ANY_USER_READS)
     REMOVE = ("/v1/members/remove", _OPERATE)
     LAYOUT = ("/v1/layout", _ANY_USER_READS)
     TOKENS = ("/v1/layout/tokens", _ANY_USER_READS)
     PLAN = ("/v1/layout/plan", _ANY_USER_READS)
-    STAGE = ("/v1/layout/stage", _OPERATE | {"DELETE": Right.OPERATE})
+    STAGE = ("/v1/layout/stage", _OPERATE | {"DELETE": Permission.OPERATE})
     COMMIT = ("/v1/layout/commit", _OPERATE)
     MOVES = ("/v1/moves", _ANY_USER_READS | _OPERATE)
     HINTS = ("/v1/hints", _ANY_USER_READS)
@@ -59,27 +59,30 @@ class Route(Enum):
     REPAIR = ("/v1/repair", _ANY_USER_READS | _OPERATE)
     LEAVE = ("/v1/leave", _OPERATE)
     LINKS = ("/v1/links", _OPERATE)
-    CHECKPOINTS = ("/v1/checkpoints", _read(Right.OPERATE) | _OPERATE | {"DELETE": Right.OPERATE})
+    CHECKPOINTS = ("/v1/checkpoints", _read(Permission.OPERATE) | _OPERATE | {"DELETE": Permission.OPERATE})
     RESTORE = ("/v1/restore", _OPERATE)
     RESTORE_CONFIG = ("/v1/restore/config", _OPERATE)
-    TRACE = ("/v1/trace", _read(Right.OPERATE) | _OPERATE | {"DELETE": Right.OPERATE})
-    LINES = ("/v1/lines/{bucket}", _read(Right.READ) | {"POST": Right.WRITE, "DELETE": Right.WRITE})
-    USERS = ("/v1/users", _read(Right.OPERATE) | _OPERATE)
+    TRACE = ("/v1/trace", _read(Permission.OPERATE) | _OPERATE | {"DELETE": Permission.OPERATE})
+    LINES = (
+        "/v1/lines/{bucket}",
+        _read(Permission.READ) | {"POST": Permission.WRITE, "DELETE": Permission.WRITE},
+    )
+    USERS = ("/v1/users", _read(Permission.OPERATE) | _OPERATE)
     BUCKETS = ("/v1/buckets", _ANY_USER_READS)
     BUCKET = (
         "/v1/buckets/{bucket}",
-        _read(Right.READ) | dict.fromkeys(("PUT", "PATCH", "DELETE"), Right.ADMIN),
+        _read(Permission.READ) | dict.fromkeys(("PUT", "PATCH", "DELETE"), Permission.ADMIN),
     )
-    CONVERSION = ("/v1/conversions/{bucket}", {"DELETE": Right.ADMIN})
-    KEYS = ("/v1/kv/{bucket}", _read(Right.READ))
-    VALUE = ("/v1/kv/{bucket}/{key}", _KEY | {"PUT": Right.WRITE})
-    COUNTER = ("/v1/counters/{bucket}/{key}", _KEY | {"POST": Right.WRITE})
-    SET = ("/v1/sets/{bucket}/{key}", _KEY | {"POST": Right.WRITE})
-    HASH = ("/v1/hashes/{bucket}/{key}", _KEY | {"POST": Right.WRITE})
-    SORTED_SET = ("/v1/sorted-sets/{bucket}/{key}", _KEY | {"POST": Right.WRITE})
-    LIST = ("/v1/lists/{bucket}/{key}", _KEY | {"POST": Right.WRITE})
+    CONVERSION = ("/v1/conversions/{bucket}", {"DELETE": Permission.ADMIN})
+    KEYS = ("/v1/kv/{bucket}", _read(Permission.READ))
+    VALUE = ("/v1/kv/{bucket}/{key}", _KEY | {"PUT": Permission.WRITE})
+    COUNTER = ("/v1/counters/{bucket}/{key}", _KEY | {"POST": Permission.WRITE})
+    SET = ("/v1/sets/{bucket}/{key}", _KEY | {"POST": Permission.WRITE})
+    HASH = ("/v1/hashes/{bucket}/{key}", _KEY | {"POST": Permission.WRITE})
+    SORTED_SET = ("/v1/sorted-sets/{bucket}/{key}", _KEY | {"POST": Permission.WRITE})
+    LIST = ("/v1/lists/{bucket}/{key}", _KEY | {"POST": Permission.WRITE})
 
-    def __init__(self, template: str, methods: Mapping[str, Right]) -> None:
+    def __init__(self, template: str, methods: Mapping[str, Permission]) -> None:
         self.template = template
         self.methods = methods
 

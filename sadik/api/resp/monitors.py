@@ -32,7 +32,7 @@ from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.ids import NodeId
 from sadik.node.buckets.key_placement import DATABASES
 
@@ -97,7 +97,7 @@ class Monitors:
         """Make a connection a monitor, once the other nodes know of it."""
         if session.id not in self._connections:
             return
-        sees_all = session.user.may(Right.OPERATE) and session.bucket in DATABASES
+        sees_all = session.user.may(Permission.OPERATE) and session.bucket in DATABASES
         self._monitors[session.id] = _Monitor(None if sees_all else session.bucket, bool(session.cluster))
         self._update()
         if self._scope_announcer is not None:
@@ -141,7 +141,7 @@ class Monitors:
             # The last command has changed the bucket, and those before it belong to the other one.
             first = max(first, len(jobs) - 1)
         # Every connection begins in bucket 0, also that of another tenant.
-        belongs = session.authenticated and session.user.may(Right.READ, session.bucket)
+        belongs = session.authenticated and session.user.may(Permission.READ, session.bucket)
         scopes = self._watched & ({None, session.bucket} if belongs else {None})
         database, client = session.bucket, session.address
         if database not in DATABASES:
@@ -178,7 +178,9 @@ class Monitors:
             connection = self._connections[number]
             if monitor.scope != scope or (monitor.is_local and not is_local) or connection.closing:
                 continue
-            if not connection.session.user.may(Right.OPERATE if scope is None else Right.ADMIN, scope or b""):
+            if not connection.session.user.may(
+                Permission.OPERATE if scope is None else Permission.ADMIN, scope or b""
+            ):
                 connection.cut_off("its user has lost the right to monitor")
             elif connection.session.is_monitor:
                 data = data or b"".join([b"+%b\r\n" % line for line in lines])

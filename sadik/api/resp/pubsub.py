@@ -55,7 +55,7 @@ from sadik.comms.peers import Peers
 from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame, Identity
 from sadik.errors import ProtocolError
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.features.events.endings import EventId
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest
@@ -354,7 +354,7 @@ class PubSub:
         bucket, slot = published.bucket, published.slot
         if slot is not None and session.cluster is not None and not session.cluster.serves(slot):
             return False
-        return not self._connections[session.id].closing and session.user.may(Right.READ, bucket)
+        return not self._connections[session.id].closing and session.user.may(Permission.READ, bucket)
 
     def _push(self, sessions: Iterable[Session], words: Sequence[bytes], published: PublishedMessage) -> int:
         encoded: dict[int, bytes] = {}

@@ -17,7 +17,7 @@ from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.errors import ProtocolError
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.ids import NodeId
 
 log = logging.getLogger("sadik.resp")
@@ -116,7 +116,7 @@ class Redirects:
         if connection is None or connection.closing:
             return connection is not None
         session = connection.session
-        may_read = session.authenticated and session.user.may(Right.READ, message.bucket)
+        may_read = session.authenticated and session.user.may(Permission.READ, message.bucket)
         keys = message.keys if may_read else None
         if session.protocol == 3:
             connection.push(push((b"invalidate", keys), 3))

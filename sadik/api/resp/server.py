@@ -44,7 +44,7 @@ from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock
 from sadik.env.ports import SharedPort
 from sadik.features.access.quotas import Allowance, Quotas
-from sadik.features.access.rights import OPERATOR, Right, User
+from sadik.features.access.rights import OPERATOR, Permission, User
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import resp
 from sadik.settings import Address
@@ -381,7 +381,7 @@ class RespServer:
 
     def _may_read(self, bucket: bytes, name: str) -> bool:
         user = OPERATOR if name == OPERATOR.name else self.logins.users.user(name)
-        return user is not None and user.may(Right.READ, bucket)
+        return user is not None and user.may(Permission.READ, bucket)
 
     def _on_user(self, name: str) -> None:
         """Update the connections of a user whose permissions changed. Close them if the user is removed."""

@@ -22,7 +22,7 @@ from sadik.commands.arguments import option_word
 from sadik.commands.replies import push
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.features.events.notices import FOLLOW_MS, ChangeNotice, ChangeNotices
 from sadik.features.limit_hits import LimitHits
 from sadik.features.transactions.calls import CallOrigin
@@ -198,7 +198,7 @@ class TrackingTable:
             self._leave(tracker, list(tracker.buckets))
 
     def _use(self, tracker: Tracker, bucket: bytes) -> None:
-        if bucket in tracker.buckets or not tracker.session.user.may(Right.READ, bucket):
+        if bucket in tracker.buckets or not tracker.session.user.may(Permission.READ, bucket):
             return
         if len(tracker.buckets) == _BUCKETS_MAX:
             self._leave(tracker, list(tracker.buckets))
@@ -345,7 +345,7 @@ class TrackingTable:
     # Invalidations.
 
     def _invalidate(self, tracker: Tracker, bucket: bytes, keys: list[bytes]) -> None:
-        if not tracker.session.user.may(Right.READ, bucket):
+        if not tracker.session.user.may(Permission.READ, bucket):
             self._leave(tracker, [bucket])
             self._invalidate_all(tracker)
             return

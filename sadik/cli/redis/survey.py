@@ -14,7 +14,7 @@ from sadik.commands.streams.stream_state import stream_items
 from sadik.config import SETTINGS
 from sadik.errors import LimitReached
 from sadik.features.capacity import shortage_of
-from sadik.node.room import Room
+from sadik.node.room import NodeCapacity
 from sadik.rdb import RdbHash, RdbKey, RdbList, RdbSet, RdbSortedSet, RdbStream
 from sadik.shell import quoted
 
@@ -109,7 +109,9 @@ def shortages(
         if (report := node["report"]) is not None and (share := shares.get(node["node"])):
             status = report["status"]
             limit = status.get("memory_max_bytes", 0)
-            capacity = Room(status["engine"], report["memory_bytes"], limit, report["disk_free_bytes"])
+            capacity = NodeCapacity(
+                status["engine"], report["memory_bytes"], limit, report["disk_free_bytes"]
+            )
             if part:
                 share = max(0.0, share / part - status["live_bytes"] / max(1, survey.size))
             if shortage := shortage_of(capacity, share * survey.records, share * survey.size):

@@ -29,7 +29,7 @@ from sadik.commands.error_replies import refusal
 from sadik.commands.glob import matcher
 from sadik.commands.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, parse_cursor
 from sadik.commands.replies import encode, join
-from sadik.commands.reply_room import ReplyRoom
+from sadik.commands.reply_room import ReplyLimit
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Failure, Joined, Pairs, Reply, size_of
 from sadik.errors import LimitReached, SadikError
@@ -362,7 +362,7 @@ def pick(
         return []
     if count < 0:
         draw = partial(_drawn, collection, -count, call.random(), value_reply if shows_values else None)
-        new_limit = partial(ReplyRoom, call.server.limits.output_bytes_max, collection.bytes_whole())
+        new_limit = partial(ReplyLimit, call.server.limits.output_bytes_max, collection.bytes_whole())
         return Computation(_reply_with_repeats(draw, -count, new_limit, call.session.protocol))(call)
     names = collection.random(min(count, len(collection)), call.random())
     shape = partial(_with_values, collection, value_reply) if shows_values else list
@@ -389,7 +389,7 @@ def _drawn(
 def _reply_with_repeats(
     draw: Callable[[], Iterator[tuple[int, Reply]]],
     count: int,
-    new_limit: Callable[[], ReplyRoom],
+    new_limit: Callable[[], ReplyLimit],
     protocol: int,
 ) -> Steps[Handler]:
     """The reply for a negative count. A long reply is drawn twice: the first pass only measures it."""

@@ -27,7 +27,7 @@ from sadik.commands.keyspace.transfers import BOTH_KEYS_MAY_EXIST, TransferEnd
 from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import NOT_RUN, OK, Reply, unwrapped
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.node.data.records import Record
@@ -184,8 +184,8 @@ async def _rename(call: Call, *options: bytes) -> bool:
 def _ends(call: Call, new: bytes, bucket: bytes) -> tuple[TransferEnd, TransferEnd]:
     """The source and destination of a transfer into ``bucket``. Checks the permission to write there."""
     session = call.session
-    if not session.user.may(Right.WRITE, bucket):
-        raise CommandError(f"NOPERM {session.user.refusal(Right.WRITE, bucket)}")
+    if not session.user.may(Permission.WRITE, bucket):
+        raise CommandError(f"NOPERM {session.user.refusal(Permission.WRITE, bucket)}")
     destination = TransferEnd(call, new, bucket)
     call.server.take_together(destination.session, [[b"SET", new, b""]])
     return TransferEnd(call, call.arguments[1], session.bucket), destination

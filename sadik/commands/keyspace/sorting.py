@@ -31,7 +31,7 @@ from sadik.commands.datatypes.whole_collections import (
     reply_handler,
 )
 from sadik.commands.replies import encode, join
-from sadik.commands.reply_room import ReplyRoom
+from sadik.commands.reply_room import ReplyLimit
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply, size_of
 from sadik.errors import SadikError
@@ -123,7 +123,7 @@ def _value(call: Call, pattern: bytes, element: bytes) -> bytes | None:
     return (call.transaction.element(record, typed.HASH, name) if name else record).shown
 
 
-def _values(wanted: Lookups, reply_limit: ReplyRoom) -> Steps[Values]:
+def _values(wanted: Lookups, reply_limit: ReplyLimit) -> Steps[Values]:
     """Yield lookups until all of ``wanted`` have their values, and return those."""
     values: Values = []
     while len(values) < len(wanted):
@@ -143,7 +143,7 @@ def _number(weight: bytes | None) -> float:
 
 
 def _with_weights(
-    options: _SortOptions, kind: int, page: list[tuple[bytes, bytes]], reply_limit: ReplyRoom
+    options: _SortOptions, kind: int, page: list[tuple[bytes, bytes]], reply_limit: ReplyLimit
 ) -> Steps[SortedRun]:
     """The sort weights for a page of a collection (``CollectionIndex.page``)."""
     if not options.sorts:
@@ -164,7 +164,7 @@ def _with_weights(
 
 
 def _runs(
-    options: _SortOptions, collection: kernel.CollectionIndex, reply_limit: ReplyRoom
+    options: _SortOptions, collection: kernel.CollectionIndex, reply_limit: ReplyLimit
 ) -> Steps[list[SortedRun]]:
     """Sort each page of a collection into a run. With a small LIMIT, keep only the top elements so far."""
     runs: list[SortedRun] = []
@@ -216,11 +216,11 @@ def _sorting(
     protocol: int,
 ) -> Steps[Handler]:
     """All steps of a SORT. Returns the handler that replies, or that stores the result."""
-    reply_limit, skipped = ReplyRoom(bytes_max, collection.bytes_whole()), options.offset
+    reply_limit, skipped = ReplyLimit(bytes_max, collection.bytes_whole()), options.offset
     if not options.sorts and collection.kind != typed.SET and 0 <= options.count <= STEP:
         runs, skipped = [_window(options, collection)], 0
     else:
-        runs = yield from _runs(options, collection, ReplyRoom(bytes_max, collection.bytes_whole()))
+        runs = yield from _runs(options, collection, ReplyLimit(bytes_max, collection.bytes_whole()))
     count = max(0, sum(map(len, runs)) - skipped)
     left = (count if options.count < 0 else min(count, options.count)) * (len(options.gets) or 1)
     reply_limit.check(left * size_of(None))

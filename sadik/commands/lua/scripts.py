@@ -17,7 +17,7 @@ from sadik.commands.lua.script_run import ScriptRun
 from sadik.commands.monitor_text import with_next_script
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.features.transactions.interface import COORDINATOR, LIST_READER
 
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
@@ -101,7 +101,7 @@ def _part(
     summary: str,
     handler: Handler | None = None,
     awaited: AwaitedHandler | None = None,
-    right: Right = Right.ANYONE,
+    right: Permission = Permission.ANYONE,
 ) -> Command:
     return Command(
         f"script|{name}",
@@ -121,7 +121,7 @@ def _part(
 
 _SCRIPT: Final = (
     _part("exists", -3, "2.6.0", "Tells which scripts are known.", awaited=exists),
-    _part("flush", -2, "2.6.0", "Forgets all scripts.", awaited=flush, right=Right.OPERATE),
+    _part("flush", -2, "2.6.0", "Forgets all scripts.", awaited=flush, right=Permission.OPERATE),
     _part("kill", 2, "2.6.0", "Always an error: a script ends by itself.", kill),
     _part("load", 3, "2.6.0", "Keeps a script for EVALSHA.", load),
     _part("show", 3, "8.0.0", "The text of a script.", show),

@@ -34,7 +34,7 @@ from sadik.commands.datatypes.range_removal import MANY, RemovalProgress, sweep
 from sadik.commands.datatypes.whole_collections import PART_ELEMENTS, last_reply, sum_of_parts
 from sadik.commands.keyspace.copying import reply_to, run
 from sadik.commands.replies import texts_of
-from sadik.commands.reply_room import ReplyRoom
+from sadik.commands.reply_room import ReplyLimit
 from sadik.commands.session import CommandError
 from sadik.commands.streams.consumer_group import REFERENCE_OPTIONS
 from sadik.commands.streams.group_trims import GroupTrim
@@ -496,7 +496,7 @@ def read(call: Call) -> Reply:
     wanted, found = parse_read(call.arguments), []
     check_may_block(call, wanted)
     # Each stream may be returned in full once, so only repeated keys count towards the output limit.
-    limit, keys = ReplyRoom(call.server.limits.output_bytes_max), set()
+    limit, keys = ReplyLimit(call.server.limits.output_bytes_max), set()
     for key, text in wanted.after:
         if newer := _entries_after(call.members_of(key, typed.STREAM), text, wanted.count_max):
             if key in keys:

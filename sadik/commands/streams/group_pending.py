@@ -14,7 +14,7 @@ from sadik.commands.arguments import INT64_MAX, SYNTAX_ERROR, as_text, option_wo
 from sadik.commands.call import Call
 from sadik.commands.command import Partial
 from sadik.commands.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS, all_popped, joined_or_error
-from sadik.commands.reply_room import ReplyRoom
+from sadik.commands.reply_room import ReplyLimit
 from sadik.commands.session import CommandError
 from sadik.commands.streams.consumer_group import (
     REFERENCE_OPTIONS,
@@ -156,7 +156,7 @@ def claim(call: Call) -> Reply:
     """XCLAIM key group consumer min-idle-time id [id ...] [options]: the claimed entries."""
     group = require_group(call, call.record, call.arguments[2])
     numbers, terms = _parse_claim(call)
-    collection, reply_limit = group.members, ReplyRoom(call.server.limits.output_bytes_max)
+    collection, reply_limit = group.members, ReplyLimit(call.server.limits.output_bytes_max)
     for number in () if terms.ids_only else numbers:
         reply_limit.take(
             sum(len(value) for _, value in collection.entries(*ranks_of_ids(collection, number, number)))

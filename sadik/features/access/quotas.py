@@ -26,7 +26,7 @@ from sadik.decoding import DECODE_ERRORS
 from sadik.env.clock import Clock
 from sadik.env.listeners import Listeners
 from sadik.errors import QuotaReached, TooManyRequests
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.features.access.users import UserRegistry
 from sadik.ids import NodeId
 from sadik.metrics.registry import Registry
@@ -385,7 +385,7 @@ class Quotas:
         """Add those of the named buckets that a user may write to the user's quota."""
         user = self._users.user(quota.name)
         if user is not None:
-            quota.buckets.update(dict.fromkeys(name for name in names if user.may(Right.WRITE, name)))
+            quota.buckets.update(dict.fromkeys(name for name in names if user.may(Permission.WRITE, name)))
 
     # Usage.
 

@@ -1,8 +1,8 @@
 """Access levels on buckets, and the permissions that commands and HTTP routes require.
 
 A user is granted a ``Level`` per bucket name or prefix (``users.py``). Each command and route requires a
-``Right``. The node that the client is connected to checks it with ``User.may``, in ``commands/admission.py``
-and ``api/http/application.py``.
+``Permission``. The node that the client is connected to checks it with ``User.may``, in
+``commands/admission.py`` and ``api/http/application.py``.
 
 A spare bucket is an internal bucket that holds the keys of another bucket during a conversion
 (``features/conversions``). No client may access one.
@@ -29,7 +29,7 @@ class Level(IntEnum):
     ADMIN = 3
 
 
-class Right(Enum):
+class Permission(Enum):
     """The access that a request requires: a level on its own bucket, or on all buckets."""
 
     STRANGER = ("be here", Level.NONE, False)
@@ -81,11 +81,11 @@ class User:
                 level = granted
         return level
 
-    def may(self, right: Right, bucket: bytes = b"") -> bool:
+    def may(self, right: Permission, bucket: bytes = b"") -> bool:
         """Whether the user has a permission. ``bucket`` is ignored for cluster-wide permissions."""
         return (self.everywhere if right.everywhere else self.level(bucket)) >= right.level
 
-    def refusal(self, right: Right, bucket: bytes) -> str:
+    def refusal(self, right: Permission, bucket: bytes) -> str:
         """Return the error message for a permission that the user lacks."""
         what = right.text if right.everywhere else f"{right.text} bucket '{bucket.decode('latin-1')}'"
         return f"user '{self.name}' may not {what}"

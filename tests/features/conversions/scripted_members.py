@@ -16,7 +16,7 @@ from sadik.features.conversions.messages import Action, ConvertReply
 from sadik.node.buckets.facts import Conversion, ConversionPhase
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.keyspace.messages import PauseReply
-from sadik.node.room import Amount, Room, Usage
+from sadik.node.room import Amount, NodeCapacity, Usage
 from tests.clocks import HandClock
 from tests.network import pass_ms
 from tests.node.store import BUCKET, store_of
@@ -45,7 +45,7 @@ class Members:
         self.has_records, self.has_hints, self.is_stopped = has_records, False, False
         self.events, self.hooks, self.steps, self.timeouts, self.told, self.changed = [], {}, {}, {}, [], []
         self.present, self.up, self.copy_replies = {*NODES}, {*NODES[1:]}, []
-        self.rooms = dict.fromkeys(NODES, Room("log", 0, 0, None))
+        self.rooms = dict.fromkeys(NODES, NodeCapacity("log", 0, 0, None))
         primaries = np.array([[0, 1, 2], [1, 2, 3], [2, 3, 0], [3, 0, 1]])
         self.view = SimpleNamespace(
             me=0,

@@ -12,7 +12,7 @@ from sadik.errors import InvalidRequest, LimitReached, Unavailable
 from sadik.features.conversions.messages import ConvertReply
 from sadik.node.buckets.facts import StagedCopy, spare_of
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.room import Room
+from sadik.node.room import NodeCapacity
 from tests.features.conversions.scripted_members import NODES, TAGS, Members, fail
 from tests.network import in_virtual_time
 from tests.node.store import BUCKET
@@ -156,7 +156,7 @@ async def test_a_copy_needs_a_settled_layout():
 @in_virtual_time
 async def test_the_new_replicas_need_room_for_the_copy(partition, memory_bytes, fits):
     members = Members()
-    members.rooms["n4"] = Room("log", 0, memory_bytes, None)
+    members.rooms["n4"] = NodeCapacity("log", 0, memory_bytes, None)
     with nullcontext() if fits else pytest.raises(LimitReached, match="node n4 would need"):
         await members.convert(
             TAGS if partition is None else BucketProperties(together=True, partition=partition)

@@ -12,7 +12,7 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError
 from sadik.commands.values import NOTHING, OK, Reply, Verbatim
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 
 _RECORD_BYTES: Final = 40
 """Memory of a key in the index, for MEMORY USAGE."""
@@ -26,7 +26,7 @@ def info(call: Call) -> Reply:
     wanted = {option_word(argument) for argument in call.arguments[1:]} or {b"DEFAULT"}
     fields = server_of(call).information()
     fields["Memory"] |= memory_of(server_of(call).node, call.session.bucket)
-    if call.session.user.may(Right.READ_ALL):
+    if call.session.user.may(Permission.READ_ALL):
         fields["Errorstats"] = error_counts(server_of(call).instruments, with_invented=True)
     if call.session.cluster is not None:
         port = call.session.local_address.rpartition(":")[2]
@@ -110,7 +110,7 @@ _FUNCTION: Final = (
         *("function|flush", -2, ("noscript",), 0, 0, 0, _SCRIPTING, "7.0.0"),
         "No effect: there are none.",
         function_flush,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
 )
 _MEMORY: Final = (
@@ -133,27 +133,27 @@ ROWS: Final = (
         *("role", 1, ("noscript", "loading", "stale", "fast"), 0, 0, 0, _SERVER, "2.8.12"),
         "Always a master without replicas: any node takes reads and writes.",
         role,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("info", -1, _OPEN, 0, 0, 0, _SERVER, "1.0.0", "Shows what the node is and does.", info),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("time", 1, ("loading", "stale", "fast"), 0, 0, 0, _SERVER, "2.6.0", "Shows the node's time.", time),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("wait", 3, ("noscript",), 0, 0, 0, "generic", "3.0.0"),
         "Always 0: each write has waited for its replicas.",
         wait,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("monitor", 1, (*_OPEN, "noscript", "no_multi"), 0, 0, 0, _SERVER, "1.0.0"),
         "Shows the commands of clients.",
         awaited=monitor,
-        right=Right.ADMIN,
+        right=Permission.ADMIN,
     ),
     container("function", _SCRIPTING, "7.0.0", "Functions, of which there are none.", _FUNCTION),
     container("memory", _SERVER, "4.0.0", "Memory of a key.", _MEMORY),

@@ -13,7 +13,7 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.values import Reply
 from sadik.errors import LimitReached
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.node.buckets.property_documents import decode_changes, properties_document
 
 _DOCUMENT_BYTES_MAX: Final = 1 << 16
@@ -43,12 +43,12 @@ _SINCE: Final = "0.3.0"
 _PARTS: Final = (
     Command(
         *("sadik.bucket|get", 2, ("noscript",), 0, 0, 0, _GROUP, _SINCE, "Shows the properties.", get),
-        right=Right.READ,
+        right=Permission.READ,
     ),
     Command(
         *("sadik.bucket|set", 3, ("noscript",), 0, 0, 0, _GROUP, _SINCE, "Changes some properties."),
         awaited=set_,
-        right=Right.ADMIN,
+        right=Permission.ADMIN,
     ),
 )
 

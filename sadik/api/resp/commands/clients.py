@@ -20,7 +20,7 @@ from sadik.commands.containers import container
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import NOTHING, OK, Failure, Reply, Verbatim, unwrapped
 from sadik.errors import Unavailable
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.node.buckets.key_placement import DATABASES
 
 _TYPES: Final = (b"NORMAL", b"MASTER", b"SLAVE", b"REPLICA", b"PUBSUB")
@@ -275,23 +275,23 @@ ROWS: Final = (
         (
             Command(
                 *("client|id", 2, _FLAGS, 0, 0, 0, _GROUP, "5.0.0", "Shows its number.", client_id),
-                right=Right.ANYONE,
+                right=Permission.ANYONE,
             ),
             Command(
                 *("client|getname", 2, _FLAGS, 0, 0, 0, _GROUP, "2.6.9", "Shows its name.", get_name),
-                right=Right.ANYONE,
+                right=Permission.ANYONE,
             ),
             Command(
                 *("client|setname", 3, _FLAGS, 0, 0, 0, _GROUP, "2.6.9", "Names this connection.", set_name),
-                right=Right.ANYONE,
+                right=Permission.ANYONE,
             ),
             Command(
                 *("client|setinfo", 4, _FLAGS, 0, 0, 0, _GROUP, "7.2.0", "Names its library.", set_library),
-                right=Right.ANYONE,
+                right=Permission.ANYONE,
             ),
             Command(
                 *("client|info", 2, _FLAGS, 0, 0, 0, _GROUP, "6.2.0", "Describes this connection.", info),
-                right=Right.ANYONE,
+                right=Permission.ANYONE,
             ),
             Command(
                 *("client|list", -2, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Describes each connection."),
@@ -304,7 +304,7 @@ ROWS: Final = (
                 *("client|reply", 3, _NOT_IN_MULTI, 0, 0, 0, _GROUP, "3.2.0"),
                 "Switches replies off or on.",
                 reply,
-                right=Right.ANYONE,
+                right=Permission.ANYONE,
             ),
             Command(
                 "client|no-evict",
@@ -322,7 +322,7 @@ ROWS: Final = (
                 *("client|no-touch", 3, _FLAGS, 0, 0, 0, _GROUP, "7.2.0"),
                 "No effect: each read counts as a use.",
                 accept_switch,
-                right=Right.ANYONE,
+                right=Permission.ANYONE,
             ),
         ),
     ),

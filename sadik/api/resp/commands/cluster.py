@@ -14,7 +14,7 @@ from sadik.commands.command import AwaitedHandler, Command, Handler
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Encoded, Reply, Verbatim
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.kernels import digest
 
 _GROUP: Final = "cluster"
@@ -130,13 +130,15 @@ def accept(call: Call) -> Reply:
 
 
 def _row(name: str, arity: int, since: str, summary: str, handler: Handler, *flags: str) -> Command:
-    right = Right.OPERATE if "admin" in flags else Right.ANYONE
+    right = Permission.OPERATE if "admin" in flags else Permission.ANYONE
     return Command(name, arity, ("noscript", *flags), 0, 0, 0, _GROUP, since, summary, handler, right=right)
 
 
 def _listing_row(name: str, arity: int, summary: str, handler: AwaitedHandler) -> Command:
     flags = ("noscript", "stale")
-    return Command(name, arity, flags, 0, 0, 0, _GROUP, "3.0.0", summary, awaited=handler, right=Right.READ)
+    return Command(
+        name, arity, flags, 0, 0, 0, _GROUP, "3.0.0", summary, awaited=handler, right=Permission.READ
+    )
 
 
 # A node that is loading gives no map. It may see no other node yet, and would claim all slots.

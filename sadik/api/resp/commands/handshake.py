@@ -24,7 +24,7 @@ from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Reply, Status
 from sadik.errors import Overloaded
-from sadik.features.access.rights import OPERATOR, Right, User, refuse_spare
+from sadik.features.access.rights import OPERATOR, Permission, User, refuse_spare
 
 _PRINTABLE: Final = bytes(range(0x21, 0x7F))
 
@@ -185,10 +185,20 @@ _GROUP: Final = "connection"
 ROWS: Final = (
     Command(
         *("ping", -1, ("fast",), 0, 0, 0, _GROUP, "1.0.0", "Answers PONG, or the message.", ping),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
-        "echo", 2, _FAST_FLAGS, 0, 0, 0, _GROUP, "1.0.0", "Answers the message.", echo, right=Right.ANYONE
+        "echo",
+        2,
+        _FAST_FLAGS,
+        0,
+        0,
+        0,
+        _GROUP,
+        "1.0.0",
+        "Answers the message.",
+        echo,
+        right=Permission.ANYONE,
     ),
     Command(
         "quit",
@@ -201,7 +211,7 @@ ROWS: Final = (
         "1.0.0",
         "Closes the connection.",
         quit_,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *(
@@ -216,16 +226,16 @@ ROWS: Final = (
             "Takes the connection back to its start.",
             reset,
         ),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("select", 2, _FAST_FLAGS, 0, 0, 0, _GROUP, "1.0.0", "Takes the bucket of that number.", select),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("auth", -2, _NO_AUTH_FLAGS, 0, 0, 0, _GROUP, "1.0.0", "Logs in."),
         awaited=auth,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         "hello",
@@ -238,6 +248,6 @@ ROWS: Final = (
         "6.0.0",
         "Chooses RESP2 or RESP3.",
         awaited=hello,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
 )

@@ -19,10 +19,10 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container, find
 from sadik.commands.glob import matcher
 from sadik.commands.replies import encode
-from sadik.commands.reply_room import ReplyRoom
+from sadik.commands.reply_room import ReplyLimit
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply, Status, Unordered
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 
 Commands = Mapping[bytes, Command]
 
@@ -35,7 +35,17 @@ def command_row(commands: Commands) -> Command:
     ) -> Command:
         bound = partial(handler, commands)
         return Command(
-            f"command|{name}", arity, _FLAGS, 0, 0, 0, "server", since, summary, bound, right=Right.ANYONE
+            f"command|{name}",
+            arity,
+            _FLAGS,
+            0,
+            0,
+            0,
+            "server",
+            since,
+            summary,
+            bound,
+            right=Permission.ANYONE,
         )
 
     subcommands = (
@@ -104,7 +114,7 @@ def info(commands: Commands, call: Call) -> Reply:
     names = call.arguments[2:]
     if not names:
         return all_rows(commands, call)
-    reply_limit, rows = ReplyRoom(call.server.limits.output_bytes_max), dict[str, Encoded]()
+    reply_limit, rows = ReplyLimit(call.server.limits.output_bytes_max), dict[str, Encoded]()
     replies: list[Reply] = []
     for name in names:
         command = _find_by_name(commands, name)

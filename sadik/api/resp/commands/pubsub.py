@@ -18,7 +18,7 @@ from sadik.commands.publishing import check_channels, check_message
 from sadik.commands.replies import push
 from sadik.commands.session import Session
 from sadik.commands.values import Encoded, Failure, Reply, unwrapped
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.ids import NodeId
 
 
@@ -150,42 +150,42 @@ ROWS: Final = (
     Command(
         *("publish", 3, (*_OPEN, "fast"), 0, 0, 0, _GROUP, "2.0.0", "Sends a message to a channel."),
         handler=publish,
-        right=Right.WRITE,
+        right=Permission.WRITE,
     ),
     Command(
         *("subscribe", -2, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Listens to channels."),
         handler=subscribe,
-        right=Right.READ,
+        right=Permission.READ,
     ),
     Command(
         *("unsubscribe", -1, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Ends listening to channels."),
         handler=unsubscribe,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("psubscribe", -2, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Listens to channels that match."),
         handler=psubscribe,
-        right=Right.READ,
+        right=Permission.READ,
     ),
     Command(
         *("punsubscribe", -1, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Ends listening to patterns."),
         handler=punsubscribe,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("spublish", 3, (*_OPEN, "fast"), *_SHARDED, "Sends a message to a sharded channel."),
         handler=partial(publish, is_sharded=True),
-        right=Right.WRITE,
+        right=Permission.WRITE,
     ),
     Command(
         *("ssubscribe", -2, _LISTENING, *_SHARDED, "Listens to sharded channels."),
         handler=ssubscribe,
-        right=Right.READ,
+        right=Permission.READ,
     ),
     Command(
         *("sunsubscribe", -1, _LISTENING, *_SHARDED, "Ends listening to sharded channels."),
         handler=sunsubscribe,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     container(
         "pubsub",
@@ -196,32 +196,32 @@ ROWS: Final = (
             Command(
                 *("pubsub|channels", -2, _OPEN, 0, 0, 0, _GROUP, "2.8.0", "Lists channels with subscribers."),
                 awaited=channels,
-                right=Right.READ_ALL,
+                right=Permission.READ_ALL,
             ),
             Command(
                 *("pubsub|numsub", -2, _OPEN, 0, 0, 0, _GROUP, "2.8.0", "Counts subscribers of channels."),
                 awaited=numsub,
-                right=Right.READ,
+                right=Permission.READ,
             ),
             Command(
                 *("pubsub|shardchannels", -2, _OPEN, *_SHARDED, "Lists sharded channels with subscribers."),
                 awaited=partial(channels, is_sharded=True),
-                right=Right.READ_ALL,
+                right=Permission.READ_ALL,
             ),
             Command(
                 *("pubsub|shardnumsub", -2, _OPEN, *_SHARDED, "Counts subscribers of sharded channels."),
                 awaited=partial(numsub, is_sharded=True),
-                right=Right.READ,
+                right=Permission.READ,
             ),
             Command(
                 *("pubsub|numpat", 2, _OPEN, 0, 0, 0, _GROUP, "2.8.0", "Counts the patterns."),
                 awaited=numpat,
-                right=Right.READ,
+                right=Permission.READ,
             ),
             Command(
                 *("pubsub|patterns", 2, _OPEN, 0, 0, 0, _GROUP, "0.3.0", "Lists the patterns at this node."),
                 handler=patterns,
-                right=Right.READ_ALL,
+                right=Permission.READ_ALL,
             ),
         ),
     ),

@@ -16,7 +16,7 @@ from sadik.commands.error_replies import refusal
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Failure, Reply, Status
 from sadik.errors import SadikError
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.ids import NodeId
 
 _SYNC_MS: Final = 60_000
@@ -73,6 +73,6 @@ ROWS: Final = (
             "The time of the last SAVE.",
             lastsave,
         ),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
 )

@@ -16,7 +16,7 @@ from sadik.commands.command import AwaitedHandler, Command, Handler
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError
 from sadik.commands.values import NO_ARRAY, Reply, Status
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.ids import node_of
 
 _GROUP: Final = "sentinel"
@@ -144,7 +144,7 @@ def _row(
     return Command(
         *(f"sentinel|{name}", arity, _FLAGS, 0, 0, 0, _GROUP, since, summary, handler),
         awaited=awaited,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     )
 
 

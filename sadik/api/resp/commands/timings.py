@@ -9,7 +9,7 @@ from sadik.commands.arguments import as_text, parse_integer
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.containers import container
-from sadik.commands.reply_room import ReplyRoom
+from sadik.commands.reply_room import ReplyLimit
 from sadik.commands.session import CommandError
 from sadik.commands.statistics import CommandStatistics
 from sadik.commands.values import OK, Reply, size_of
@@ -43,7 +43,7 @@ def slowlog_get(call: Call) -> Reply:
         for entry in islice(entries, len(entries) if count == -1 else min(count, len(entries)))
     ]
     # Entries share the name of their client, and the reply has a copy for each.
-    ReplyRoom(call.server.limits.output_bytes_max).check(size_of(reply))
+    ReplyLimit(call.server.limits.output_bytes_max).check(size_of(reply))
     return reply
 
 

@@ -14,7 +14,7 @@ from sadik.commands.command import Command
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply, Unordered
 from sadik.errors import LimitReached
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 
 PREFIXES_MAX: Final = 1024
 PREFIX_BYTES_MAX: Final = 65_536
@@ -63,7 +63,7 @@ async def tracking(call: Call) -> Reply:
 async def _find_redirect(call: Call, client: int) -> RedirectTarget:
     """The connection for REDIRECT. Only an operator may send messages to the connections of other users."""
     user = call.session.user
-    request = RedirectRequest(client, "" if user.may(Right.OPERATE, call.session.bucket) else user.name)
+    request = RedirectRequest(client, "" if user.may(Permission.OPERATE, call.session.bucket) else user.name)
     target = await server_of(call).tracking.redirects.find(request, server_of(call).node.members.linked())
     if target is None:
         raise CommandError("ERR The client ID you want redirect to does not exist")
@@ -152,18 +152,18 @@ ROWS: Final = (
     Command(
         *("client|tracking", -3, *_ROW, "6.0.0", "Reports changes of the keys that it caches."),
         awaited=tracking,
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("client|caching", 3, *_ROW, "6.0.0", "Says whether it caches the next reply.", caching),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("client|getredir", 2, *_ROW, "6.0.0", "Shows who gets its invalidations.", get_redirect),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
     Command(
         *("client|trackinginfo", 2, *_ROW, "6.2.0", "Describes its tracking.", tracking_info),
-        right=Right.ANYONE,
+        right=Permission.ANYONE,
     ),
 )

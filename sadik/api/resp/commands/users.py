@@ -19,7 +19,7 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError
 from sadik.commands.values import Reply
-from sadik.features.access.rights import OPERATOR, Right
+from sadik.features.access.rights import OPERATOR, Permission
 from sadik.features.access.users import Account
 
 Commands = Mapping[bytes, Command]
@@ -32,9 +32,13 @@ def acl_row(commands: Commands) -> Command:
     """The row of ACL, for the table ``commands`` that will contain it."""
 
     def row(
-        name: str, arity: int, summary: str, handler: Callable[[Call], Reply], right: Right = Right.OPERATE
+        name: str,
+        arity: int,
+        summary: str,
+        handler: Callable[[Call], Reply],
+        right: Permission = Permission.OPERATE,
     ) -> Command:
-        flags = ("admin", *_OPEN) if right is Right.OPERATE else _OPEN
+        flags = ("admin", *_OPEN) if right is Permission.OPERATE else _OPEN
         return Command(
             *(f"acl|{name}", arity, flags, 0, 0, 0, _GROUP, "6.0.0", summary, handler), right=right
         )
@@ -45,11 +49,11 @@ def acl_row(commands: Commands) -> Command:
             -2,
             "Lists categories of commands.",
             partial(cat, commands),
-            Right.ANYONE,
+            Permission.ANYONE,
         ),
         row("list", 2, "Lists users with their rights.", list_),
         row("users", 2, "Lists the names of users.", users),
-        row("whoami", 2, "Shows who is logged in.", who_am_i, Right.ANYONE),
+        row("whoami", 2, "Shows who is logged in.", who_am_i, Permission.ANYONE),
     )
     return container("acl", _GROUP, "6.0.0", "Users and their rights.", subcommands)
 

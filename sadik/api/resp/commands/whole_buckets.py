@@ -23,7 +23,7 @@ from sadik.commands.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYP
 from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Encoded, Reply, unwrapped
-from sadik.features.access.rights import Right
+from sadik.features.access.rights import Permission
 from sadik.kernels import resp
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.node.keyspace.listing import Partitions
@@ -154,7 +154,7 @@ def _bucket_row(
     since: str,
     summary: str,
     handler: AwaitedHandler,
-    right: Right = BY_FLAGS,
+    right: Permission = BY_FLAGS,
 ) -> Command:
     """The row of a command on a whole bucket. Such a command asks all nodes."""
     return Command(name, arity, flags, 0, 0, 0, group, since, summary, awaited=handler, right=right)
@@ -167,6 +167,6 @@ ROWS: Final = (
     _bucket_row("dbsize", 1, _READ_FAST, _SERVER, "1.0.0", "Number of keys, about.", database_size),
     _bucket_row("flushdb", -1, _WRITE, _SERVER, "1.0.0", "Empties a bucket.", flush_database),
     _bucket_row(
-        "flushall", -1, _WRITE, _SERVER, "1.0.0", "Empties buckets 0 to 15.", flush_all, Right.WRITE_ALL
+        "flushall", -1, _WRITE, _SERVER, "1.0.0", "Empties buckets 0 to 15.", flush_all, Permission.WRITE_ALL
     ),
 )
