@@ -129,7 +129,7 @@ SHORT_SUITE := \
     tests/causality \
     tests/cli/test_options.py tests/cli/test_values.py \
     tests/client/test_client.py \
-    tests/commands/datatypes/test_strings.py tests/commands/datatypes/test_counters.py tests/commands/lua/test_script_flags.py \
+    tests/commands/handlers/datatypes/test_strings.py tests/commands/handlers/datatypes/test_counters.py tests/commands/handlers/lua/test_script_flags.py \
     tests/comms/test_handshake.py tests/comms/test_mailbox.py tests/comms/test_peers.py \
     tests/env/test_files.py \
     tests/features/access/test_users.py tests/features/consistent/test_voting.py tests/features/transactions/test_transaction.py \

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from docs import monitoring
 from sadik.cli.options import flag_of
-from sadik.commands.unsupported import refused_by_reason
+from sadik.commands.handlers.unsupported import refused_by_reason
 from sadik.config import SETTINGS
 from sadik.settings import Setting
 

@@ -34,8 +34,8 @@ from sadik.cli.options import from_environment, from_toml, read_secret
 from sadik.cli.remote import RemoteError
 from sadik.client import replies
 from sadik.client.routes import Routes
-from sadik.commands.lua.interpreter import Interpreter
-from sadik.commands.replies import encode as encode_reply
+from sadik.commands.core.replies import encode as encode_reply
+from sadik.commands.handlers.lua.interpreter import Interpreter
 from sadik.comms.compression import unpacked
 from sadik.comms.handshake import InboundHandshake, OutboundHandshake
 from sadik.comms.messages import DATA, Kind, Refuse, encode

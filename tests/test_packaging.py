@@ -120,7 +120,7 @@ def test_wheel_has_kernels_references_and_marker(wheel):
         assert f"sadik/kernels/reference/{name}.py" in names
     for path in (ROOT / "sadik").rglob("*.pxd"):
         assert path.relative_to(ROOT).with_suffix(suffix).as_posix() in names
-    assert {"sadik/py.typed", "sadik/commands/lua/sandbox.lua"} <= set(names)
+    assert {"sadik/py.typed", "sadik/commands/handlers/lua/sandbox.lua"} <= set(names)
     assert any(name.endswith("/licenses/LICENSE") for name in names)
     extra = [name for name in names if not re.match(r"sadik(-[\w.]+\.dist-info)?/", name)]
     assert extra == [], "only the package belongs in a wheel"

@@ -44,7 +44,7 @@ async def check():
         ):
             calls = await traced(request)
             assert {path[1], path[4], path[8], ("node/coordinator/context_operations.py", "run")} <= calls
-            assert ("commands/loop.py", "start") not in calls
+            assert ("commands/execution/loop.py", "start") not in calls
 
 
 def test_all_interfaces_take_the_reading_path():

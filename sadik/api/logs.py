@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from sadik.api.audit import LOGGER as AUDIT
-from sadik.commands.lua.interpreter import LOGGER as SCRIPTS
+from sadik.commands.handlers.lua.interpreter import LOGGER as SCRIPTS
 from sadik.config import LogConfig
 from sadik.env import standard_streams
 

@@ -43,7 +43,7 @@ from sadik.api.resp import trace_hooks
 from sadik.api.resp.information import ServerInfo
 from sadik.api.resp.server import RespServer
 from sadik.api.traces import Tracer
-from sadik.commands.instruments import RespInstruments
+from sadik.commands.monitoring.instruments import RespInstruments
 from sadik.comms.transports import transport_for
 from sadik.config import NodeConfig
 from sadik.env import platforms

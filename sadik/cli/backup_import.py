@@ -29,10 +29,10 @@ from sadik.cli.redis.survey import KeySurvey, quota_shortages, shortages
 from sadik.cli.remote import RemoteError, bucket_path
 from sadik.cli.restore import half_converted, set_bucket
 from sadik.cli.session import CliSession
-from sadik.commands.datatypes.scores import unpack
-from sadik.commands.glob import matcher
-from sadik.commands.replies import texts_of
-from sadik.commands.session import CommandError
+from sadik.commands.core.glob import matcher
+from sadik.commands.core.replies import texts_of
+from sadik.commands.core.session import CommandError
+from sadik.commands.handlers.datatypes.scores import unpack
 from sadik.env.clock import SystemClock
 from sadik.errors import InvalidRequest
 from sadik.features.conversions.exact_form import in_strong_form

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from sadik.client.replies import ErrorReply
-from sadik.commands.error_replies import refusal
-from sadik.commands.values import unwrapped
+from sadik.commands.core.error_replies import refusal
+from sadik.commands.core.values import unwrapped
 from sadik.errors import SadikError
 
 

@@ -13,7 +13,7 @@ import json
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
-from sadik.commands.sibling_values import ReadOutcome
+from sadik.commands.execution.sibling_values import ReadOutcome
 from sadik.errors import InvalidContext, LimitReached
 from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 from sadik.features.transactions.calls import WriteReply

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from sadik.commands.session import CommandError, Session
+from sadik.commands.core.session import CommandError, Session
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.records import Record

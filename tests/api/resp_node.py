@@ -17,7 +17,7 @@ from sadik.api.full_node import FullNode
 from sadik.api.resp.connection import RespConnection
 from sadik.api.resp.information import ServerInfo
 from sadik.api.resp.server import RespServer
-from sadik.commands.instruments import RespInstruments
+from sadik.commands.monitoring.instruments import RespInstruments
 from sadik.comms.dial import Dial
 from sadik.comms.links import Links
 from sadik.comms.transport import Identity

@@ -18,8 +18,8 @@ from sadik.api.http import openapi
 from sadik.api.http.paths import Route
 from sadik.api.http.server import HttpServer
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.commands.command import Command
-from sadik.commands.session import Session
+from sadik.commands.core.command import Command
+from sadik.commands.core.session import Session
 from sadik.config import HttpConfig, NodeConfig
 from sadik.features.access.rights import Level, Permission, User
 from sadik.features.access.users import Account

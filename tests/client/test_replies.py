@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sadik.client.replies import DEPTH_MAX, LINE_BYTES_MAX, ErrorReply, Parser, encode
-from sadik.commands import replies as server
-from sadik.commands.values import Unordered, Verbatim
+from sadik.commands.core import replies as server
+from sadik.commands.core.values import Unordered, Verbatim
 from sadik.errors import ProtocolError
 from tests.api.resp_harness import decode
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from sadik.api.full_node import FullNode
-from sadik.commands.values import Reply, pack
+from sadik.commands.core.values import Reply, pack
 from sadik.comms.connection import PeerConnection
 from sadik.comms.peers import Answer
 from sadik.env.awaiting import result_of

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from sadik.commands.replies import texts_of
+from sadik.commands.core.replies import texts_of
 from sadik.comms.messages import Kind
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command

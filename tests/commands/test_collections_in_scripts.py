@@ -9,11 +9,11 @@ from collections import Counter
 
 import pytest
 
-from sadik.commands.datatypes import sorted_set_ranges
+from sadik.commands.handlers.datatypes import sorted_set_ranges
 from sadik.config import RespConfig
 from tests.api.resp_harness import decode
 from tests.api.resp_node import World, command
-from tests.commands.lua.clients import Send, flat, limit_time, on_node, sender
+from tests.commands.handlers.lua.clients import Send, flat, limit_time, on_node, sender
 from tests.node.cluster import cluster, run
 
 pytest.importorskip("lupa.lua51")

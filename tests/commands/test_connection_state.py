@@ -3,9 +3,9 @@
 import pytest
 
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.commands.admission import note_outcome
-from sadik.commands.session import Session
-from sadik.commands.values import Failure
+from sadik.commands.core.session import Session
+from sadik.commands.core.values import Failure
+from sadik.commands.execution.admission import note_outcome
 from sadik.errors import Overloaded
 from tests.commands.nodes import BUCKETS, OK, Error, serving
 from tests.node.cluster import run

@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from sadik.commands.datatypes import range_removal
-from sadik.commands.streams import entries as streams
-from sadik.commands.streams import group_admin, group_cursor, group_pending
-from sadik.commands.streams.stream_state import read_stream, stream_items
+from sadik.commands.handlers.datatypes import range_removal
+from sadik.commands.handlers.streams import entries as streams
+from sadik.commands.handlers.streams import group_admin, group_cursor, group_pending
+from sadik.commands.handlers.streams.stream_state import read_stream, stream_items
 from sadik.comms.messages import Kind
 from sadik.features.collections import stream_records as records
 from sadik.kernels import typed
@@ -162,7 +162,7 @@ def test_groups_travel_with_their_stream(way):
 def test_a_consumer_during_a_long_copy_makes_the_group_lose_nothing(monkeypatch, command, read):
     for module in ("keyspace.dumps", "datatypes.whole_collections"):
         monkeypatch.setattr(f"sadik.commands.{module}.PART_ELEMENTS", 4)
-    monkeypatch.setattr("sadik.commands.datatypes.whole_collections.WHOLE_ELEMENTS", 4)
+    monkeypatch.setattr("sadik.commands.handlers.datatypes.whole_collections.WHOLE_ELEMENTS", 4)
 
     async def story():
         async with serving(3, "plain") as nodes:

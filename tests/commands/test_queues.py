@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.commands.replies import encode
+from sadik.commands.core.replies import encode
 from sadik.comms.messages import Kind
 from sadik.kernels import resp, typed
 from sadik.node.data.items import HashedKey

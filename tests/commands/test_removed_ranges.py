@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from sadik.commands.datatypes import sorted_set_ranges, whole_collections
+from sadik.commands.handlers.datatypes import sorted_set_ranges, whole_collections
 from sadik.ids import stamp_at
 from sadik.kernels import typed
 from tests.api.resp_harness import decode

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 import pytest
 
-from sadik.commands.replies import encode
-from sadik.commands.values import unpack
+from sadik.commands.core.replies import encode
+from sadik.commands.core.values import unpack
 from sadik.comms.messages import Kind
 from sadik.env.awaiting import result_of
 from sadik.errors import Unavailable

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.commands.lua import interpreter
+from sadik.commands.handlers.lua import interpreter
 from tests.api.resp_node import World
-from tests.commands.lua.clients import Send, on_node
+from tests.commands.handlers.lua.clients import Send, on_node
 
 pytest.importorskip("lupa.lua51")
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from sadik.api.http import line_import
 from sadik.backup import exact_copies
-from sadik.commands.keyspace import imports
+from sadik.commands.handlers.keyspace import imports
 from sadik.features.backups import restoring
 from sadik.kernels import typed
 from tests.mutants.mutant import Shim, mutant, replaced

@@ -6,8 +6,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from sadik.commands.call import Call
-from sadik.commands.command import Handler
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Handler
 from sadik.comms.transport import Frame
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns

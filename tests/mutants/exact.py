@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from sadik.commands import transactions
+from sadik.commands.handlers import transactions
 from sadik.features.collections.marks import WatchMarks
 from sadik.features.consistent import bucket, copying, expiry, following, hard_state, term, voting
 from sadik.features.consistent.bucket import StrongBucket

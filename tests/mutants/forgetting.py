@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from sadik.causality.clock import HybridClock
-from sadik.commands.call import Call
-from sadik.commands.command import Handler
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Handler
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
 from sadik.members.membership import Membership

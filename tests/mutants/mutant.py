@@ -10,7 +10,7 @@ from inspect import isroutine
 from typing import Any
 
 from sadik.api.resp.commands import table
-from sadik.commands.command import Command
+from sadik.commands.core.command import Command
 from sadik.sim.profiles.catalogue import PROFILES
 
 

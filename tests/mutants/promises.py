@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from sadik.commands.datatypes.strings import always_blind
+from sadik.commands.handlers.datatypes.strings import always_blind
 from sadik.errors import CorruptRecord, Overloaded
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.ids import stamp_at

@@ -48,9 +48,9 @@ PROTOCOLS = {
         "slow_links/test_failback*.py node/takeover/test_decisions.py",
     ),
     "contexts": Protocol(
-        "node/coordinator/context*.py node/coordinator/request_batcher.py commands/context_batches.py",
+        "node/coordinator/context*.py node/coordinator/request_batcher.py commands/execution/context_batches.py",
         "node/coordinator/test_context*.py node/coordinator/test_request_batcher.py "
-        "node/coordinator/test_get_and_put.py commands/test_native.py",
+        "node/coordinator/test_get_and_put.py commands/handlers/test_sadik_commands.py",
         "node/test_contexts_and_times.py node/test_cold_reads.py api/http/test_application.py",
     ),
     "cold-reads": Protocol(
@@ -74,7 +74,9 @@ PROTOCOLS = {
         "node/garbage_collection/test_full_scan.py node/test_wiring.py",
     ),
     "barrier": Protocol("node/barrier.py", "node/test_barrier.py", "node/purging/test_proofs.py"),
-    "eviction": Protocol("features/caches/*.py", "features/caches/test_*.py", "commands/test_events.py"),
+    "eviction": Protocol(
+        "features/caches/*.py", "features/caches/test_*.py", "commands/monitoring/test_events.py"
+    ),
     "expiry": Protocol(
         "node/garbage_collection/*.py features/consistent/expiry.py features/collections/collector.py "
         "features/collections/sweeping.py features/collections/revival.py features/collections/confirming.py",
@@ -94,15 +96,15 @@ PROTOCOLS = {
         "node/test_old_copies.py slow_links/test_purged_keys.py",
     ),
     "admission": Protocol(
-        "commands/admission.py commands/entrance.py commands/request_queue.py node/load.py node/pace.py",
-        "commands/test_admission.py commands/test_entrance.py commands/test_request_queue.py "
+        "commands/execution/admission.py commands/execution/admission_control.py commands/execution/request_queue.py node/load.py node/pace.py",
+        "commands/execution/test_admission.py commands/execution/test_admission_control.py commands/execution/test_request_queue.py "
         "node/test_workers.py node/test_load.py commands/test_connection_state.py",
         "api/test_overload.py api/test_rights.py api/resp/test_metering.py",
     ),
     "commit-order": Protocol(
-        "commands/publishing.py commands/ordering.py commands/loop.py::_commit_or_note_refusal,_leave_order",
+        "commands/execution/commit_order.py commands/execution/ordering.py commands/execution/loop.py::_commit_or_note_refusal,_leave_order",
         "commands/test_message_order.py features/consistent/test_order.py",
-        "node/test_refused_commits.py commands/test_growth.py api/resp/test_sentinel.py",
+        "node/test_refused_commits.py commands/execution/test_memory_limit.py api/resp/test_sentinel.py",
     ),
     "sites": Protocol(
         "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
@@ -121,7 +123,7 @@ PROTOCOLS = {
         "node/test_sick_node.py node/test_*_behind.py node/test_cluster_limits.py "
         "commands/test_concurrent_writes.py node/takeover/test_failed_updates.py "
         "node/takeover/test_paused_node.py features/consistent/test_batches.py "
-        "commands/test_native.py api/http/test_application.py slow_links/test_interfaces.py",
+        "commands/handlers/test_sadik_commands.py api/http/test_application.py slow_links/test_interfaces.py",
     ),
     "client": Protocol(
         "client/cluster.py client/pool.py client/routes.py client/contexts.py client/session.py",
@@ -133,8 +135,8 @@ PROTOCOLS = {
         "node/data/test_*.py features/collections/test_field_expiry.py node/repair/test_holdings.py "
         "node/repair/test_unreadable_records.py node/garbage_collection/test_pruning_rules.py "
         "node/garbage_collection/test_collector.py features/transactions/test_transaction.py "
-        "commands/datatypes/test_counters.py",
-        "commands/test_endings.py commands/datatypes/test_hash_expiry.py commands/test_growth.py "
+        "commands/handlers/datatypes/test_counters.py",
+        "commands/test_endings.py commands/handlers/datatypes/test_hash_expiry.py commands/execution/test_memory_limit.py "
         "node/buckets/test_resolving.py node/test_*_behind.py node/test_cluster_limits.py "
         "commands/test_concurrent_writes.py features/collections/test_endings.py types/test_model.py",
     ),

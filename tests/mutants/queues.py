@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from sadik.commands.datatypes import list_positions, ordered
+from sadik.commands.handlers.datatypes import list_positions, ordered
 from sadik.features.transactions.interface import REPLICA
 from tests.mutants.mutant import changed_rows, mutant, replaced
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from sadik.api import full_node
-from sadik.commands.call import Call
-from sadik.commands.command import Handler
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Handler
 from sadik.features.transactions.quorum import QuorumReplication
 from sadik.features.transactions.transaction import Transaction
 from sadik.ids import stamp_ms

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 
 from sadik.api.full_node import FullNode
 from sadik.api.resp.server import RespServer
-from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.execution.sibling_values import SiblingValues
 from sadik.config import ClusterConfig, LimitsConfig, LogConfig, NodeConfig, StorageConfig
 from sadik.errors import CorruptRecord, SadikError
 from sadik.features.access.quotas import Quotas

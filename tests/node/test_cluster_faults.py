@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.execution.sibling_values import SiblingValues
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId
 from sadik.node.quorums.options import RequestOptions

@@ -19,9 +19,9 @@ import pytest
 from benchmarks.compare import command_examples as examples
 from benchmarks.compare.command_examples import Example
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.commands.containers import find
-from sadik.commands.datatypes.list_positions import pushed
-from sadik.commands.transactions import ForwardedExec
+from sadik.commands.core.containers import find
+from sadik.commands.handlers.datatypes.list_positions import pushed
+from sadik.commands.handlers.transactions import ForwardedExec
 from sadik.kernels import resp
 from sadik.rdb import encode_payload
 from tests.commands.messages import cases_in

@@ -19,7 +19,7 @@ from itertools import count
 import pytest
 import redis
 
-from sadik.commands.datatypes.whole_collections import WHOLE_BYTES
+from sadik.commands.handlers.datatypes.whole_collections import WHOLE_BYTES
 from sadik.testing import Cluster
 from tests.system.cluster_harness import wait_until
 

@@ -50,7 +50,7 @@ from sadik.api.http.problems import ProblemError
 from sadik.api.http.transfers import ByteBudget, Reservation, body_bytes, read_body, send
 from sadik.api.logins import Logins
 from sadik.api.traces import Note, Tracer, overriding_method
-from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.execution.sibling_values import SiblingValues
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
 from sadik.features.access.rights import OPERATOR, Level, Permission, User, refuse_spare

@@ -10,7 +10,7 @@ from aiohttp import web
 from sadik.api.http.paths import DATA_ROUTES, Route
 from sadik.api.http.problems import ProblemError
 from sadik.api.http.transfers import body_bytes
-from sadik.commands.client_errors import ClientErrors
+from sadik.commands.monitoring.client_errors import ClientErrors
 from sadik.errors import Overloaded
 from sadik.features.access.rights import Permission
 from sadik.metrics import SECONDS, HistogramChild, Registry

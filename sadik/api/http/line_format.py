@@ -35,11 +35,11 @@ import msgspec
 
 from sadik.api.http.limits import KEY_BYTES_MAX
 from sadik.api.http.typed_routes import Score
-from sadik.commands.call import ELEMENT_BYTES_MAX
-from sadik.commands.datatypes.list_positions import pushed
-from sadik.commands.datatypes.list_writes import is_element
-from sadik.commands.datatypes.scores import pack, parse_score
-from sadik.commands.streams.entries import is_record
+from sadik.commands.core.call import ELEMENT_BYTES_MAX
+from sadik.commands.handlers.datatypes.list_positions import pushed
+from sadik.commands.handlers.datatypes.list_writes import is_element
+from sadik.commands.handlers.datatypes.scores import pack, parse_score
+from sadik.commands.handlers.streams.entries import is_record
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, LimitReached
 from sadik.kernels import resp, typed

@@ -3,7 +3,7 @@
 The aim is that each key either gets its new state or keeps its old one. Consecutive lines of one collection
 form a single write, which starts only after all of them have been validated. A collection that is too large
 for one commit is parsed a second time, and sent to its coordinator page by page
-(``commands/keyspace/imports.py``). The node finishes that even if the client disconnects.
+(``commands/handlers/keyspace/imports.py``). The node finishes that even if the client disconnects.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ from sadik.api.http.typed_routes import CommandRunner
 from sadik.api.http.uploads import Upload
 from sadik.client.answers import failure_of
 from sadik.client.replies import ErrorReply
-from sadik.commands.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS, fits_one_commit
-from sadik.commands.keyspace.dumps import Dump
-from sadik.commands.keyspace.imports import ImportStep
-from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.execution.sibling_values import SiblingValues
+from sadik.commands.handlers.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS, fits_one_commit
+from sadik.commands.handlers.keyspace.dumps import Dump
+from sadik.commands.handlers.keyspace.imports import ImportStep
 from sadik.decoding import DECODE_ERRORS, from_json, utf8_of
 from sadik.env.clock import Clock
 from sadik.errors import InvalidRequest, QuorumMissed, SadikError

@@ -23,8 +23,8 @@ from sadik.api.http.line_format import (
 from sadik.api.http.line_import import FindRefused, LineImporter
 from sadik.api.http.paths import escape
 from sadik.api.http.typed_routes import CommandRunner, run_or_raise
-from sadik.commands.replies import texts_of
-from sadik.commands.sibling_values import Entries, SiblingValues
+from sadik.commands.core.replies import texts_of
+from sadik.commands.execution.sibling_values import Entries, SiblingValues
 from sadik.errors import LimitReached, SadikError
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketRegistry
@@ -33,7 +33,7 @@ from sadik.node.keyspace.pauses import being_converted
 from sadik.node.quorums.options import RequestOptions
 
 if TYPE_CHECKING:
-    from sadik.commands.call import Call
+    from sadik.commands.core.call import Call
     from sadik.env.clock import Clock
     from sadik.kernels import versions
     from sadik.node.data.records import Record

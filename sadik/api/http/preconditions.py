@@ -10,7 +10,7 @@ from aiohttp import web
 
 from sadik.api.http.bodies import CONTEXT_HEADER, READ_HEADER, entity_tag
 from sadik.api.http.problems import ProblemError
-from sadik.commands.sibling_values import ReadOutcome
+from sadik.commands.execution.sibling_values import ReadOutcome
 from sadik.errors import ConditionFailed, InvalidRequest
 from sadik.features.transactions.conditions import ANY, Condition
 

@@ -19,8 +19,8 @@ from sadik.api.http.typed_routes import CommandRunner
 from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
 from sadik.api.traces import Tracer
-from sadik.commands.client_errors import ClientErrors
-from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.execution.sibling_values import SiblingValues
+from sadik.commands.monitoring.client_errors import ClientErrors
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock, SystemClock

@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from sadik.api.http.typed_routes import CommandRunner, run_or_raise
-from sadik.commands.keyspace.dumps import Dump
-from sadik.commands.keyspace.imports import ImportStep
-from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.execution.sibling_values import SiblingValues
+from sadik.commands.handlers.keyspace.dumps import Dump
+from sadik.commands.handlers.keyspace.imports import ImportStep
 from sadik.errors import InvalidRequest
 from sadik.kernels import typed
 

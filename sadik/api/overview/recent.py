@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from sadik.commands.client_errors import CLUSTER, cause_of
+from sadik.commands.monitoring.client_errors import CLUSTER, cause_of
 from sadik.env.clock import Clock
 from sadik.metrics.instruments import SECONDS, HistogramChild
 from sadik.node.instruments import CoordinatorInstruments

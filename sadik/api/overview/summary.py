@@ -13,7 +13,7 @@ import numpy as np
 
 from sadik.api.overview.keys import KeyCountEstimate
 from sadik.api.overview.report import NodeReport
-from sadik.commands.client_errors import CLUSTER, cause_of
+from sadik.commands.monitoring.client_errors import CLUSTER, cause_of
 from sadik.env.clock import Clock
 from sadik.features.consistent.report import without_majority
 from sadik.metrics.instruments import SECONDS

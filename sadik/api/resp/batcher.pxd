@@ -4,9 +4,9 @@ from libc.stdint cimport int64_t
 from sadik.node.coordinator.batches cimport Batches
 from sadik.api.resp.batch_window cimport BatchWindow
 from sadik.api.resp.pipelines cimport Pipelines
-from sadik.commands.instruments cimport RespInstruments
-from sadik.commands.request_queue cimport RequestQueue
-from sadik.commands.statistics cimport CommandStatistics
+from sadik.commands.monitoring.instruments cimport RespInstruments
+from sadik.commands.execution.request_queue cimport RequestQueue
+from sadik.commands.monitoring.statistics cimport CommandStatistics
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native cimport resp
 from sadik.kernels.native.batch cimport Batch

@@ -14,8 +14,8 @@ A connection *waits* until its commands are answered, and contributes nothing mo
 each connection's order. There is no order between connections.
 
 Admission control: while too many operations are in flight, connections queue with their input unparsed
-(``commands/request_queue.py``). Their sockets are then read only up to a limit, so TCP flow control slows the
-clients. ``Batcher`` is the queue's ``QueueOwner``.
+(``commands/execution/request_queue.py``). Their sockets are then read only up to a limit, so TCP flow control
+slows the clients. ``Batcher`` is the queue's ``QueueOwner``.
 
 In the kernels' interface, a *lane* is the ``ClientBuffer`` of a run, and ``buffer.owner`` is its
 ``RespConnection``.
@@ -37,11 +37,11 @@ from sadik.api.resp.connection import RespConnection
 from sadik.api.resp.leftovers import Leftovers
 from sadik.api.resp.pipelines import Pipelines, ReceivedCommand
 from sadik.api.resp.pubsub import PubSub
-from sadik.commands.executor import Executor
-from sadik.commands.instruments import RespInstruments
-from sadik.commands.replies import encode
-from sadik.commands.request_queue import RequestQueue
-from sadik.commands.values import Failure, Reply
+from sadik.commands.core.replies import encode
+from sadik.commands.core.values import Failure, Reply
+from sadik.commands.execution.executor import Executor
+from sadik.commands.execution.request_queue import RequestQueue
+from sadik.commands.monitoring.instruments import RespInstruments
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock, monotonic_ns, wall_ms

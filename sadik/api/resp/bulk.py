@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from sadik.api.resp.leftovers import Leftovers
-from sadik.commands.values import Failure, Reply
+from sadik.commands.core.values import Failure, Reply
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
@@ -14,8 +14,8 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.quorums.options import ANY_ORDER
 
 if TYPE_CHECKING:
-    from sadik.commands.services import Services
-    from sadik.commands.session import Session
+    from sadik.commands.core.services import Services
+    from sadik.commands.core.session import Session
 
 
 async def find_refused(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
-from sadik.commands.session import Session
+from sadik.commands.core.session import Session
 from sadik.features.limit_hits import LimitHits
 from sadik.node.data.memory import MemoryLimit
 

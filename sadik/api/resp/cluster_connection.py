@@ -25,7 +25,7 @@ from sadik.api.resp.cluster_port import ClusterPort
 from sadik.api.resp.commands import table
 from sadik.api.resp.connection import ConnectionOwner, RespConnection
 from sadik.api.resp.slot_map import Master, SlotMap
-from sadik.commands.session import CommandError, Session
+from sadik.commands.core.session import CommandError, Session
 from sadik.env.clock import Clock
 from sadik.kernels import digest
 

@@ -31,9 +31,9 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol, cast
 
-from sadik.commands import transactions
-from sadik.commands.admission import Oversized
-from sadik.commands.session import Session
+from sadik.commands.core.session import Session
+from sadik.commands.execution.admission import Oversized
+from sadik.commands.handlers import transactions
 from sadik.env.sockets import wait_before_close_ns
 from sadik.env.tls import TlsStream
 from sadik.features.access.rights import Level
@@ -41,7 +41,7 @@ from sadik.kernels import resp
 
 if TYPE_CHECKING:
     from sadik.api.resp.client_budget import ClientBudget
-    from sadik.commands.instruments import RespInstruments
+    from sadik.commands.monitoring.instruments import RespInstruments
     from sadik.config import RespConfig
     from sadik.features.access.quotas import Allowance
     from sadik.features.events.events import KeyEvents

@@ -10,10 +10,10 @@ from typing import Final
 import sadik
 from sadik.api.full_node import FullNode
 from sadik.api.resp.commands.settings import DEFAULTS, bucket_settings
-from sadik.commands.arguments import VALUE_BYTES_MAX_SETTING
-from sadik.commands.command import REDIS_VERSION
-from sadik.commands.instruments import RespInstruments
-from sadik.commands.keyspace.keys import NUMBERED_BUCKETS
+from sadik.commands.core.arguments import VALUE_BYTES_MAX_SETTING
+from sadik.commands.core.command import REDIS_VERSION
+from sadik.commands.handlers.keyspace.keys import NUMBERED_BUCKETS
+from sadik.commands.monitoring.instruments import RespInstruments
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.env.platforms import machine_bytes, peak_resident_bytes, resident_bytes

@@ -15,8 +15,8 @@ from itertools import groupby
 from typing import Final, TypeGuard
 
 from sadik.api.resp.commands import table
-from sadik.commands.error_replies import doubted, failures_in, refusal, refusal_of_parts
-from sadik.commands.values import NOT_RUN, Encoded, Failure, Reply
+from sadik.commands.core.error_replies import doubted, failures_in, refusal, refusal_of_parts
+from sadik.commands.core.values import NOT_RUN, Encoded, Failure, Reply
 from sadik.errors import WrongType
 from sadik.kernels import batch as columns
 from sadik.kernels import resp

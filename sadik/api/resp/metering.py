@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 import numpy as np
 
 from sadik.api.resp.commands import table
-from sadik.commands.containers import find
-from sadik.commands.error_replies import refusal
-from sadik.commands.instruments import RespInstruments
-from sadik.commands.keyspace.keys import selected_bucket
-from sadik.commands.replies import error
-from sadik.commands.session import CommandError, Recipient, Session
+from sadik.commands.core.containers import find
+from sadik.commands.core.error_replies import refusal
+from sadik.commands.core.replies import error
+from sadik.commands.core.session import CommandError, Recipient, Session
+from sadik.commands.handlers.keyspace.keys import selected_bucket
+from sadik.commands.monitoring.instruments import RespInstruments
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 

@@ -20,11 +20,11 @@ from typing import Final, NamedTuple
 from urllib.parse import quote_from_bytes
 
 from sadik.api.resp.connection import RespConnection
-from sadik.commands.arguments import option_word
-from sadik.commands.job import Job, Pipeline
-from sadik.commands.monitor_text import REDACTED, calls_by_script, quoted
-from sadik.commands.session import Session
-from sadik.commands.values import NOT_RUN
+from sadik.commands.core.arguments import option_word
+from sadik.commands.core.job import Job, Pipeline
+from sadik.commands.core.session import Session
+from sadik.commands.core.values import NOT_RUN
+from sadik.commands.monitoring.monitor_text import REDACTED, calls_by_script, quoted
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import BULK, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers

@@ -3,11 +3,11 @@ from libc.stdint cimport int64_t
 
 from sadik.node.coordinator.batches cimport Batches
 from sadik.api.resp.batch_window cimport BatchWindow
-from sadik.commands.command cimport Command
-from sadik.commands.executor cimport Executor
-from sadik.commands.job cimport Job, Pipeline, ReplyBudget
-from sadik.commands.replies cimport encode
-from sadik.commands.session cimport Session
+from sadik.commands.core.command cimport Command
+from sadik.commands.execution.executor cimport Executor
+from sadik.commands.core.job cimport Job, Pipeline, ReplyBudget
+from sadik.commands.core.replies cimport encode
+from sadik.commands.core.session cimport Session
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native.resp cimport ClientBuffer
 from sadik.metrics.children cimport CounterChild, HistogramChild

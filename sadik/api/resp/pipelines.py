@@ -17,13 +17,13 @@ from sadik.api.resp import metering
 from sadik.api.resp.batch_window import BatchWindow
 from sadik.api.resp.connection import RespConnection
 from sadik.api.resp.pubsub import PubSub
-from sadik.commands.command import Command
-from sadik.commands.executor import Executor
-from sadik.commands.instruments import RespInstruments
-from sadik.commands.job import REPLIES_BYTES, Job, Pipeline, ReplyBudget
-from sadik.commands.replies import encode
-from sadik.commands.session import Session
-from sadik.commands.values import Failure, Reply
+from sadik.commands.core.command import Command
+from sadik.commands.core.job import REPLIES_BYTES, Job, Pipeline, ReplyBudget
+from sadik.commands.core.replies import encode
+from sadik.commands.core.session import Session
+from sadik.commands.core.values import Failure, Reply
+from sadik.commands.execution.executor import Executor
+from sadik.commands.monitoring.instruments import RespInstruments
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.errors import ProtocolError

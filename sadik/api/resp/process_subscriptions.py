@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from sadik.commands.glob import matcher
+from sadik.commands.core.glob import matcher
 from sadik.env.awaiting import woken
 from sadik.ids import NodeId
 

@@ -46,9 +46,9 @@ from msgspec.structs import replace
 
 from sadik.api.resp.process_subscriptions import CHANNEL, PATTERN, SHARDED, Change, ProcessSubscriptions
 from sadik.api.resp.pubsub_order import MessageOrder
-from sadik.commands.glob import matcher
-from sadik.commands.replies import push
-from sadik.commands.session import Recipient, Session
+from sadik.commands.core.glob import matcher
+from sadik.commands.core.replies import push
+from sadik.commands.core.session import Recipient, Session
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import REPLY, Kind, Name, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers

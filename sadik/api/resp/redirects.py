@@ -10,8 +10,8 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from sadik.commands.replies import push
-from sadik.commands.session import Recipient
+from sadik.commands.core.replies import push
+from sadik.commands.core.session import Recipient
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers

@@ -28,9 +28,9 @@ import msgspec
 from sadik.api.resp.cluster_port import machine_of
 from sadik.api.resp.sentinel_election import Candidate, Choice, Election
 from sadik.api.resp.slot_map import id_of
-from sadik.commands.glob import matcher
-from sadik.commands.replies import push
-from sadik.commands.session import CommandError, Recipient, Session
+from sadik.commands.core.glob import matcher
+from sadik.commands.core.replies import push
+from sadik.commands.core.session import CommandError, Recipient, Session
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind, Packed
 from sadik.comms.peers import Peers

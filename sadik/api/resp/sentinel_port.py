@@ -13,11 +13,11 @@ from typing import Final, cast
 from sadik.api.resp.commands.handshake import greeting, hello_options
 from sadik.api.resp.commands.server_side import ServerSide
 from sadik.api.resp.sentinel import PORT_USER
-from sadik.commands.command import REDIS_VERSION
-from sadik.commands.error_replies import reply_of
-from sadik.commands.replies import encode, push
-from sadik.commands.session import CommandError, Session
-from sadik.commands.values import OK, Encoded, Reply, Verbatim
+from sadik.commands.core.command import REDIS_VERSION
+from sadik.commands.core.error_replies import reply_of
+from sadik.commands.core.replies import encode, push
+from sadik.commands.core.session import CommandError, Session
+from sadik.commands.core.values import OK, Encoded, Reply, Verbatim
 from sadik.errors import ProtocolError
 from sadik.kernels import resp
 

@@ -30,15 +30,15 @@ from sadik.api.resp.sentinel import Sentinel
 from sadik.api.resp.sentinel_port import SentinelConnection
 from sadik.api.resp.tracking import TrackingTable
 from sadik.client.replies import ErrorReply
-from sadik.commands.executor import Executor
-from sadik.commands.instruments import RespInstruments
-from sadik.commands.lookups import uncounted
-from sadik.commands.lua.script_store import ScriptStore
-from sadik.commands.replies import error
-from sadik.commands.session import Session
-from sadik.commands.sibling_values import SiblingValues
-from sadik.commands.values import Failure, Reply, unwrapped
-from sadik.commands.waiting import BlockedClients
+from sadik.commands.core.lookups import uncounted
+from sadik.commands.core.replies import error
+from sadik.commands.core.session import Session
+from sadik.commands.core.values import Failure, Reply, unwrapped
+from sadik.commands.execution.executor import Executor
+from sadik.commands.execution.sibling_values import SiblingValues
+from sadik.commands.handlers.lua.script_store import ScriptStore
+from sadik.commands.handlers.waiting import BlockedClients
+from sadik.commands.monitoring.instruments import RespInstruments
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock

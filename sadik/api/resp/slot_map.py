@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from sadik.commands.replies import encode
-from sadik.commands.values import Reply, Verbatim
+from sadik.commands.core.replies import encode
+from sadik.commands.core.values import Reply, Verbatim
 from sadik.ids import NodeId
 from sadik.kernels import digest, resp
 from sadik.members.view import Targets, View

@@ -13,11 +13,11 @@ from sadik.api.resp.batcher import Batcher, BatchRuns
 from sadik.api.resp.commands import table
 from sadik.api.resp.leftovers import UNDONE
 from sadik.api.traces import Note, TracedRequest
-from sadik.commands.command import Command
-from sadik.commands.datatypes.strings import set_is_blind
-from sadik.commands.executor import Executor
-from sadik.commands.job import Job, Pipeline
-from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, Status, size_of, unwrapped
+from sadik.commands.core.command import Command
+from sadik.commands.core.job import Job, Pipeline
+from sadik.commands.core.values import NOT_RUN, Failure, NoArray, Reply, Status, size_of, unwrapped
+from sadik.commands.execution.executor import Executor
+from sadik.commands.handlers.datatypes.strings import set_is_blind
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 from sadik.node.coordinator.context_operations import decode_siblings

@@ -17,9 +17,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from sadik.api.resp.redirects import Redirects, RedirectTarget
-from sadik.commands.admission import QUEUED
-from sadik.commands.arguments import option_word
-from sadik.commands.replies import push
+from sadik.commands.core.arguments import option_word
+from sadik.commands.core.replies import push
+from sadik.commands.execution.admission import QUEUED
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.features.access.rights import Permission
@@ -32,8 +32,8 @@ from sadik.node.data.store import Store
 
 if TYPE_CHECKING:
     from sadik.api.resp.connection import RespConnection
-    from sadik.commands.job import Job
-    from sadik.commands.session import Session
+    from sadik.commands.core.job import Job
+    from sadik.commands.core.session import Session
     from sadik.ids import NodeId
 
 CACHING: Final = {b"YES": "optin", b"NO": "optout"}

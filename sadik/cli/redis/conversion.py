@@ -16,8 +16,8 @@ from sadik.api.http.line_format import (
     positions_of,
     score_of,
 )
-from sadik.commands.replies import texts_of
-from sadik.commands.streams.stream_state import read_stream, stream_items
+from sadik.commands.core.replies import texts_of
+from sadik.commands.handlers.streams.stream_state import read_stream, stream_items
 from sadik.errors import CorruptRecord
 from sadik.features.collections.stream_records import id_in, is_entry_name
 from sadik.kernels import collection_index, digest, hyperloglog, typed, versions

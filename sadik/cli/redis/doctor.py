@@ -23,9 +23,9 @@ from sadik.cli.redis.server import RedisSource, RedisSourceError, RedisUrl, info
 from sadik.cli.redis.survey import TOGETHER_ADVICE, KeySurvey
 from sadik.cli.session import people
 from sadik.client.replies import ErrorReply
-from sadik.commands.command import Command
-from sadik.commands.containers import find
-from sadik.commands.unsupported import CLUSTER_COMMANDS, refusal
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import find
+from sadik.commands.handlers.unsupported import CLUSTER_COMMANDS, refusal
 from sadik.config import SETTINGS
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.plurals import counted

@@ -10,7 +10,7 @@ from typing import Any, Final
 from sadik.api.http.line_format import RECORD_BYTES, check_elements, check_length
 from sadik.cli import tables
 from sadik.cli.remote import Remote, bucket_path
-from sadik.commands.streams.stream_state import stream_items
+from sadik.commands.handlers.streams.stream_state import stream_items
 from sadik.config import SETTINGS
 from sadik.errors import LimitReached
 from sadik.features.capacity import shortage_of

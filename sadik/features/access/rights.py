@@ -2,7 +2,7 @@
 
 A user is granted a ``Level`` per bucket name or prefix (``users.py``). Each command and route requires a
 ``Permission``. The node that the client is connected to checks it with ``User.may``, in
-``commands/admission.py`` and ``api/http/application.py``.
+``commands/execution/admission.py`` and ``api/http/application.py``.
 
 A spare bucket is an internal bucket that holds the keys of another bucket during a conversion
 (``features/conversions``). No client may access one.

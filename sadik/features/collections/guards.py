@@ -1,4 +1,4 @@
-"""Guards, the short leases on watched keys that ``commands/watching.py`` takes for an EXEC.
+"""Guards, the short leases on watched keys that ``commands/handlers/watching.py`` takes for an EXEC.
 
 A guard exists only in the memory of the key's coordinator. It expires, because its holder may have died.
 """

@@ -1,7 +1,7 @@
 """The encoding of a stream's records: entries, and the state of its writers and consumer groups.
 
-A stream is a collection whose elements sort by name. The handlers in ``commands/streams/`` read it through
-this module, and decision 25 explains the design. A *rank* is an index in that order.
+A stream is a collection whose elements sort by name. The handlers in ``commands/handlers/streams/`` read it
+through this module, and decision 25 explains the design. A *rank* is an index in that order.
 
 A stream id is represented as one number: its milliseconds times 2**64, plus its sequence number. No entry has
 the id 0. The names of *state records* begin with that id, so they sort before all entries. Their values are

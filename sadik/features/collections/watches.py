@@ -1,4 +1,4 @@
-"""Wake-ups for blocking commands such as BLPOP and XREAD, used by ``commands/waiting.py``.
+"""Wake-ups for blocking commands such as BLPOP and XREAD, used by ``commands/handlers/waiting.py``.
 
 The WATCH message here is unrelated to the WATCH command. A node with blocked clients sends one WATCH to the
 key's coordinator. The coordinator replies with one WAKE when the collection has an element, or immediately if

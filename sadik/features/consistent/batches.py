@@ -87,8 +87,8 @@ def leave_to_handlers(pending: PendingBatch, span: BatchSpan) -> None:
     """Remove client commands from the fast path if only their handlers run them correctly.
 
     A batch does not preserve the order between keys, so it must not run a pipeline that contains a write
-    (``commands/ordering.py``). It would compute TTL and PTTL from the clock of the client's node instead of
-    the leader's. A put with a context needs the leader's timestamps.
+    (``commands/execution/ordering.py``). It would compute TTL and PTTL from the clock of the client's node
+    instead of the leader's. A put with a context needs the leader's timestamps.
     """
     batch = pending.batch
     # A command's first operation holds the command's operation count, and its row in the lowest byte.

@@ -1,6 +1,7 @@
 """Keyspace notifications: their setting, their channels, and the events that no command causes.
 
-The node that commits a command publishes ("announces") its events (``commands/events.py``). Expiry and
+The node that commits a command publishes ("announces") its events (``commands/monitoring/events.py``). Expiry
+and
 eviction have no command: each replica removes the key on its own. For these, the store's change feed calls
 ``KeyEvents._before_end`` before it replaces or removes a record. That method decides whether the write ends a
 key or a hash field, and ``endings.py`` then ensures that only one replica announces it.

@@ -1,8 +1,8 @@
 """Command forwarding: the CALLS messages that take commands to the coordinator of their keys.
 
-``commands/forwarding.py`` sends them through ``CommandForwarder``, and ``CallService`` receives them.
-Commands do not share the FORWARD messages of fast-path operations, because a message is answered as a whole,
-and a slow script would delay the reads in the same message.
+``commands/execution/forwarding.py`` sends them through ``CommandForwarder``, and ``CallService`` receives
+them. Commands do not share the FORWARD messages of fast-path operations, because a message is answered as a
+whole, and a slow script would delay the reads in the same message.
 
 This module is compiled (``calls.pxd``).
 """

@@ -2,7 +2,7 @@
 
 Handlers get records and whole collections from the transaction, which tracks their reads and buffers their
 writes. It never waits, and has no effect on the node before its commit. One attempt to execute some commands
-is a *run*. ``commands/loop.py`` takes it through these stages:
+is a *run*. ``commands/execution/loop.py`` takes it through these stages:
 
 1. Execute. Data that other replicas must confirm is only listed, in ``unasked`` and ``uncompared``.
 2. ``close``. A cached collection is shared with the whole node. The transaction applies its changes to it in

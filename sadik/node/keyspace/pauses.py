@@ -1,8 +1,8 @@
 """Cluster-wide pauses of a bucket's writes, for flushes, conversions and hand-overs between sites.
 
 The initiator sends PAUSE calls (``messages.py``). Each receiver holds back the new writes of its own clients
-(``commands/paused.py``), but lets forwarded ones pass. It then waits for the requests that it has begun. So
-no write is in flight once all nodes have replied.
+(``commands/execution/paused.py``), but lets forwarded ones pass. It then waits for the requests that it has
+begun. So no write is in flight once all nodes have replied.
 
 Writes are paused in two ways. A *hold* is a short lease, which ends by itself if the initiator dies. The
 pause of a conversion is part of the bucket's metadata (``facts`` in messages), and lasts until that changes.

@@ -20,7 +20,7 @@ _NAME: Final = re.compile(
     r"|KEYS_AT_ONCE|KEYS_PAGE|RECORDS_PER_READ|PAGE|LONG_BYTES|KEPT_BYTES"
     r"|DIRECT_READS_MIN|WINDOW_(BUSY|CALM|SCRIPTS|COMMANDS|VIEWS))"
 )
-_FORMAT_CONSTANT: Final = ("sadik.commands.datatypes.list_positions", "STEP_BYTES")
+_FORMAT_CONSTANT: Final = ("sadik.commands.handlers.datatypes.list_positions", "STEP_BYTES")
 """Named like a page size, but part of the stored format of lists."""
 
 

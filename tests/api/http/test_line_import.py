@@ -12,8 +12,8 @@ import pytest
 
 from sadik.api.http import backup_routes, line_import, uploads
 from sadik.api.http.line_format import positions_of
-from sadik.commands.datatypes import whole_collections
-from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.execution.sibling_values import SiblingValues
+from sadik.commands.handlers.datatypes import whole_collections
 from sadik.errors import Unavailable
 from tests.api.http.exact_nodes import ask
 from tests.commands.nodes import OK, Error, done, serving

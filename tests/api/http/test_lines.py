@@ -16,7 +16,7 @@ from sadik.api.http.line_format import ELEMENTS
 from sadik.api.http.lines import PAGE_BYTES, PAGE_KEYS, Lines
 from sadik.api.http.problems import ProblemError
 from sadik.client.replies import ErrorReply
-from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.execution.sibling_values import SiblingValues
 from tests.api.resp_node import running
 from tests.clocks import HandClock
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from sadik.api.http import openapi
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.commands.command import Command
+from sadik.commands.core.command import Command
 
 Words = list[str]
 SCRIPT = "return redis.call(unpack(ARGV))"

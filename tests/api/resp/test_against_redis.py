@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from sadik.api.resp.commands.key_specifications import routed_range
 from sadik.api.resp.commands.settings import DEFAULTS
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.commands.glob import matcher
+from sadik.commands.core.glob import matcher
 from tests.api.resp_harness import REDIS_SERVER, Harness, Redis, encode_words, integer, running_redis
 
 pytestmark = [

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from sadik.api.resp.bulk import find_refused
-from sadik.commands.session import Session
-from sadik.commands.values import Failure
+from sadik.commands.core.session import Session
+from sadik.commands.core.values import Failure
 from tests.api.resp_node import World, configuration, running
 
 

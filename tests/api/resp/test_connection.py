@@ -9,8 +9,8 @@ from typing import Any, cast
 import pytest
 
 from sadik.api.resp.connection import RespConnection
-from sadik.commands.instruments import RespInstruments
-from sadik.commands.session import Session
+from sadik.commands.core.session import Session
+from sadik.commands.monitoring.instruments import RespInstruments
 from sadik.config import RespConfig
 from sadik.kernels import resp
 from sadik.metrics.registry import Registry

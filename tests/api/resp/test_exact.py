@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from sadik.commands.replies import texts_of
+from sadik.commands.core.replies import texts_of
 from tests.api.resp_node import OK, bulk, command
 from tests.features.consistent.stories import (
     UNKNOWN,

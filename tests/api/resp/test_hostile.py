@@ -20,7 +20,7 @@ from collections import defaultdict, deque
 import pytest
 
 from sadik.api.resp.commands import table
-from sadik.commands.glob import PATTERN_BYTES_MAX
+from sadik.commands.core.glob import PATTERN_BYTES_MAX
 from sadik.kernels.native import resp as native
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.outside import EPOCH_MS

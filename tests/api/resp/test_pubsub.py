@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 
 from sadik.api.resp.pubsub import PubSub
-from sadik.commands.session import Session
+from sadik.commands.core.session import Session
 from sadik.comms.messages import DATA, Kind
 from tests.api.resp_node import configuration, pubsub_reply, running
 from tests.comms.worlds import A, B, PeerPair, until

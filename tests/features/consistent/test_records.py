@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from sadik.commands.replies import texts_of
+from sadik.commands.core.replies import texts_of
 from sadik.errors import Unavailable
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (

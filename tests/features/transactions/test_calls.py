@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 import pytest
 
-from sadik.commands.values import Encoded, pack
+from sadik.commands.core.values import Encoded, pack
 from sadik.comms.messages import Kind, encode
 from sadik.env.awaiting import result_of
 from sadik.errors import InvalidRequest, Misrouted, Unavailable

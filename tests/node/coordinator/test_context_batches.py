@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 from sadik.causality.context import decode_hint
-from sadik.commands.context_batches import ContextBatches
+from sadik.commands.execution.context_batches import ContextBatches
 from sadik.errors import SadikError
 from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import batch as columns

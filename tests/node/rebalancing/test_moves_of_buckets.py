@@ -11,7 +11,7 @@ import random
 import pytest
 
 from sadik.backup.merging import above
-from sadik.commands.error_replies import UNKNOWN
+from sadik.commands.core.error_replies import UNKNOWN
 from sadik.errors import Unavailable
 from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.kernels import versions

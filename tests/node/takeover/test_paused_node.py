@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from sadik.commands import transactions
+from sadik.commands.handlers import transactions
 from sadik.sim import testbed
 from tests.node.takeover.requests import WRITES, ask, coordinator_and_peer, send
 

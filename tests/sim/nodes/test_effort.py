@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from sadik.commands import native
+from sadik.commands.handlers import sadik_commands
 from sadik.sim.nodes import effort
 from sadik.sim.nodes.effort import KEYS_PER_ITEM, KEYS_READ, TOUCHED_MAX, CountingDict, TurnCounter
 from sadik.sim.profiles.catalogue import draw_plan
@@ -51,13 +51,13 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
 
     # Batches leave the puts to their handler, whose frame the report can name.
     monkeypatch.setattr("sadik.node.node.ContextOperations", lambda *_: SimpleNamespace(run=lambda *_: None))
-    write = native._write
+    write = sadik_commands._write
 
     def careless(call: Any, *rest: Any) -> Any:
         assert all(one.name for one in call.server.node.store.buckets.by_name.values())
         return write(call, *rest)
 
-    monkeypatch.setattr(native, "_write", careless)
+    monkeypatch.setattr(sadik_commands, "_write", careless)
     found = run_plan(plan).violations
     assert found
     assert {one.invariant for one in found} == {"L2"}

@@ -6,12 +6,12 @@ from typing import Final
 
 from sadik.api.resp.commands.server_side import server_of
 from sadik.api.resp.information import error_counts, memory_of
-from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.containers import container
-from sadik.commands.session import CommandError
-from sadik.commands.values import NOTHING, OK, Reply, Verbatim
+from sadik.commands.core.arguments import SYNTAX_ERROR, option_word, parse_integer
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import container
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import NOTHING, OK, Reply, Verbatim
 from sadik.features.access.rights import Permission
 
 _RECORD_BYTES: Final = 40

@@ -8,10 +8,10 @@ import msgspec
 
 from sadik.api.audit import audited
 from sadik.api.resp.commands.server_side import server_of
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.containers import container
-from sadik.commands.values import Reply
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import container
+from sadik.commands.core.values import Reply
 from sadik.errors import LimitReached
 from sadik.features.access.rights import Permission
 from sadik.node.buckets.property_documents import decode_changes, properties_document

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.commands.command import Command
+from sadik.commands.core.command import Command
 
 CATEGORIES: Final = (
     *(

@@ -13,12 +13,12 @@ from urllib.parse import quote_from_bytes
 from sadik.api.resp.commands import tracking
 from sadik.api.resp.commands.handshake import check_client_name, is_printable
 from sadik.api.resp.commands.server_side import other_members, server_of
-from sadik.commands.arguments import INT64_MAX, SYNTAX_ERROR, as_text, option_word, parse_integer
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.containers import container
-from sadik.commands.session import CommandError, Session
-from sadik.commands.values import NOTHING, OK, Failure, Reply, Verbatim, unwrapped
+from sadik.commands.core.arguments import INT64_MAX, SYNTAX_ERROR, as_text, option_word, parse_integer
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import container
+from sadik.commands.core.session import CommandError, Session
+from sadik.commands.core.values import NOTHING, OK, Failure, Reply, Verbatim, unwrapped
 from sadik.errors import Unavailable
 from sadik.features.access.rights import Permission
 from sadik.node.buckets.key_placement import DATABASES

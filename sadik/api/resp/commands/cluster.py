@@ -8,12 +8,12 @@ from typing import Final
 import numpy as np
 
 from sadik.api.resp.commands.server_side import ClusterPortSide, cluster_of, server_of
-from sadik.commands.arguments import as_text, parse_integer
-from sadik.commands.call import Call
-from sadik.commands.command import AwaitedHandler, Command, Handler
-from sadik.commands.containers import container
-from sadik.commands.session import CommandError
-from sadik.commands.values import OK, Encoded, Reply, Verbatim
+from sadik.commands.core.arguments import as_text, parse_integer
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import AwaitedHandler, Command, Handler
+from sadik.commands.core.containers import container
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import OK, Encoded, Reply, Verbatim
 from sadik.features.access.rights import Permission
 from sadik.kernels import digest
 

@@ -10,19 +10,19 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.api.resp.commands.server_side import server_of
-from sadik.commands import transactions
-from sadik.commands.arguments import (
+from sadik.commands.core.arguments import (
     SYNTAX_ERROR,
     as_text,
     option_word,
     parse_integer,
     wrong_arity_error,
 )
-from sadik.commands.call import Call
-from sadik.commands.command import REDIS_VERSION, Command
-from sadik.commands.keyspace.keys import selected_bucket
-from sadik.commands.session import CommandError, Session
-from sadik.commands.values import OK, Reply, Status
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import REDIS_VERSION, Command
+from sadik.commands.core.session import CommandError, Session
+from sadik.commands.core.values import OK, Reply, Status
+from sadik.commands.handlers import transactions
+from sadik.commands.handlers.keyspace.keys import selected_bucket
 from sadik.errors import Overloaded
 from sadik.features.access.rights import OPERATOR, Permission, User, refuse_spare
 

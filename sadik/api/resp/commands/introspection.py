@@ -13,15 +13,15 @@ from typing import Final
 from sadik.api.resp.commands.categories import categories
 from sadik.api.resp.commands.key_specifications import routed_range, specifications, used_keys
 from sadik.api.resp.commands.syntax import Argument, arguments, complexity
-from sadik.commands.arguments import SYNTAX_ERROR, as_text, option_word
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.containers import container, find
-from sadik.commands.glob import matcher
-from sadik.commands.replies import encode
-from sadik.commands.reply_room import ReplyLimit
-from sadik.commands.session import CommandError
-from sadik.commands.values import Encoded, Reply, Status, Unordered
+from sadik.commands.core.arguments import SYNTAX_ERROR, as_text, option_word
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import container, find
+from sadik.commands.core.glob import matcher
+from sadik.commands.core.replies import encode
+from sadik.commands.core.reply_limit import ReplyLimit
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import Encoded, Reply, Status, Unordered
 from sadik.features.access.rights import Permission
 
 Commands = Mapping[bytes, Command]

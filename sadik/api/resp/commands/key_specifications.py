@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from sadik.commands.arguments import is_integer, option_word
-from sadik.commands.command import Command
+from sadik.commands.core.arguments import is_integer, option_word
+from sadik.commands.core.command import Command
 
 _READ: Final = ("RO", "access")
 _CHANGE: Final = ("RW", "access", "update")

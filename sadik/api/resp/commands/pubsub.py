@@ -9,15 +9,15 @@ from typing import Any, Final
 
 from sadik.api.resp.commands.server_side import server_of
 from sadik.api.resp.pubsub import subscription_count
-from sadik.commands.arguments import wrong_arity_error
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.containers import container
-from sadik.commands.glob import matcher
-from sadik.commands.publishing import check_channels, check_message
-from sadik.commands.replies import push
-from sadik.commands.session import Session
-from sadik.commands.values import Encoded, Failure, Reply, unwrapped
+from sadik.commands.core.arguments import wrong_arity_error
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import container
+from sadik.commands.core.glob import matcher
+from sadik.commands.core.replies import push
+from sadik.commands.core.session import Session
+from sadik.commands.core.values import Encoded, Failure, Reply, unwrapped
+from sadik.commands.execution.commit_order import check_channels, check_message
 from sadik.features.access.rights import Permission
 from sadik.ids import NodeId
 

@@ -9,12 +9,12 @@ import asyncio
 from typing import Final
 
 from sadik.api.resp.commands.server_side import other_members, server_of
-from sadik.commands.arguments import SYNTAX_ERROR, option_word
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.error_replies import refusal
-from sadik.commands.session import CommandError
-from sadik.commands.values import OK, Failure, Reply, Status
+from sadik.commands.core.arguments import SYNTAX_ERROR, option_word
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.error_replies import refusal
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import OK, Failure, Reply, Status
 from sadik.errors import SadikError
 from sadik.features.access.rights import Permission
 from sadik.ids import NodeId

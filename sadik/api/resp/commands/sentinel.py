@@ -10,12 +10,12 @@ from typing import Final
 
 from sadik.api.resp.commands.server_side import server_of
 from sadik.api.resp.sentinel import NO_MASTER, PORT_USER, Sentinel, address_for
-from sadik.commands.arguments import as_text
-from sadik.commands.call import Call
-from sadik.commands.command import AwaitedHandler, Command, Handler
-from sadik.commands.containers import container
-from sadik.commands.session import CommandError
-from sadik.commands.values import NO_ARRAY, Reply, Status
+from sadik.commands.core.arguments import as_text
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import AwaitedHandler, Command, Handler
+from sadik.commands.core.containers import container
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import NO_ARRAY, Reply, Status
 from sadik.features.access.rights import Permission
 from sadik.ids import node_of
 

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Protocol, cast
 
 from sadik.api.full_node import FullNode
-from sadik.commands.call import Call
-from sadik.commands.services import Services
-from sadik.commands.session import Session
-from sadik.commands.values import Reply
+from sadik.commands.core.call import Call
+from sadik.commands.core.services import Services
+from sadik.commands.core.session import Session
+from sadik.commands.core.values import Reply
 
 if TYPE_CHECKING:
     from sadik.api.logins import Logins

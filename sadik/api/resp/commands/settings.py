@@ -24,13 +24,13 @@ from sadik.api.audit import audited
 from sadik.api.listening import KEEPALIVE_S
 from sadik.api.resp.commands.server_side import server_of
 from sadik.api.resp.tracking import KEYS_MAX
-from sadik.commands.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, as_text
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.containers import container
-from sadik.commands.glob import matcher
-from sadik.commands.session import CommandError
-from sadik.commands.values import OK, Reply
+from sadik.commands.core.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, as_text
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import container
+from sadik.commands.core.glob import matcher
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import OK, Reply
 from sadik.errors import InvalidRequest
 from sadik.features.events import events
 from sadik.node.buckets.properties import policy_of

@@ -22,8 +22,8 @@ from sadik.api.resp.commands import (
     users,
     whole_buckets,
 )
-from sadik.commands import table
-from sadik.commands.command import Command
+from sadik.commands.core.command import Command
+from sadik.commands.handlers import table
 
 _MODULES: Final = (
     table,

@@ -5,14 +5,14 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from sadik.commands.arguments import as_text, parse_integer
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.containers import container
-from sadik.commands.reply_room import ReplyLimit
-from sadik.commands.session import CommandError
-from sadik.commands.statistics import CommandStatistics
-from sadik.commands.values import OK, Reply, size_of
+from sadik.commands.core.arguments import as_text, parse_integer
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import container
+from sadik.commands.core.reply_limit import ReplyLimit
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import OK, Reply, size_of
+from sadik.commands.monitoring.statistics import CommandStatistics
 
 _ENTRIES_DEFAULT: Final = 10
 

@@ -8,11 +8,11 @@ from typing import Final
 from sadik.api.resp.commands.server_side import server_of
 from sadik.api.resp.redirects import RedirectRequest, RedirectTarget
 from sadik.api.resp.tracking import CACHING, Tracker
-from sadik.commands.arguments import SYNTAX_ERROR, as_text, option_word, parse_integer
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.session import CommandError
-from sadik.commands.values import OK, Reply, Unordered
+from sadik.commands.core.arguments import SYNTAX_ERROR, as_text, option_word, parse_integer
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import OK, Reply, Unordered
 from sadik.errors import LimitReached
 from sadik.features.access.rights import Permission
 

@@ -13,12 +13,12 @@ from typing import Final
 from sadik.api.resp.commands.categories import CATEGORIES, categories
 from sadik.api.resp.commands.introspection import with_subcommands
 from sadik.api.resp.commands.server_side import server_of
-from sadik.commands.arguments import as_text
-from sadik.commands.call import Call
-from sadik.commands.command import Command
-from sadik.commands.containers import container
-from sadik.commands.session import CommandError
-from sadik.commands.values import Reply
+from sadik.commands.core.arguments import as_text
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import Command
+from sadik.commands.core.containers import container
+from sadik.commands.core.session import CommandError
+from sadik.commands.core.values import Reply
 from sadik.features.access.rights import OPERATOR, Permission
 from sadik.features.access.users import Account
 

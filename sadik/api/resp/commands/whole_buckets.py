@@ -13,16 +13,16 @@ from typing import Final
 
 from sadik.api.audit import audited
 from sadik.api.resp.commands.server_side import cluster_of, server_of
-from sadik.commands.admission import job_of
-from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
-from sadik.commands.call import Call
-from sadik.commands.command import BY_FLAGS, AwaitedHandler, Command
-from sadik.commands.error_replies import raise_if_error
-from sadik.commands.glob import matcher
-from sadik.commands.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYPE, parse_cursor
-from sadik.commands.lookups import uncounted
-from sadik.commands.session import CommandError, Session
-from sadik.commands.values import OK, Encoded, Reply, unwrapped
+from sadik.commands.core.arguments import SYNTAX_ERROR, option_word, parse_integer
+from sadik.commands.core.call import Call
+from sadik.commands.core.command import BY_FLAGS, AwaitedHandler, Command
+from sadik.commands.core.error_replies import raise_if_error
+from sadik.commands.core.glob import matcher
+from sadik.commands.core.lookups import uncounted
+from sadik.commands.core.session import CommandError, Session
+from sadik.commands.core.values import OK, Encoded, Reply, unwrapped
+from sadik.commands.execution.admission import job_of
+from sadik.commands.handlers.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYPE, parse_cursor
 from sadik.features.access.rights import Permission
 from sadik.kernels import resp
 from sadik.node.buckets.key_placement import DATABASES

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.commands.session import CommandError
+from sadik.commands.core.session import CommandError
 from tests.api.resp_harness import Harness, decode
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from sadik.api.resp.commands.syntax import SYNTAX, Argument, arguments
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.commands import unsupported
-from sadik.commands.command import Command
+from sadik.commands.core.command import Command
+from sadik.commands.handlers import unsupported
 from tests.api.resp_harness import REDIS_SERVER, Harness, Redis, decode, running_redis
 
 ROWS = [row for command in COMMANDS.values() for row in (command, *command.subcommands)]

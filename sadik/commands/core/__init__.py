@@ -1,0 +1,1 @@
+"""The types that all commands share: table rows, calls, jobs, sessions, arguments and replies."""

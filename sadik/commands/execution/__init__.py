@@ -1,0 +1,1 @@
+"""Runs commands: admission, routing, forwarding, ordering and the transaction loop."""

@@ -1,0 +1,1 @@
+"""The handlers of the commands on keys, and the table that lists them."""

@@ -1,0 +1,1 @@
+"""Reports on commands: metrics, statistics, MONITOR and keyspace notifications."""

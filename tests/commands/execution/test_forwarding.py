@@ -1,0 +1,62 @@
+"""A node that refuses a forwarded command, and has done nothing, does not keep another replica from it."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.commands.core.values import Failure
+from sadik.errors import QuorumMissed, SadikError, StorageFull, Unavailable
+from sadik.node.buckets.registry import BucketProperties
+from tests.commands.messages import Forwarded, served
+from tests.node.cluster import cluster, run
+
+
+async def reply_after(refusal: Failure | SadikError, *replicas: str, n: int = 3) -> tuple[bytes, list[str]]:
+    """The reply of n1 to a write, and the nodes that it has asked. n2 coordinates the key, and refuses.
+
+    It steps aside only after its refusal.
+    """
+    async with cluster(3) as one:
+        await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=n))
+        await one.wait_until(one.is_settled)
+        client, (key,) = (await served(one))["n1"], one.keys_of(["n2", *replicas])
+        forwarded = Forwarded(one, "n1")
+        forwarded.instead["n2"] = refusal
+        one.loop.call_later(0.02, one.node("n2").health.note_stop)
+        return await client.call(b"SETRANGE", key, b"0", b"x"), [sent.node for sent in forwarded.sent]
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        Failure("OOM no room"),
+        Failure("CLOCK ahead; nothing was done"),
+        Failure("BUSY too many"),
+        StorageFull("no room"),
+        Unavailable("its queue is full; nothing was done"),
+    ],
+)
+def test_another_replica_is_tried(refusal: Failure | SadikError) -> None:
+    assert run(reply_after(refusal, "n3")) == (b":1\r\n", ["n2", "n3"])
+    assert run(reply_after(refusal, "n1")) == (b":1\r\n", ["n2"])
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        QuorumMissed("1 of 2 replicas answered; may have been applied", maybe_applied=True),
+        Unavailable("no answer", maybe_applied=True),
+        Failure("OOM other keys of it may have been applied"),
+        Failure("QUOTA enough"),
+        Failure("WRONGTYPE other"),
+    ],
+)
+def test_what_may_have_been_done_is_never_done_again(refusal: Failure | SadikError) -> None:
+    """Nor what any replica would refuse."""
+    reply, asked = run(reply_after(refusal))
+    assert reply.startswith(b"-")
+    assert asked == ["n2"]
+
+
+def test_where_no_other_replica_can_the_refusal_is_the_reply() -> None:
+    assert run(reply_after(Failure("OOM no room"), n=1)) == (b"-OOM no room\r\n", ["n2"])
