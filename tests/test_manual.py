@@ -15,7 +15,7 @@ import pytest
 
 import sadik.client
 from docs import generated
-from sadik.api.http.paths import Route
+from sadik.api.http.protocol.paths import Route
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.cli import main, node, sim
 from tests.examples import BLOCK, run_page

@@ -32,7 +32,7 @@ from sadik.api.backups import backups_of
 from sadik.api.disk import disk_of, export_disk
 from sadik.api.free_ports import try_ports
 from sadik.api.full_node import FullNode
-from sadik.api.http import whole_node
+from sadik.api.http.routes import whole_node
 from sadik.api.http.server import HttpServer
 from sadik.api.logins import Logins
 from sadik.api.logs import LogEvent, announce, configure_logging

@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import click
 
-from sadik.api.http.bodies import CONTENT_TYPE_DEFAULT, decode_metadata
-from sadik.api.http.line_format import has_passed, score_of
-from sadik.api.http.paths import escape
+from sadik.api.http.protocol.bodies import CONTENT_TYPE_DEFAULT, decode_metadata
+from sadik.api.http.protocol.paths import escape
+from sadik.api.http.routes.line_format import has_passed, score_of
 from sadik.backup.bucket_keys import BackedUpKey, Element, keys_in
 from sadik.backup.contents import BackupContents
 from sadik.cli import tables

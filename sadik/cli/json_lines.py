@@ -17,7 +17,7 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from sadik.api.http.line_format import LINE_BYTES_MAX, long_line_error, may_continue
+from sadik.api.http.routes.line_format import LINE_BYTES_MAX, long_line_error, may_continue
 from sadik.cli.line_requests import reworded
 from sadik.cli.remote import RemoteError
 from sadik.decoding import DECODE_ERRORS, UTF16_MARKS, from_json

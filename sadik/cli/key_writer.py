@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final, NamedTuple
 
-from sadik.api.http.line_format import LINE_BYTES_MAX
+from sadik.api.http.routes.line_format import LINE_BYTES_MAX
 from sadik.cli import tables
 from sadik.cli.line_requests import BODY_BYTES, post_lines, reworded, stopped
 from sadik.cli.progress import KeyProgress

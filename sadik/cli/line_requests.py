@@ -12,8 +12,8 @@ from itertools import chain
 from queue import SimpleQueue
 from typing import Any, Final
 
-from sadik.api.http.backup_routes import CURSOR_HEADER, ORDER_HEADER
-from sadik.api.http.paths import escape
+from sadik.api.http.protocol.paths import escape
+from sadik.api.http.routes.backup_routes import CURSOR_HEADER, ORDER_HEADER
 from sadik.cli.remote import Document, HttpReply, Remote, RemoteError
 from sadik.env.entropy import SystemEntropy
 from sadik.env.worker import run_aside
@@ -92,7 +92,7 @@ def post_lines(remote: Remote, bucket: bytes, lines: Iterable[bytes]) -> Documen
 
 
 def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes]) -> Document:
-    """Send a body in parts (``api/http/uploads.py``). The node imports it once it has the last one."""
+    """Send a body in parts (``api/http/routes/uploads.py``). The node imports it once it has the last one."""
     upload, offset, rest = {"upload": SystemEntropy().random_bytes(16).hex()}, 0, bytearray()
     is_importing = False
     try:

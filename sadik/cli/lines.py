@@ -17,7 +17,7 @@ from typing import IO, Final
 
 import click
 
-from sadik.api.http.paths import escape, unescape
+from sadik.api.http.protocol.paths import escape, unescape
 from sadik.cli.backup import reporting_errors
 from sadik.cli.backup_import import import_backup
 from sadik.cli.files import opened_input, opened_output

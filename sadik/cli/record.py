@@ -14,7 +14,7 @@ from typing import Final
 import click
 import msgspec
 
-from sadik.api.http.paths import Route
+from sadik.api.http.protocol.paths import Route
 from sadik.api.traces import BYTES_MAX, HEADER, TIME_MS_MAX, TraceOrder
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand

@@ -20,8 +20,8 @@ import click
 import msgspec
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 
-from sadik.api.http.bodies import ONLY_UNSET_HEADER, decode_properties, properties_document
-from sadik.api.http.paths import escape
+from sadik.api.http.protocol.bodies import ONLY_UNSET_HEADER, decode_properties, properties_document
+from sadik.api.http.protocol.paths import escape
 from sadik.backup.directory import origin_of
 from sadik.backup.merging import Merged, hinted_packets
 from sadik.cli.backup import BackupDirectory, reading_backup, reporting_errors

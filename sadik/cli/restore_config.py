@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from sadik.api.http.backup_routes import ConfigOrder
+from sadik.api.http.routes.backup_routes import ConfigOrder
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.comms.messages import encode
 from sadik.features.access.users import UserRegistry

@@ -17,7 +17,7 @@ from itertools import pairwise
 from typing import Any
 
 from sadik.api.http import HttpLimits, HttpServer
-from sadik.api.http.connection import HttpConnection
+from sadik.api.http.protocol.connection import HttpConnection
 from sadik.config import NodeConfig
 from sadik.metrics import Registry
 from tests.api.fake_commands import FakeCommands

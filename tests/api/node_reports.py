@@ -9,7 +9,8 @@ import msgspec
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
 from sadik.api.disk import Disk
-from sadik.api.http import HttpLimits, openapi
+from sadik.api.http import HttpLimits
+from sadik.api.http.openapi import document as openapi
 from sadik.api.node_metrics import export_node
 from sadik.api.overview import OverviewService
 from sadik.metrics import Registry, expose

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from sadik.api import logins
-from sadik.api.http import paths
+from sadik.api.http.protocol import paths
 from sadik.errors import StorageFull
 from sadik.features.access.users import Account, UserRegistry
 from sadik.sim.runtime.loop import in_steps

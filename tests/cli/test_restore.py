@@ -7,7 +7,7 @@ import json
 import msgspec
 import pytest
 
-from sadik.api.http.bodies import decode_properties, properties_document
+from sadik.api.http.protocol.bodies import decode_properties, properties_document
 from sadik.cli.remote import HttpReply, RemoteError
 from sadik.cli.restore import half_converted, set_buckets
 from sadik.ids import NodeId

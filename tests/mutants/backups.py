@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sadik.api.http import line_import
+from sadik.api.http.routes import line_import
 from sadik.backup import exact_copies
 from sadik.commands.handlers.keyspace import imports
 from sadik.features.backups import restoring

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from tests.api import test_accounts_as_a_model
-from tests.api.http import test_line_import
+from tests.api.http.routes import test_line_import
 from tests.api.resp import test_following_moved
 from tests.backup import test_counts, test_every_kind, test_round_trips
 from tests.features.caches import test_exclusion

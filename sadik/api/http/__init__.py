@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sadik.api.http.limits import HttpLimits
+from sadik.api.http.protocol.limits import HttpLimits
 from sadik.api.http.server import HttpServer
 
 __all__ = ["HttpLimits", "HttpServer"]

@@ -28,26 +28,24 @@ from aiohttp import HttpVersion10, HttpVersion11, web
 
 from sadik import __version__
 from sadik.api.audit import audited
-from sadik.api.http import (
+from sadik.api.http import page
+from sadik.api.http.instruments import HttpInstruments
+from sadik.api.http.protocol import bodies, preconditions, problems
+from sadik.api.http.protocol.connection import HttpConnection
+from sadik.api.http.protocol.limits import METADATA_BYTES_MAX, HttpLimits
+from sadik.api.http.protocol.paths import DATA_ROUTES, Route, Target, escape, parse_query, resolve
+from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.protocol.transfers import ByteBudget, Reservation, body_bytes, read_body, send
+from sadik.api.http.routes import (
     backup_routes,
-    bodies,
     explanations,
     key_pages,
     operator_routes,
-    page,
-    preconditions,
-    problems,
     trace_routes,
     typed_routes,
     user_routes,
     whole_node,
 )
-from sadik.api.http.connection import HttpConnection
-from sadik.api.http.instruments import HttpInstruments
-from sadik.api.http.limits import METADATA_BYTES_MAX, HttpLimits
-from sadik.api.http.paths import DATA_ROUTES, Route, Target, escape, parse_query, resolve
-from sadik.api.http.problems import ProblemError
-from sadik.api.http.transfers import ByteBudget, Reservation, body_bytes, read_body, send
 from sadik.api.logins import Logins
 from sadik.api.traces import Note, Tracer, overriding_method
 from sadik.commands.execution.sibling_values import SiblingValues

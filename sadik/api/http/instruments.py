@@ -7,9 +7,9 @@ from typing import Final
 
 from aiohttp import web
 
-from sadik.api.http.paths import DATA_ROUTES, Route
-from sadik.api.http.problems import ProblemError
-from sadik.api.http.transfers import body_bytes
+from sadik.api.http.protocol.paths import DATA_ROUTES, Route
+from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.protocol.transfers import body_bytes
 from sadik.commands.monitoring.client_errors import ClientErrors
 from sadik.errors import Overloaded
 from sadik.features.access.rights import Permission

@@ -9,13 +9,13 @@ from aiohttp import web
 
 from sadik.api.full_node import FullNode
 from sadik.api.http.application import Application
-from sadik.api.http.backup_routes import Backups
-from sadik.api.http.connection import ConnectionSet, HttpConnection
 from sadik.api.http.instruments import HttpInstruments
-from sadik.api.http.limits import HttpLimits
-from sadik.api.http.probes import ProbeConnection, Probes
-from sadik.api.http.problems import ProblemError, busy, raw_response
-from sadik.api.http.typed_routes import CommandRunner
+from sadik.api.http.protocol.connection import ConnectionSet, HttpConnection
+from sadik.api.http.protocol.limits import HttpLimits
+from sadik.api.http.protocol.probes import ProbeConnection, Probes
+from sadik.api.http.protocol.problems import ProblemError, busy, raw_response
+from sadik.api.http.routes.backup_routes import Backups
+from sadik.api.http.routes.typed_routes import CommandRunner
 from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
 from sadik.api.traces import Tracer

@@ -13,7 +13,7 @@ import msgspec
 
 from sadik.api import process
 from sadik.api.full_node import FullNode
-from sadik.api.http import whole_node
+from sadik.api.http.routes import whole_node
 from sadik.api.memory import SharedUse
 from sadik.api.supervision.arrangement import Arrangement, is_outside, is_spare
 from sadik.api.supervision.ports import Ports

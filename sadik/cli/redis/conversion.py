@@ -1,4 +1,4 @@
-"""Turns the keys of a Redis into lines of JSON (``api/http/line_format.py``), and back."""
+"""Turns the keys of a Redis into lines of JSON (``api/http/routes/line_format.py``), and back."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from sadik.api.http.line_format import (
+from sadik.api.http.routes.line_format import (
     ELEMENTS,
     ExportedValue,
     ExportLine,

@@ -11,7 +11,7 @@ from typing import IO, Final
 import click
 import msgspec
 
-from sadik.api.http.line_format import ExportLine
+from sadik.api.http.routes.line_format import ExportLine
 from sadik.cli import tables
 from sadik.cli.line_requests import pages_of
 from sadik.cli.progress import KeyProgress

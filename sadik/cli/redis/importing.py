@@ -8,7 +8,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final, Protocol
 
-from sadik.api.http.line_format import has_passed
+from sadik.api.http.routes.line_format import has_passed
 from sadik.cli import tables
 from sadik.cli.key_writer import Destination, EncodedKey, KeyWriter
 from sadik.cli.progress import KeyProgress

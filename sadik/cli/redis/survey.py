@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from sadik.api.http.line_format import RECORD_BYTES, check_elements, check_length
+from sadik.api.http.routes.line_format import RECORD_BYTES, check_elements, check_length
 from sadik.cli import tables
 from sadik.cli.remote import Remote, bucket_path
 from sadik.commands.handlers.streams.stream_state import stream_items

@@ -8,7 +8,8 @@ from contextlib import contextmanager
 from weakref import WeakKeyDictionary
 
 from sadik.api.backups import backups_of
-from sadik.api.http import HttpLimits, HttpServer, openapi
+from sadik.api.http import HttpLimits, HttpServer
+from sadik.api.http.openapi import document as openapi
 from sadik.metrics import Registry
 from tests.api.http_harness import Client
 from tests.api.openapi_checker import Checker

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 import uvloop
 
-from sadik.api.http.paths import unescape
+from sadik.api.http.protocol.paths import unescape
 from sadik.node.quorums.options import RequestOptions
 from tests.api.fake_coordinator import WALL_MS
 from tests.api.http_harness import Harness, run

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
-from sadik.api.http import openapi
+from sadik.api.http.openapi import document as openapi
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.core.command import Command
 

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from sadik.api.http.lines import Lines
+from sadik.api.http.routes.line_export import Lines
 from sadik.api.resp.commands import whole_buckets
 from sadik.cli.line_requests import pages_of
 from sadik.cli.remote import HttpReply, RemoteError

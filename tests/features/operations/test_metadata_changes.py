@@ -8,8 +8,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from sadik.api.http import user_routes
-from sadik.api.http.problems import ProblemError
+from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.routes import user_routes
 from sadik.api.overview.buckets import conflict_findings
 from sadik.errors import InvalidRequest
 from sadik.features.access.users import Account

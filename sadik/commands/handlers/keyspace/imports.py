@@ -1,9 +1,10 @@
 """Stores the pages of an imported collection at the key's coordinator.
 
-``api/http/line_import.py`` sends the pages. A collection that fits into one commit is a single page. For a
-larger one, the first page checks that all pages fit into memory and takes a timestamp above all old elements,
-``cleared_at``. Each page writes its elements above that timestamp, and the last page stores it in the key's
-head, which hides the old elements at once. So neither a reader nor a crash finds too few elements in between.
+``api/http/routes/line_import.py`` sends the pages. A collection that fits into one commit is a single page.
+For a larger one, the first page checks that all pages fit into memory and takes a timestamp above all old
+elements, ``cleared_at``. Each page writes its elements above that timestamp, and the last page stores it in
+the key's head, which hides the old elements at once. So neither a reader nor a crash finds too few elements
+in between.
 
 ============= ========================== =======================================================
 import        existing key               first page

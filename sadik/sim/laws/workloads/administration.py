@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from sadik.api.http.bodies import ONLY_UNSET_HEADER
+from sadik.api.http.protocol.bodies import ONLY_UNSET_HEADER
 from sadik.sim.laws.calls import Call
 from sadik.sim.laws.clients import Client, over_http
 from sadik.sim.laws.metadata_history import MetadataHistory

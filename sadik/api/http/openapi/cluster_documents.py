@@ -1,0 +1,600 @@
+"""Answers of the HTTP API about the nodes of a cluster, as JSON documents.
+
+``layout_documents.py`` and ``documents.py`` have all others. Later versions may add members.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NotRequired, TypedDict
+
+from sadik.api.http.openapi.documents import Facts, Hexadecimal
+from sadik.api.http.openapi.layout_documents import Layout, Plan, Step, Tokens
+
+# Members.
+
+
+class CanStop(TypedDict):
+    """The answer for a node that may be stopped."""
+
+    node: str
+    can_stop: Literal[True]
+
+
+class Process(TypedDict):
+    """A member of the cluster, as the node that answers sees it: a node, or one process of a node.
+
+    Attributes:
+        shared_resp: Only for a further process: the node's address for Redis clients.
+        shared_http: Only for a further process: the node's address for HTTP.
+        demoted: Only while the member is up and other replicas coordinate its keys: the reason.
+    """
+
+    node: str
+    state: Literal["alive", "suspect", "dead", "left"]
+    in_layout: bool
+    incarnation: int
+    actor: Hexadecimal
+    peer: str
+    resp: str
+    http: str
+    zone: str
+    host: str
+    capacity: int
+    since_ms: int
+    round_trip_ms: float
+    shared_resp: NotRequired[str]
+    shared_http: NotRequired[str]
+    passed_over: NotRequired[str]
+
+
+class Member(Process):
+    """A node of the cluster. It is alive if all its processes are, and suspect if some are.
+
+    Attributes:
+        processes: Only for a node with several processes: each of them, with its own addresses.
+    """
+
+    processes: NotRequired[list[Process]]
+
+
+class Members(TypedDict):
+    """All members."""
+
+    members: list[Member]
+
+
+# Moves, hints and repair.
+
+
+class NodeMoves(TypedDict):
+    """Progress of one node.
+
+    Attributes:
+        surplus: Partitions that the layout no longer gives to the node, and whose data it still has to give
+            back.
+    """
+
+    node: str
+    up: bool
+    partitions_total: int
+    partitions_done: int
+    keys: int
+    bytes: int
+    bytes_per_second: int
+    surplus: int
+    error: str
+
+
+class Work(TypedDict):
+    """A node's work on many keys, beside a move.
+
+    Attributes:
+        name: Such as conversion, refill, repair or Merkle trees.
+        left_ms: An estimate from the speed so far; null at the start.
+    """
+
+    node: str
+    name: str
+    percent: int
+    left_ms: int | None
+
+
+class Moves(TypedDict):
+    """The running move of data, or the last one.
+
+    Attributes:
+        step: Copying: new replicas get the data. Switching: reads go to the new replicas. Settled: the new
+            layout alone counts.
+        running: False once nothing moves, and nothing is left to give back.
+        waits_for: The reason why the move waits, or empty.
+        bytes_per_second_max: Limit of each node; 0 for none.
+    """
+
+    version: int
+    base_version: int
+    step: Step
+    running: bool
+    waits_for: str
+    partitions_total: int
+    partitions_done: int
+    keys: int
+    bytes: int
+    bytes_total: int
+    bytes_per_second: int
+    left_ms: int | None
+    bytes_per_second_max: int
+    work: list[Work]
+    nodes: list[NodeMoves]
+
+
+class HintOwner(TypedDict):
+    """Hints for one node."""
+
+    owner: str
+    hints: int | None
+    bytes: int | None
+    oldest_ms: int | None
+
+
+class Hints(TypedDict):
+    """Hints that the node keeps for others."""
+
+    owners: list[HintOwner]
+    stored: int
+    delivered: int
+    expired: int
+    dropped: int
+    bytes: int
+
+
+class RepairStatus(TypedDict):
+    """The running round of comparison with other replicas, or the last one.
+
+    Attributes:
+        peer: The node that is compared with, or empty.
+        partitions_unbuilt: Partitions that could not be compared yet, because a Merkle tree was not built.
+        complete: False while other replicas bring back data that the node's disk has lost.
+    """
+
+    running: bool
+    peer: str
+    partitions_total: int
+    partitions_done: int
+    partitions_unbuilt: int
+    keys_compared: int
+    keys_repaired: int
+    bytes: int
+    errors: list[str]
+    complete: bool
+
+
+# The overview.
+
+
+class Rates(TypedDict):
+    """Requests of the last ten seconds.
+
+    Attributes:
+        per_second: Requests a second.
+    """
+
+    per_second: float
+    p50_ms: float | None
+    p99_ms: float | None
+    p999_ms: float | None
+
+
+class TotalRates(Rates):
+    """Requests to all nodes in the last ten seconds.
+
+    Attributes:
+        per_second: Requests a second.
+        history: Requests in each second of the last minute, the oldest first.
+    """
+
+    history: list[float]
+
+
+class Quorums(TypedDict):
+    """Operations of the last minute that got no quorum. A refused operation has changed nothing."""
+
+    missed: int
+    refused: int
+
+
+class ErrorCount(TypedDict):
+    """The errors with one code that clients got in the last minute.
+
+    Attributes:
+        cause: `cluster` if the cluster could not serve a valid request. `request` if the request was wrong,
+            forbidden or beyond a limit. `protocol` if clients expect the error, such as `MOVED`.
+    """
+
+    code: str
+    cause: str
+    count: int
+
+
+class SiblingKeys(TypedDict):
+    """Keys with more than one value.
+
+    Attributes:
+        keys: An estimate of their number.
+        most: The most values of one key.
+    """
+
+    keys: int
+    most: int
+
+
+class Health(TypedDict):
+    """Availability of the data, as the node sees the others.
+
+    A partition is counted by its least available bucket. Fallbacks may replace replicas that are down, so
+    requests may succeed without a quorum of primaries.
+
+    Attributes:
+        with_all: Partitions whose replicas are all up.
+        with_quorum: Partitions that lack some replicas, but not a quorum.
+        without_quorum: Partitions that lack a quorum.
+        reads_refused: Share of all keys that cannot be read, 0 to 1.
+        writes_refused: Share of all keys that cannot be written, 0 to 1.
+    """
+
+    with_all: int
+    with_quorum: int
+    without_quorum: int
+    reads_refused: float
+    writes_refused: float
+
+
+class LiveReplicas(TypedDict):
+    """The number of a key's replicas that are up, and of all its replicas. Null if keys differ in these."""
+
+    up: int
+    total: int
+
+
+class ExactPartitions(TypedDict):
+    """Numbers of partitions, summed over all exact buckets.
+
+    Attributes:
+        owned: Partitions whose requests the node runs.
+        ownerless: Partitions that the node should hold, and of which it knows no owner.
+        behind: Partitions that the node should hold, and in which it cannot confirm writes now.
+    """
+
+    owned: int
+    ownerless: int
+    behind: int
+
+
+class Report(TypedDict):
+    """A node's report on itself.
+
+    Attributes:
+        clock_offset_ms: Lead of the node's wall clock over that of the node that answers.
+        clock_ahead_ms: Lead of the clock that stamps the node's writes over its wall clock.
+        cpu: Share of one core. The node may use several.
+        build: A digest of the node's sources, which tells builds of one version apart. Empty before 0.4.0.
+        open_files_max: Limit of `open_files`, which includes connections; 0 for none.
+        limits_hit: The labels of `sadik_limit_hits_total` that have risen in the last ten minutes.
+        bottlenecks: What has slowed the node down in the last minute, each kind with a detail or none.
+        is_open: Whether other machines reach the node, and it wants no secret.
+        is_terminating: Whether `/v1/can-stop?terminating=1` has just announced the node's stop.
+        certificate_ends_ms: Null without TLS.
+        resp_cluster: The address that clients of Redis Cluster are told; empty without such a port.
+        resp_cluster_is_local: Whether only clients on the node's machine reach that address.
+        disk_free_bytes: Null for a node that keeps all data in memory.
+        disk_size_bytes: Bytes that ordinary users may have on the disk.
+        keys: Keys that the node holds. The number in `status` also counts elements and tombstones.
+        read_repairs: Replicas that reads have found behind, and repaired, since the start.
+        status: The answer of `/v1/status`.
+        processes_wait: The reason why the node does not have the wanted number of processes yet.
+        exact: Only if there are exact buckets.
+    """
+
+    version: str
+    build: str
+    started_ms: int
+    clock_offset_ms: int
+    clock_ahead_ms: int
+    cpu: float
+    memory_bytes: int
+    tombstones: int
+    open_files: int
+    open_files_max: int
+    limits_hit: list[str]
+    bottlenecks: dict[str, str]
+    is_open: bool
+    is_terminating: bool
+    certificate_ends_ms: int | None
+    resp_cluster: str
+    resp_cluster_is_local: bool
+    disk_free_bytes: int | None
+    disk_size_bytes: int | None
+    requests: Rates
+    quorums: Quorums
+    errors: list[ErrorCount]
+    keys: int
+    siblings: SiblingKeys
+    health: Health | None
+    live_replicas: NotRequired[LiveReplicas | None]
+    read_repairs: int
+    status: Facts
+    hints: Hints
+    repair: RepairStatus
+    processes_wait: NotRequired[str]
+    exact: NotRequired[ExactPartitions]
+
+
+class OverviewProcess(Process):
+    """A node or a process with its report.
+
+    Attributes:
+        missing: The reason why there is no report, or empty.
+    """
+
+    missing: str
+    report: Report | None
+
+
+class OverviewNode(OverviewProcess):
+    """A node and its report. The report is the sum of the reports of the node's processes.
+
+    Attributes:
+        processes: Only for a node with several processes: each of them, with its own report.
+    """
+
+    processes: NotRequired[list[OverviewProcess]]
+
+
+class Prediction(TypedDict):
+    """The predicted share of stale reads right after a write, for one R and W."""
+
+    r: int
+    w: int
+    stale: float
+
+
+class Staleness(TypedDict):
+    """Reads that miss a write.
+
+    Attributes:
+        reads: Number of reads since the nodes started.
+        observed: Part of them that missed a write which had begun before.
+        predicted: Empty until there were reads and writes.
+    """
+
+    reads: int
+    observed: float | None
+    predicted: list[Prediction]
+
+
+class OverviewTotal(TypedDict):
+    """The sums over all nodes.
+
+    Attributes:
+        keys: An estimate of the number of keys, each counted once.
+        keys_are_all: False if no replica of some keys answers, so that there are more keys.
+        stored_bytes: Bytes on all disks together.
+    """
+
+    requests: TotalRates
+    quorums: Quorums
+    errors: list[ErrorCount]
+    keys: int
+    keys_are_all: bool
+    stored_bytes: int
+    hints: int
+    siblings: SiblingKeys
+    staleness: Staleness
+
+
+class Trouble(TypedDict):
+    """A problem of the cluster, and its remedy. The level is ``error`` if requests fail."""
+
+    level: Literal["error", "warning"]
+    text: str
+    advice: str
+
+
+class Event(TypedDict):
+    """An event in the nodes' logs.
+
+    Attributes:
+        time_ms: Time by the clock of the node that answers.
+        nodes: Nodes whose logs have the event.
+    """
+
+    time_ms: int
+    level: Literal["info", "warning", "error", "critical"]
+    text: str
+    nodes: list[str]
+
+
+class Site(TypedDict):
+    """A zone, if the nodes are in several.
+
+    Attributes:
+        round_trips_ms: Time of a round trip to each other zone, the median of the site's nodes.
+        backlog: For each other zone, the ``writes`` that it has not confirmed, and their ``lag_ms``.
+    """
+
+    site: str
+    round_trips_ms: dict[str, float]
+    backlog: dict[str, dict[str, int]]
+
+
+class OverviewLayout(TypedDict):
+    """A summary of the layout.
+
+    Attributes:
+        staged: Number of planned changes.
+    """
+
+    version: int
+    partitions: int
+    replicas: int
+    staged: int
+    step: Step
+
+
+class StrongBucket(TypedDict):
+    """An exact bucket.
+
+    Attributes:
+        without_majority: The partitions of which no node that answers knows an owner.
+        salvaged: The partitions that may have lost acknowledged writes in the last day, if there are any.
+        emptied: The partitions that have lost all copies in the last day, if there are any.
+    """
+
+    bucket: str
+    without_majority: list[int]
+    salvaged: NotRequired[list[int]]
+    emptied: NotRequired[list[int]]
+
+
+class Links(TypedDict):
+    """The links between the sites of a demo.
+
+    Attributes:
+        far_ms: The round trip between any two sites.
+        sites: The site of each node, by its address for other nodes.
+        cut: The sites that reach no other site.
+    """
+
+    far_ms: int
+    sites: dict[str, str]
+    cut: list[str]
+
+
+class BucketSize(TypedDict):
+    """A bucket with estimates that count each key once. Its events count since the start of the nodes."""
+
+    bucket: str
+    kind: Literal["plain", "exact", "cache"]
+    together: bool
+    policy: str
+    keys: int
+    bytes: int
+    bytes_max: int | None
+    evicted: int
+    hits: int
+    misses: int
+
+
+class QueueGroup(TypedDict):
+    """A consumer group, with the entries that it has not read, and those that it has not acknowledged."""
+
+    group: str
+    lag: int
+    pending: int
+
+
+class QueueSize(TypedDict):
+    """A list or a stream. Names are cut at 200 bytes, and percent-encoded."""
+
+    bucket: str
+    key: str
+    type: Literal["list", "stream"]
+    length: int
+    groups: list[QueueGroup]
+
+
+class TogetherBucket(TypedDict):
+    """A bucket whose keys are all in one partition.
+
+    Attributes:
+        nodes: Its replicas that answer.
+        keys, bytes: The size of its largest replica.
+        outgrows: The reason why it is too large for its nodes, or empty.
+    """
+
+    bucket: str
+    partition: int
+    nodes: list[str]
+    keys: int
+    bytes: int
+    outgrows: str
+
+
+class Overview(TypedDict):
+    """The state of the whole cluster.
+
+    Attributes:
+        node: The node that answers.
+        troubles: The worst first.
+        events: The newest first.
+        exact: Only if there are exact buckets.
+        together: The 16 largest buckets that are together, if there are any.
+        buckets, queues: The 20 largest ones.
+        links: Only in a demo with several sites.
+    """
+
+    time_ms: int
+    node: str
+    cluster: str
+    troubles: list[Trouble]
+    layout: OverviewLayout
+    total: OverviewTotal
+    moves: Moves
+    nodes: list[OverviewNode]
+    sites: list[Site]
+    events: list[Event]
+    exact: NotRequired[list[StrongBucket]]
+    together: NotRequired[list[TogetherBucket]]
+    buckets: list[BucketSize]
+    queues: list[QueueSize]
+    links: NotRequired[Links]
+
+
+class Mark(TypedDict):
+    """A node that went down or came back, or a new layout.
+
+    Attributes:
+        name: Name of the node, or version of the layout.
+    """
+
+    time_ms: int
+    kind: Literal["down", "up", "layout"]
+    name: str
+
+
+class History(TypedDict):
+    """The last hour of the cluster. Lists have a value for each step, and null for an unknown value.
+
+    Attributes:
+        start_ms: Time at which the first step began.
+        per_second: Requests a second.
+        p50_ms: Half of the requests were faster.
+        p99_ms: 99 of 100 requests were faster.
+        failed: Requests that the cluster could not serve.
+        hints: Hints that waited.
+        marks: The oldest first.
+    """
+
+    time_ms: int
+    start_ms: int
+    step_ms: int
+    per_second: list[float | None]
+    p50_ms: list[float | None]
+    p99_ms: list[float | None]
+    failed: list[float | None]
+    hints: list[float | None]
+    marks: list[Mark]
+
+
+CLUSTER_DOCUMENTS: Final = (
+    CanStop,
+    Members,
+    Layout,
+    Tokens,
+    Plan,
+    Moves,
+    Hints,
+    RepairStatus,
+    Overview,
+    History,
+)
+"""The top-level documents. The schemas of nested types are found through them."""

@@ -1,0 +1,1 @@
+"""HTTP itself: connections, paths, bodies, limits, preconditions and errors."""

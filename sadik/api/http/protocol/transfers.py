@@ -1,0 +1,158 @@
+"""Transfer of request and response bodies, with limits on size, memory and time.
+
+All bodies that are being received or sent count against one budget of bytes. Bytes are reserved as they
+arrive and released when the request ends, so a client that announces a large body and sends nothing reserves
+nothing. Many concurrent large bodies are refused with 503 before they exhaust the memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from types import TracebackType
+from typing import Final
+
+from aiohttp import HttpVersion11, web
+
+from sadik.api.http.protocol.digests import check_digests
+from sadik.api.http.protocol.limits import HttpLimits
+from sadik.api.http.protocol.problems import ProblemError, busy
+from sadik.errors import LimitReached
+
+_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+
+
+class ByteBudget:
+    """Bytes of bodies that may be in memory at once."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        self.used = 0
+
+
+class Reservation:
+    """One request's share of the budget, which is released at the end of its ``with`` block.
+
+    Attributes:
+        document: The request's body, if that is a small document.
+    """
+
+    __slots__ = ("_budget", "_taken", "document")
+
+    def __init__(self, budget: ByteBudget) -> None:
+        self._budget = budget
+        self._taken = 0
+        self.document = b""
+
+    def take(self, count: int) -> bool:
+        """Reserve ``count`` more bytes. Returns False, and reserves none, if the budget is used up.
+
+        A request always gets its bytes if no other request holds any.
+        """
+        budget = self._budget
+        if budget.used + count > budget.bytes_max and budget.used > self._taken:
+            return False
+        budget.used += count
+        self._taken += count
+        return True
+
+    def __enter__(self) -> Reservation:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._budget.used -= self._taken
+        self._taken = 0
+
+
+async def read_body(
+    request: web.BaseRequest, bytes_max: int, reservation: Reservation, limits: HttpLimits
+) -> bytes:
+    """The whole body of a request. A truncated or partial body is refused.
+
+    Raises:
+        ProblemError: 413 if the body exceeds ``bytes_max``, and 408 if it comes too slowly. 400 if it is
+            truncated, partial, or does not match its digest. 415 if it is compressed, 417 for an unknown
+            expectation, and 503 if there is no memory for it now. The connection closes.
+        InvalidRequest: A broken digest.
+    """
+    encodings = ",".join(request.headers.getall("Content-Encoding", [])).lower().split(",")
+    if any(encoding.strip() not in ("identity", "") for encoding in encodings):
+        detail = "send the value as it is; a Content-Encoding would be lost when it is read"
+        raise ProblemError(415, "ENCODING", detail, headers={"Accept-Encoding": "identity"}, close=True)
+    if "Content-Range" in request.headers:
+        raise ProblemError(
+            400, "ERR", "a part cannot be written (Content-Range): send the whole body", close=True
+        )
+    announced = request.content_length
+    if announced is not None and announced > bytes_max:
+        raise _too_large(bytes_max)
+    await _confirm_expectation(request)
+    chunks: list[bytes] = []
+    received = 0
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + limits.request_timeout_s
+    try:
+        async with asyncio.timeout_at(deadline) as timeout:
+            while chunk := await request.content.readany():
+                received += len(chunk)
+                if received > bytes_max:
+                    raise _too_large(bytes_max)
+                if not reservation.take(len(chunk)):
+                    raise busy("too many bytes of bodies are in transfer; try again", close=True)
+                chunks.append(chunk)
+                timeout.reschedule(deadline + received / limits.transfer_bytes_s_min)
+    except TimeoutError:
+        raise ProblemError(
+            408, "TIMEOUT", "the body came too slowly; nothing was changed", close=True
+        ) from None
+    except (web.RequestPayloadError, ConnectionError) as error:
+        detail = f"the body broke off, or is not framed as its headers say: {error}"
+        raise ProblemError(400, "ERR", detail, close=True) from None
+    body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
+    check_digests(request.headers, body)
+    return body
+
+
+def body_bytes(response: web.Response) -> int:
+    return len(response.body) if isinstance(response.body, bytes | bytearray) else 0
+
+
+async def send(request: web.BaseRequest, response: web.Response, limits: HttpLimits) -> bool:
+    """Send an answer and wait until the operating system has taken all but a little of it.
+
+    Returns:
+        False when the client went away, or did not read at ``transfer_bytes_s_min`` and was cut off.
+    """
+    size = body_bytes(response)
+    try:
+        async with asyncio.timeout(limits.request_timeout_s + size / limits.transfer_bytes_s_min):
+            await response.prepare(request)
+            await response.write_eof()
+    except TimeoutError:
+        if (transport := request.transport) is not None:
+            transport.abort()
+        return False
+    except ConnectionError:
+        return False
+    # aiohttp keeps a connection's last request and response until the next one, so release their bodies.
+    response.body = None
+    if request.content.is_eof() and request.content.exception() is None:
+        request.content.read_nowait()
+    return True
+
+
+async def _confirm_expectation(request: web.BaseRequest) -> None:
+    expectation = request.headers.get("Expect")
+    if expectation is None:
+        return
+    if expectation.strip().lower() != "100-continue":
+        raise ProblemError(417, "ERR", "the only expectation known is 100-continue", close=True)
+    if request.version >= HttpVersion11 and request.can_read_body:
+        await request.writer.write(_CONTINUE)
+        # aiohttp would count these bytes as part of the answer.
+        request.writer.output_size = 0
+
+
+def _too_large(bytes_max: int) -> ProblemError:
+    return ProblemError(413, LimitReached.code, f"the body is larger than {bytes_max} bytes", close=True)

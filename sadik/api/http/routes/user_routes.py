@@ -1,0 +1,113 @@
+"""User management over HTTP: listing users, and one request type that adds, changes or removes a user.
+
+Bucket patterns are percent-encoded like all names, except for a trailing ``*``. A generated password or token
+appears only in the response to the request that creates it.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final, Literal
+from urllib.parse import quote_from_bytes
+
+import msgspec
+
+from sadik.api.http.protocol.paths import unescape
+from sadik.api.http.routes.operator_routes import RequestBody, conflicts, decode
+from sadik.api.logins import Logins
+from sadik.errors import InvalidRequest
+from sadik.features.access.quotas import Quotas
+from sadik.features.access.users import Account
+from sadik.node.buckets.properties import check_limit
+
+Pattern = Annotated[str, msgspec.Meta(min_length=1)]
+_Limit = Annotated[int, msgspec.Meta(extra_json_schema={"minimum": 1})]
+
+
+class UserOrder(RequestBody, frozen=True):
+    """A request to add, change or remove a user. ``set`` keeps the fields that the request leaves out.
+
+    Attributes:
+        new_password: Draw a password. ``add`` draws one if the order has none.
+        new_token: Draw a token, in place of an earlier one.
+        read, write, admin: Names of buckets, percent-encoded, or beginnings of names with a ``*`` behind.
+        requests_per_second, bytes_max: Limit of the whole cluster; null takes the limit away.
+    """
+
+    action: Literal["add", "set", "remove"]
+    name: str
+    password: str | None = None
+    new_password: bool = False
+    new_token: bool = False
+    read: tuple[Pattern, ...] | None = None
+    write: tuple[Pattern, ...] | None = None
+    admin: tuple[Pattern, ...] | None = None
+    requests_per_second: _Limit | msgspec.UnsetType | None = msgspec.UNSET
+    bytes_max: _Limit | msgspec.UnsetType | None = msgspec.UNSET
+
+
+_LIMITS: Final = ("requests_per_second", "bytes_max")
+_FIELDS: Final = ("read", "write", "admin")
+
+
+def list_users(logins: Logins, quotas: Quotas | None = None) -> dict[str, Any]:
+    """The JSON document that lists all users."""
+    return {"users": [_user_document(account, quotas) for account in logins.users.accounts()]}
+
+
+async def answer(logins: Logins, body: bytes) -> dict[str, Any]:
+    """Add, change or remove a user. Returns the user, with any new password or token.
+
+    Raises:
+        ProblemError: 409 if the node has no secret, if an added user exists, or if any other user does not.
+        InvalidRequest: The request is invalid.
+    """
+    order = decode(body, UserOrder)
+    if not logins.wanted:
+        with conflicts():
+            raise InvalidRequest(
+                "this node has no secret, so everybody may do everything: start all nodes with --secret-file"
+            )
+    # Hashing a password takes long, so it comes before the user's record is read.
+    changes, generated = ({}, {}) if order.action == "remove" else await _changes_of(logins, order)
+    async with logins.changing(order.name):
+        existing = logins.users.account(order.name)
+        with conflicts():
+            if order.action == "add" and existing is not None:
+                raise InvalidRequest(f"there is a user {order.name!r} already")
+            if order.action != "add" and existing is None:
+                raise InvalidRequest(f"there is no user {order.name!r}")
+        if order.action == "remove":
+            await logins.store(Account(order.name, 0, removed=True))
+            return {"name": order.name, "removed": True}
+        account = msgspec.structs.replace(existing or Account(order.name, 0), **changes)
+        await (logins.store(account) if existing is None else logins.change(existing, changes))
+    return {**_user_document(account, None), **generated}
+
+
+async def _changes_of(logins: Logins, order: UserOrder) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the fields of ``Account`` that the request sets, and the credentials generated for it."""
+    changes: dict[str, Any] = {}
+    for name in _FIELDS:
+        if (patterns := getattr(order, name)) is not None:
+            changes[name] = tuple(unescape(pattern.encode()) for pattern in patterns)
+    for name in _LIMITS:
+        if (limit := getattr(order, name)) is not msgspec.UNSET:
+            check_limit(name, limit)
+            changes[name] = limit or 0
+    generated, password = {}, order.password
+    if password is None and (order.new_password or order.action == "add"):
+        password = generated["password"] = logins.draw()[0]
+    if password is not None:
+        changes["password"] = await logins.hash_password(password.encode())
+    if order.new_token:
+        generated["token"], changes["token"] = logins.draw()
+    return changes, generated
+
+
+def _user_document(account: Account, quotas: Quotas | None) -> dict[str, Any]:
+    patterns = {
+        name: [quote_from_bytes(pattern, safe="*") for pattern in getattr(account, name)] for name in _FIELDS
+    }
+    document = {"name": account.name, **patterns, "has_token": bool(account.token)}
+    document |= {name: limit for name in _LIMITS if (limit := getattr(account, name))}
+    return document if quotas is None else document | quotas.use(b"u" + account.name.encode())
