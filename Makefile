@@ -124,7 +124,7 @@ PARALLEL := -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 
 # The short suite: the tests in these files that are not marked `deep`. It has a line for each package of sadik/.
 SHORT_SUITE := \
-    tests/api/http/test_routes.py tests/api/resp/test_connection.py tests/api/resp/test_pubsub.py \
+    tests/api/http/test_routes.py tests/api/resp/test_connection.py tests/api/resp/pubsub/test_subscriptions.py \
     tests/backup/test_directory.py tests/backup/test_merging.py \
     tests/causality \
     tests/cli/test_options.py tests/cli/test_values.py \

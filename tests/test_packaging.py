@@ -69,7 +69,10 @@ def wheel(sdist, tmp_path_factory) -> Path:
     for built in (*ROOT.glob("build/lib.*"), *ROOT.glob("build/temp.*")):
         shutil.copytree(built, tree / "build" / built.name, ignore=shutil.ignore_patterns("*.o", "*.py*"))
     # These are built again: a module that uses declarations of all kinds, and the kernels that have headers.
-    for path in (tree / "sadik/api/resp/batcher.py", *(tree / f"csrc/{name}.pyx" for name in WITH_HEADERS)):
+    for path in (
+        tree / "sadik/api/resp/batching/batcher.py",
+        *(tree / f"csrc/{name}.pyx" for name in WITH_HEADERS),
+    ):
         path.write_text(path.read_text() + "\n")
     build = ("-m", "build", "--wheel", "--no-isolation", "--outdir", directory, tree)
     errors: list[str] = []

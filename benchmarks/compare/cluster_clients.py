@@ -36,7 +36,7 @@ from rich.table import Table
 
 from benchmarks.compare.cluster_sizes import processor_seconds
 from benchmarks.compare.servers import DEPTHS, KEYS, Loads, fill, sadik
-from sadik.api.resp.slot_map import Master, SlotMap, id_of
+from sadik.api.resp.cluster.slot_map import Master, SlotMap, id_of
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.members.assignment import place

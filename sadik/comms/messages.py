@@ -155,11 +155,13 @@ class Kind(IntEnum):
     """Digests of records to load into the page cache before the reply (``node/coordinator/prefetch.py``)."""
 
     LISTEN = 80
-    """The sender has subscribers of channels and wants what is published (``api/resp/pubsub.py``)."""
+    """The sender has subscribers of channels and wants what is published
+    (``api/resp/pubsub/subscriptions.py``).
+    """
     PUBLISH = 81
     """A message for subscribers; a reply says that the receiver has none, and ends the effect of LISTEN."""
     MONITOR = 82
-    """The buckets whose commands the sender's monitors want (``api/resp/monitors.py``)."""
+    """The buckets whose commands the sender's monitors want (``api/resp/pubsub/monitors.py``)."""
     MONITORED = 83
     """Commands of the sender's clients, for the receiver's monitors; without a reply."""
 
@@ -168,20 +170,22 @@ class Kind(IntEnum):
     CHANGED = 85
     """Changed keys of a bucket that the receiver follows; without a reply."""
     REDIRECT = 86
-    """Asks whether the receiver has a connection that takes invalidations (``api/resp/redirects.py``)."""
+    """Asks whether the receiver has a connection that takes invalidations
+    (``api/resp/pubsub/tracking_redirects.py``).
+    """
     INVALIDATE = 87
     """Invalidated keys for a client of the receiver; a reply says that the client is gone."""
     SETTINGS = 88
     """The settings of the cluster after a change (``features/cluster_settings.py``)."""
     NUMBERS = 89
-    """The latest published messages that the sender knows of (``api/resp/pubsub_order.py``)."""
+    """The latest published messages that the sender knows of (``api/resp/pubsub/delivery_order.py``)."""
     ANNOUNCED = 90
     """Expired and evicted keys whose events the sender has published (``features/events/endings.py``)."""
 
     CLUSTER_PORT = 96
-    """Asks for a node's cluster port, or withdraws the sender's (``api/resp/cluster_port.py``)."""
+    """Asks for a node's cluster port, or withdraws the sender's (``api/resp/cluster/port.py``)."""
     SENTINEL = 97
-    """The sender's address and masters for clients of Redis Sentinel (``api/resp/sentinel.py``)."""
+    """The sender's address and masters for clients of Redis Sentinel (``api/resp/sentinel/service.py``)."""
 
     ERROR = 127
     """Answers a request of any kind that has failed (``ErrorMessage``)."""

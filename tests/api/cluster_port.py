@@ -10,7 +10,7 @@ from types import MappingProxyType
 from typing import Any
 
 from sadik.api.full_node import FullNode
-from sadik.api.resp.cluster_connection import ClusterConnection
+from sadik.api.resp.cluster.connection import ClusterConnection
 from sadik.api.resp.server import RespServer
 from sadik.kernels import digest
 from sadik.settings import Address

@@ -99,12 +99,12 @@ PROTOCOLS = {
         "commands/execution/admission.py commands/execution/admission_control.py commands/execution/request_queue.py node/load.py node/pace.py",
         "commands/execution/test_admission.py commands/execution/test_admission_control.py commands/execution/test_request_queue.py "
         "node/test_workers.py node/test_load.py commands/test_connection_state.py",
-        "api/test_overload.py api/test_rights.py api/resp/test_metering.py",
+        "api/test_overload.py api/test_rights.py api/resp/batching/test_metering.py",
     ),
     "commit-order": Protocol(
         "commands/execution/commit_order.py commands/execution/ordering.py commands/execution/loop.py::_commit_or_note_refusal,_leave_order",
         "commands/test_message_order.py features/consistent/test_order.py",
-        "node/test_refused_commits.py commands/execution/test_memory_limit.py api/resp/test_sentinel.py",
+        "node/test_refused_commits.py commands/execution/test_memory_limit.py api/resp/sentinel/test_service.py",
     ),
     "sites": Protocol(
         "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from sadik.api.resp.cluster_connection import ClusterConnection
+from sadik.api.resp.cluster.connection import ClusterConnection
 from tests.mutants.mutant import mutant, replaced
 
 _FOLLOWING = "test_each_key_ends_with_its_last_write"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from sadik.api.resp import leftovers
+from sadik.api.resp.batching import slow_path
 from sadik.comms import mailbox
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -29,7 +29,7 @@ def a_refused_increment_counts() -> Iterator[None]:
     def last(failed: Iterable[Any], *, whole: bool) -> Any:
         return next(iter(failed))
 
-    with replaced(leftovers, "refusal_of_parts", last):
+    with replaced(slow_path, "refusal_of_parts", last):
         yield
 
 

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from sadik.api.overview import history
-from sadik.api.resp.pubsub import PublishedMessage
+from sadik.api.resp.pubsub.subscriptions import PublishedMessage
 from sadik.comms.messages import Kind
 from sadik.errors import Overloaded
 from sadik.features.access.quotas import UsageMessage

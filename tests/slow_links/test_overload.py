@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from sadik.api.resp import batcher
+from sadik.api.resp.batching import batcher
 from sadik.features.collections import preloading
 from sadik.features.collections.reading import CollectionReader
 from sadik.node.load import LoadMonitor

@@ -37,7 +37,7 @@ from sadik.api.overview.summary import Predictions, report_document, strong_buck
 from sadik.api.overview.troubles import HealthLimits, troubles
 from sadik.api.overview.usage import bucket_documents, queue_documents
 from sadik.api.overview.whole_reports import whole_entries
-from sadik.api.resp.cluster_port import ClusterPort
+from sadik.api.resp.cluster.port import ClusterPort
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind
 from sadik.env.clock import Clock

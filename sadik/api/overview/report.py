@@ -15,7 +15,7 @@ from sadik.api.overview.build import BUILD
 from sadik.api.overview.health import DataHealth, health_of, live_replicas_of
 from sadik.api.overview.recent import CounterSampler, RecentLoad
 from sadik.api.overview.usage import BucketUsage, QueueLength, largest_buckets, longest_queues
-from sadik.api.resp.cluster_port import ClusterPort
+from sadik.api.resp.cluster.port import ClusterPort
 from sadik.config import NodeConfig
 from sadik.env.page_cache import ProbeProblem
 from sadik.env.platforms import count_open_files, resident_bytes

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from sadik.api.disk import Disk
 from sadik.api.overview.buckets import Findings
 from sadik.api.overview.links import BrokenLinks, link_findings
-from sadik.api.resp.cluster_port import machine_of
+from sadik.api.resp.cluster.port import machine_of
 from sadik.commands.monitoring.client_errors import CLUSTER
 from sadik.node.data.memory import FULL
 from sadik.node.health import STOPS

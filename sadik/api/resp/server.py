@@ -12,23 +12,24 @@ from typing import Any, Final
 from sadik.api.full_node import FullNode
 from sadik.api.listening import Factory, Listener, listen
 from sadik.api.logins import Logins
-from sadik.api.resp import information, metering
-from sadik.api.resp.batcher import Batcher
-from sadik.api.resp.bulk import find_refused
+from sadik.api.resp import information
+from sadik.api.resp.batching import metering
+from sadik.api.resp.batching.batcher import Batcher
+from sadik.api.resp.batching.bulk import find_refused
+from sadik.api.resp.batching.input_barrier import InputBarrier
 from sadik.api.resp.client_budget import ClientBudget
 from sadik.api.resp.client_ids import next_id
-from sadik.api.resp.cluster_connection import ClusterConnection
-from sadik.api.resp.cluster_port import ClusterPort
+from sadik.api.resp.cluster.connection import ClusterConnection
+from sadik.api.resp.cluster.port import ClusterPort
 from sadik.api.resp.commands import table
 from sadik.api.resp.commands.settings import without_effect
 from sadik.api.resp.connection import RespConnection
-from sadik.api.resp.input_barrier import InputBarrier
-from sadik.api.resp.monitors import Monitors
-from sadik.api.resp.pubsub import PubSub
-from sadik.api.resp.pubsub_order import MessageOrder
-from sadik.api.resp.sentinel import Sentinel
-from sadik.api.resp.sentinel_port import SentinelConnection
-from sadik.api.resp.tracking import TrackingTable
+from sadik.api.resp.pubsub.delivery_order import MessageOrder
+from sadik.api.resp.pubsub.monitors import Monitors
+from sadik.api.resp.pubsub.subscriptions import PubSub
+from sadik.api.resp.pubsub.tracking import TrackingTable
+from sadik.api.resp.sentinel.port import SentinelConnection
+from sadik.api.resp.sentinel.service import Sentinel
 from sadik.client.replies import ErrorReply
 from sadik.commands.core.lookups import uncounted
 from sadik.commands.core.replies import error

@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from sadik.api.resp.batcher import Batcher, BatchRuns
+from sadik.api.resp.batching.batcher import Batcher, BatchRuns
+from sadik.api.resp.batching.slow_path import UNDONE
 from sadik.api.resp.commands import table
-from sadik.api.resp.leftovers import UNDONE
 from sadik.api.traces import Note, TracedRequest
 from sadik.commands.core.command import Command
 from sadik.commands.core.job import Job, Pipeline

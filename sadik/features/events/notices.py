@@ -3,8 +3,8 @@
 Such a node *follows* the bucket: it subscribes to it at all other nodes with a FOLLOW request. Each replica
 then sends the follower a *notice* (CHANGED) for each key of the bucket that it stores. So if a read saw a
 replica before a write, that replica's notice of the write always comes later. Subscriptions are per bucket,
-so no node keeps state for single keys on behalf of another node. ``api/resp/tracking.py`` turns notices into
-invalidations for clients.
+so no node keeps state for single keys on behalf of another node. ``api/resp/pubsub/tracking.py`` turns
+notices into invalidations for clients.
 
 A *gap* is a notice that any key of the bucket may have changed. A flush causes a gap. So does a connection
 that comes up or breaks, and a notice that could not be sent.

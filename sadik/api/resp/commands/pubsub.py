@@ -1,4 +1,6 @@
-"""The Pub/Sub commands, such as PUBLISH and SUBSCRIBE. ``api/resp/pubsub.py`` holds the subscriptions."""
+"""The Pub/Sub commands, such as PUBLISH and SUBSCRIBE. ``api/resp/pubsub/subscriptions.py`` holds the
+subscriptions.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,7 @@ from operator import add
 from typing import Any, Final
 
 from sadik.api.resp.commands.server_side import server_of
-from sadik.api.resp.pubsub import subscription_count
+from sadik.api.resp.pubsub.subscriptions import subscription_count
 from sadik.commands.core.arguments import wrong_arity_error
 from sadik.commands.core.call import Call
 from sadik.commands.core.command import Command

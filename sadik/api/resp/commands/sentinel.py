@@ -1,7 +1,7 @@
 """SENTINEL: the commands with which Redis Sentinel clients discover a node.
 
-``api/resp/sentinel.py`` chooses the master. It is reported without replicas, because clients verify a replica
-with ROLE or INFO, and every node reports itself as a master there.
+``api/resp/sentinel/service.py`` chooses the master. It is reported without replicas, because clients verify a
+replica with ROLE or INFO, and every node reports itself as a master there.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.api.resp.commands.server_side import server_of
-from sadik.api.resp.sentinel import NO_MASTER, PORT_USER, Sentinel, address_for
+from sadik.api.resp.sentinel.service import NO_MASTER, PORT_USER, Sentinel, address_for
 from sadik.commands.core.arguments import as_text
 from sadik.commands.core.call import Call
 from sadik.commands.core.command import AwaitedHandler, Command, Handler

@@ -14,12 +14,12 @@ from sadik.commands.core.values import Reply
 if TYPE_CHECKING:
     from sadik.api.logins import Logins
     from sadik.api.resp.client_budget import ClientBudget
-    from sadik.api.resp.cluster_port import ClusterPort
-    from sadik.api.resp.monitors import Monitors
-    from sadik.api.resp.pubsub import PubSub
-    from sadik.api.resp.sentinel import Sentinel
-    from sadik.api.resp.slot_map import SlotMap
-    from sadik.api.resp.tracking import TrackingTable
+    from sadik.api.resp.cluster.port import ClusterPort
+    from sadik.api.resp.cluster.slot_map import SlotMap
+    from sadik.api.resp.pubsub.monitors import Monitors
+    from sadik.api.resp.pubsub.subscriptions import PubSub
+    from sadik.api.resp.pubsub.tracking import TrackingTable
+    from sadik.api.resp.sentinel.service import Sentinel
     from sadik.features.access.rights import User
     from sadik.ids import NodeId
 

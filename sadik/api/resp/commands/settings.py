@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from sadik.api.audit import audited
 from sadik.api.listening import KEEPALIVE_S
 from sadik.api.resp.commands.server_side import server_of
-from sadik.api.resp.tracking import KEYS_MAX
+from sadik.api.resp.pubsub.tracking import KEYS_MAX
 from sadik.commands.core.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, as_text
 from sadik.commands.core.call import Call
 from sadik.commands.core.command import Command

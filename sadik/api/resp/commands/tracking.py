@@ -1,4 +1,4 @@
-"""The subcommands of CLIENT for client-side caching (``api/resp/tracking.py``)."""
+"""The subcommands of CLIENT for client-side caching (``api/resp/pubsub/tracking.py``)."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from itertools import pairwise
 from typing import Final
 
 from sadik.api.resp.commands.server_side import server_of
-from sadik.api.resp.redirects import RedirectRequest, RedirectTarget
-from sadik.api.resp.tracking import CACHING, Tracker
+from sadik.api.resp.pubsub.tracking import CACHING, Tracker
+from sadik.api.resp.pubsub.tracking_redirects import RedirectRequest, RedirectTarget
 from sadik.commands.core.arguments import SYNTAX_ERROR, as_text, option_word, parse_integer
 from sadik.commands.core.call import Call
 from sadik.commands.core.command import Command

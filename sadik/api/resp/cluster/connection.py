@@ -21,10 +21,10 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Final, NamedTuple
 
-from sadik.api.resp.cluster_port import ClusterPort
+from sadik.api.resp.cluster.port import ClusterPort
+from sadik.api.resp.cluster.slot_map import Master, SlotMap
 from sadik.api.resp.commands import table
 from sadik.api.resp.connection import ConnectionOwner, RespConnection
-from sadik.api.resp.slot_map import Master, SlotMap
 from sadik.commands.core.session import CommandError, Session
 from sadik.env.clock import Clock
 from sadik.kernels import digest

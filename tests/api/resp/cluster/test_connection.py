@@ -7,7 +7,7 @@ from itertools import islice
 
 import pytest
 
-from sadik.api.resp.cluster_connection import first_key
+from sadik.api.resp.cluster.connection import first_key
 from sadik.kernels import digest
 from tests.api.cluster_port import address_of, keys_at, slot_cluster
 from tests.api.resp_node import OK, bulk, command

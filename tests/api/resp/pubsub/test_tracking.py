@@ -233,8 +233,8 @@ def test_no_user_learns_the_keys_of_other_buckets() -> None:
 
 
 def test_tables_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sadik.api.resp.tracking.TABLE_BYTES_MAX", 10_000)
-    monkeypatch.setattr("sadik.api.resp.tracking._BUSY_MAX", 4)
+    monkeypatch.setattr("sadik.api.resp.pubsub.tracking.TABLE_BYTES_MAX", 10_000)
+    monkeypatch.setattr("sadik.api.resp.pubsub.tracking._BUSY_MAX", 4)
 
     async def story() -> None:
         async with serving(1, "plain") as nodes:

@@ -22,7 +22,7 @@ process may serve that read, so no later message may overtake the subscription:
 
 Only the confirmation waits for the other nodes (``pipelines.py``).
 
-``pubsub_order.py`` keeps messages from several nodes in causal order.
+``delivery_order.py`` keeps messages from several nodes in causal order.
 
 Sharded channels use the same mechanism, so a subscriber may be at any node. They have their own namespace,
 which no pattern matches.
@@ -44,8 +44,14 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
-from sadik.api.resp.process_subscriptions import CHANNEL, PATTERN, SHARDED, Change, ProcessSubscriptions
-from sadik.api.resp.pubsub_order import MessageOrder
+from sadik.api.resp.pubsub.delivery_order import MessageOrder
+from sadik.api.resp.pubsub.process_subscriptions import (
+    CHANNEL,
+    PATTERN,
+    SHARDED,
+    Change,
+    ProcessSubscriptions,
+)
 from sadik.commands.core.glob import matcher
 from sadik.commands.core.replies import push
 from sadik.commands.core.session import Recipient, Session

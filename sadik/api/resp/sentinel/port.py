@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from sadik.api.resp.commands.handshake import greeting, hello_options
 from sadik.api.resp.commands.server_side import ServerSide
-from sadik.api.resp.sentinel import PORT_USER
+from sadik.api.resp.sentinel.service import PORT_USER
 from sadik.commands.core.command import REDIS_VERSION
 from sadik.commands.core.error_replies import reply_of
 from sadik.commands.core.replies import encode, push

@@ -2,7 +2,7 @@ cimport cython
 from libc.stdint cimport int64_t
 
 from sadik.node.coordinator.batches cimport Batches
-from sadik.api.resp.batch_window cimport BatchWindow
+from sadik.api.resp.batching.batch_window cimport BatchWindow
 from sadik.commands.core.command cimport Command
 from sadik.commands.execution.executor cimport Executor
 from sadik.commands.core.job cimport Job, Pipeline, ReplyBudget

@@ -7,7 +7,7 @@
    one shared batch. The consecutive operations that one connection contributes are a *run*.
 2. The batch goes to the coordinator (``node/coordinator/batches.py``). It calls ``_answer`` when runs are
    complete, possibly in a later turn, and another kernel writes their replies. Operations that the batch
-   could not execute go to their command handlers (``leftovers.py``).
+   could not execute go to their command handlers (``slow_path.py``).
 3. Any other command at the head of a connection's input goes to the executor (``pipelines.py``).
 
 A connection *waits* until its commands are answered, and contributes nothing more until then. This preserves
@@ -31,12 +31,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from sadik.api.resp import bottlenecks, metering
-from sadik.api.resp.batch_window import BatchWindow
+from sadik.api.resp.batching import bottlenecks, metering
+from sadik.api.resp.batching.batch_window import BatchWindow
+from sadik.api.resp.batching.pipelines import Pipelines, ReceivedCommand
+from sadik.api.resp.batching.slow_path import Leftovers
 from sadik.api.resp.connection import RespConnection
-from sadik.api.resp.leftovers import Leftovers
-from sadik.api.resp.pipelines import Pipelines, ReceivedCommand
-from sadik.api.resp.pubsub import PubSub
+from sadik.api.resp.pubsub.subscriptions import PubSub
 from sadik.commands.core.replies import encode
 from sadik.commands.core.values import Failure, Reply
 from sadik.commands.execution.executor import Executor

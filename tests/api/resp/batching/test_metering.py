@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from sadik.api.resp.batching.metering import requests_in
 from sadik.api.resp.commands import table
-from sadik.api.resp.metering import requests_in
 from sadik.features.access.users import Account
 from sadik.kernels import batch as columns
 from sadik.kernels import resp

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from sadik.api.full_node import FullNode
-from sadik.api.resp import sentinel_election
+from sadik.api.resp.sentinel import election as sentinel_election
 from sadik.config import RespConfig
 from sadik.node.buckets.registry import BucketProperties
 from sadik.settings import Address

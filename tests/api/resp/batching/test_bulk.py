@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from sadik.api.resp.bulk import find_refused
+from sadik.api.resp.batching.bulk import find_refused
 from sadik.commands.core.session import Session
 from sadik.commands.core.values import Failure
 from tests.api.resp_node import World, configuration, running

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sadik.api.resp.slot_map import Master, SlotMap, id_of
+from sadik.api.resp.cluster.slot_map import Master, SlotMap, id_of
 from sadik.ids import NodeId
 from sadik.members.layout import Layout
 from sadik.members.view import View

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from sadik.api.resp.leftovers import Leftovers
+from sadik.api.resp.batching.slow_path import Leftovers
 from sadik.commands.core.values import Failure, Reply
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns

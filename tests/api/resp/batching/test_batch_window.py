@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from sadik.api.resp import batch_window as gathering
+from sadik.api.resp.batching import batch_window as gathering
 from sadik.kernels import resp
 from sadik.sim.latency import Constant
 from sadik.sim.load import Load, Mixed

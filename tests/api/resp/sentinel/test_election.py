@@ -2,7 +2,7 @@
 
 import pytest
 
-from sadik.api.resp.sentinel_election import LINK_WAIT_NS, Candidate, Choice, Election
+from sadik.api.resp.sentinel.election import LINK_WAIT_NS, Candidate, Choice, Election
 
 
 @pytest.mark.parametrize(("agreeing", "master"), [(["n3"], "n2"), (["n2~2", "n2~3"], "n1")])

@@ -16,7 +16,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from sadik.api.resp.redirects import Redirects, RedirectTarget
+from sadik.api.resp.pubsub.tracking_redirects import Redirects, RedirectTarget
 from sadik.commands.core.arguments import option_word
 from sadik.commands.core.replies import push
 from sadik.commands.execution.admission import QUEUED

@@ -1,7 +1,7 @@
 """Emulates Redis Sentinel: each node names a master to Sentinel clients, and announces switches.
 
 Any node serves all keys, so the *master* is only the node to which these clients are directed. A *choice* is
-a node's current view of the master for one master name. ``sentinel_election.py`` has the rules for choosing,
+a node's current view of the master for one master name. ``election.py`` has the rules for choosing,
 and ``commands/sentinel.py`` the commands.
 
 Nothing runs until a client asks one of the nodes. From then on, each node sends the others its client address
@@ -25,9 +25,9 @@ from typing import TYPE_CHECKING, Annotated, Final, Protocol
 
 import msgspec
 
-from sadik.api.resp.cluster_port import machine_of
-from sadik.api.resp.sentinel_election import Candidate, Choice, Election
-from sadik.api.resp.slot_map import id_of
+from sadik.api.resp.cluster.port import machine_of
+from sadik.api.resp.cluster.slot_map import id_of
+from sadik.api.resp.sentinel.election import Candidate, Choice, Election
 from sadik.commands.core.glob import matcher
 from sadik.commands.core.replies import push
 from sadik.commands.core.session import CommandError, Recipient, Session
@@ -53,7 +53,7 @@ from sadik.settings import Address
 
 if TYPE_CHECKING:
     from sadik.api.resp.connection import RespConnection
-    from sadik.api.resp.pubsub import PubSub
+    from sadik.api.resp.pubsub.subscriptions import PubSub
 
 log = logging.getLogger("sadik.resp")
 

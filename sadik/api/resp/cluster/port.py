@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from sadik.api.resp.slot_map import Master, SlotMap, id_of
+from sadik.api.resp.cluster.slot_map import Master, SlotMap, id_of
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import DATA, Kind, Packed
 from sadik.comms.peers import Peers

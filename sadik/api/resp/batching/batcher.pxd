@@ -2,8 +2,8 @@ cimport cython
 from libc.stdint cimport int64_t
 
 from sadik.node.coordinator.batches cimport Batches
-from sadik.api.resp.batch_window cimport BatchWindow
-from sadik.api.resp.pipelines cimport Pipelines
+from sadik.api.resp.batching.batch_window cimport BatchWindow
+from sadik.api.resp.batching.pipelines cimport Pipelines
 from sadik.commands.monitoring.instruments cimport RespInstruments
 from sadik.commands.execution.request_queue cimport RequestQueue
 from sadik.commands.monitoring.statistics cimport CommandStatistics

@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from sadik.api.resp import metering
-from sadik.api.resp.batch_window import BatchWindow
+from sadik.api.resp.batching import metering
+from sadik.api.resp.batching.batch_window import BatchWindow
 from sadik.api.resp.connection import RespConnection
-from sadik.api.resp.pubsub import PubSub
+from sadik.api.resp.pubsub.subscriptions import PubSub
 from sadik.commands.core.command import Command
 from sadik.commands.core.job import REPLIES_BYTES, Job, Pipeline, ReplyBudget
 from sadik.commands.core.replies import encode

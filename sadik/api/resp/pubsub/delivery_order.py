@@ -16,9 +16,9 @@ A missing message may never arrive, for example if it was sent before the subscr
 *probes* its sender with a request. The reply follows all earlier messages on the link, so whatever is still
 missing then is given up. No message waits for a node that is demoted or has no link.
 
-``pubsub.py`` passes all messages through ``MessageOrder``.
+``subscriptions.py`` passes all messages through ``MessageOrder``.
 
-This module is compiled (``pubsub_order.pxd``).
+This module is compiled (``delivery_order.pxd``).
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
-from sadik.api.resp.pubsub import PubSub
+from sadik.api.resp.pubsub.subscriptions import PubSub
 from sadik.commands.core.session import Session
 from sadik.comms.messages import DATA, Kind
 from tests.api.resp_node import configuration, pubsub_reply, running

@@ -3,7 +3,7 @@
 Any node serves all keys, so the master has no special duties, and two masters cannot harm the data. But the
 nodes should agree, because a client drops its connections whenever it hears of another master.
 
-Nodes send each other their ``Choice`` (``sentinel.py``), and the highest epoch wins. A master stays until a
+Nodes send each other their ``Choice`` (``service.py``), and the highest epoch wins. A master stays until a
 majority of the other nodes vote that it is lost, or until it steps down itself. So neither a node that
 returns nor a single broken link causes a switch.
 """

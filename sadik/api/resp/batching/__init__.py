@@ -1,0 +1,1 @@
+"""Turns the input of all connections into batches, and hands other commands to the executor."""

@@ -1,0 +1,1 @@
+"""The port for Redis Cluster clients, and its slot map."""

@@ -1,0 +1,1 @@
+"""Messages that the node pushes to clients: Pub/Sub, invalidations and MONITOR."""

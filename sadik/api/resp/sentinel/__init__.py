@@ -1,0 +1,1 @@
+"""Emulates Redis Sentinel, so that Sentinel clients fail over between nodes."""
