@@ -137,7 +137,7 @@ SHORT_SUITE := \
     tests/kernels/test_merkle.py tests/kernels/test_ring.py tests/kernels/test_segment.py tests/kernels/test_vclock.py \
     tests/members/test_gossip.py tests/members/test_layout.py \
     tests/metrics \
-    tests/node/coordinator/test_get_and_put.py tests/node/repair/test_hints.py tests/node/test_embedded.py tests/papers \
+    tests/node/coordinator/test_get_and_put.py tests/node/repair/hints/test_store.py tests/node/test_embedded.py tests/papers \
     tests/rdb/test_damage.py \
     tests/sim/runtime/test_loop.py tests/sim/scenarios/test_scenario.py \
     tests/storage/test_log_engine.py tests/storage/test_compaction.py \

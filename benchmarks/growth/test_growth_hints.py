@@ -13,7 +13,7 @@ from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
 from sadik.ids import NodeId
 from sadik.kernels import digest, typed
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.storage.log_engine import LogEngine
 
 FEW, MANY = 10_000, 160_000

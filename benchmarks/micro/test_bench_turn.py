@@ -39,7 +39,7 @@ from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.node.replica.service import ReplicaService
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine

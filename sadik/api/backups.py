@@ -17,7 +17,7 @@ from sadik.features.backups.newer_keys import NewerKeys
 from sadik.features.backups.relay import BackupRelay
 from sadik.features.backups.restoring import RestoreService
 from sadik.ids import NodeId
-from sadik.node.pace import Throttle
+from sadik.node.throttle import Throttle
 
 
 def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy, worker: Worker) -> Backups:

@@ -29,10 +29,10 @@ from sadik.features.events.endings import Endings
 from sadik.features.events.events import KeyEvents
 from sadik.features.events.expiry_checks import ExpiryChecks
 from sadik.features.events.notices import ChangeNotices
-from sadik.features.keyspace.exact_listing import StrongLister
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.one_coordinator import OneCoordinator
 from sadik.features.keyspace.requests import BucketRequests
+from sadik.features.keyspace.strong_listing import StrongLister
 from sadik.features.limit_hits import LimitHits
 from sadik.features.operations.administration import Administration
 from sadik.features.operations.bucket_changes import BucketChanges

@@ -32,7 +32,7 @@ from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.env.worker import Done, Work
 from sadik.errors import InvalidRequest, Overloaded
-from sadik.features.access.rights import OPERATOR, User
+from sadik.features.access.permissions import OPERATOR, User
 from sadik.features.access.users import NAME, Account, UserRegistry
 from sadik.metrics.registry import Registry
 from sadik.node.background import computed

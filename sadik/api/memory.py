@@ -20,7 +20,7 @@ from sadik.env import platforms
 from sadik.errors import InvalidRequest
 from sadik.features.collections.collection_cache import ORDER_BYTES
 from sadik.ids import PROCESSES_MAX
-from sadik.node.buckets.facts import ELEMENTS
+from sadik.node.buckets.bucket import ELEMENTS
 from sadik.node.data.memory import OVERFULL_SHARE
 
 log = logging.getLogger("sadik.memory")

@@ -11,17 +11,17 @@ from contextlib import closing
 from typing import Final, NamedTuple
 
 from sadik.backup.contents import BackupContents
-from sadik.backup.exact_copies import Reader
 from sadik.backup.limits import check_file
 from sadik.backup.merging import hinted_items
 from sadik.backup.scratch import explaining_full_disk, scratch_directory
+from sadik.backup.strong_copies import Reader
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.files import SystemFiles
 from sadik.errors import WrongFormat
 from sadik.hashing.address_hash import hash_with
 from sadik.kernels import digest, typed, versions
 from sadik.node import identity
-from sadik.node.buckets.facts import ELEMENTS, Bucket
+from sadik.node.buckets.bucket import ELEMENTS, Bucket
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.data import amounts
 from sadik.node.data.items import Item, key_bytes

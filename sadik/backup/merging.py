@@ -1,7 +1,7 @@
 """Merges the logs of all nodes in a backup into one version set for each key.
 
 The merge scans all logs side by side, in the order of digests. Equal replicas give equal pages, which are
-passed on without decoding. Strongly consistent buckets are not merged (``exact_copies.py``).
+passed on without decoding. Strongly consistent buckets are not merged (``strong_copies.py``).
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from sadik.backup.exact_copies import Reader, StrongCopies, packets_of, pieces_in
+from sadik.backup.strong_copies import Reader, StrongCopies, packets_of, pieces_in
 from sadik.errors import CorruptRecord
-from sadik.features.conversions.exact_form import above, in_strong_form
+from sadik.features.conversions.strong_form import above, in_strong_form
 from sadik.kernels import packets, versions
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 from sadik.node.data.items import Item, encode_items
 from sadik.node.data.pages import items_of
-from sadik.node.repair import hint_records
+from sadik.node.repair.hints import records as hint_records
 from sadik.node.repair.pushes import REASONS
 from sadik.storage.engine import DIGEST_BYTES, Engine, PackedScan
 

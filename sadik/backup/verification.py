@@ -10,9 +10,9 @@ from itertools import chain
 from typing import NamedTuple
 
 from sadik.backup.directory import FILE_NAME, LOGS, BackupRecord, check_manifest, copies_in, read_record
-from sadik.backup.exact_copies import MissingPartitions, StrongCopies
 from sadik.backup.merging import Merged
 from sadik.backup.originals import opened
+from sadik.backup.strong_copies import MissingPartitions, StrongCopies
 from sadik.env.files import Files
 from sadik.errors import CorruptRecord, StorageError
 from sadik.kernels import segment

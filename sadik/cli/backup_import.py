@@ -35,9 +35,9 @@ from sadik.commands.core.session import CommandError
 from sadik.commands.handlers.datatypes.scores import unpack
 from sadik.env.clock import SystemClock
 from sadik.errors import InvalidRequest
-from sadik.features.conversions.exact_form import in_strong_form
+from sadik.features.conversions.strong_form import in_strong_form
 from sadik.kernels import typed, versions
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data.items import has_value
 from sadik.plurals import counted
 from sadik.shell import quoted

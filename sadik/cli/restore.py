@@ -34,7 +34,7 @@ from sadik.cli.restore_packets import BODY_BYTES_MAX, halves, items_in, key_name
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
-from sadik.node.buckets.facts import Bucket, spare_of
+from sadik.node.buckets.bucket import Bucket, spare_of
 from sadik.node.buckets.properties import PLACEMENT_PROPERTIES
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.plurals import counted

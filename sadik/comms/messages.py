@@ -80,7 +80,7 @@ class Kind(IntEnum):
 
     # Kind 32 is retired, and must not be reused.
     WRITE = 33
-    """One write with context, from ``put`` or ``delete`` (``node/coordinator/older_nodes.py``)."""
+    """One write with context, from ``put`` or ``delete`` (``node/coordinator/embedded/older_nodes.py``)."""
     SCAN = 34
     COUNT = 35
     EXPLAIN = 36
@@ -140,7 +140,7 @@ class Kind(IntEnum):
     """Asks which of some keys the receiver has used since a takeover (``node/takeover/conflicts.py``)."""
 
     EXCHANGE = 64
-    """Anti-entropy: a Merkle tree comparison (``node/repair/exchange_messages.py``)."""
+    """Anti-entropy: a Merkle tree comparison (``node/repair/anti_entropy/messages.py``)."""
     COPY = 65
     """Asks for all version sets of some partitions, page by page (``node/rebalancing/copy_messages.py``)."""
     PROOF = 66
@@ -152,7 +152,9 @@ class Kind(IntEnum):
     NEWER = 69
     """Asks how many keys of a backup have changed since (``features/backups/newer_keys.py``)."""
     PREFETCH = 70
-    """Digests of records to load into the page cache before the reply (``node/coordinator/prefetch.py``)."""
+    """Digests of records to load into the page cache before the reply
+    (``node/coordinator/reads/prefetch.py``).
+    """
 
     LISTEN = 80
     """The sender has subscribers of channels and wants what is published

@@ -16,7 +16,7 @@ from sadik.members.layout import owners_of
 from sadik.members.plan import LayoutPlan
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.room import Amount, NodeCapacity, Usage
+from sadik.node.usage import Amount, NodeCapacity, Usage
 
 INDEX_BYTES: Final = 50
 """The memory per record in the index of the log engine: up to 41 bytes, plus heap fragmentation."""

@@ -9,8 +9,8 @@ and the previous one (``before``) are in force, and the layout takes three steps
     SETTLED     only the new layout is in force
 
 Connected nodes are never more than one step apart, so every read quorum intersects every write quorum. A step
-needs no vote, because it follows from the previous step and the nodes' reports (``move_reports.py``). A
-layout's *mark* is a number that identifies and orders its version and step.
+needs no vote, because it follows from the previous step and the nodes' reports (``rebalancing_reports.py``).
+A layout's *mark* is a number that identifies and orders its version and step.
 
 A layout lists each process of a multi-process node as a separate *holder* of partitions. ``Layout.by_node``
 is the layout of whole nodes, which operators change and placements compute.

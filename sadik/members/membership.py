@@ -54,12 +54,12 @@ from sadik.members.health import MemberHealth
 from sadik.members.layout import STEP_DESCRIPTIONS, Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.levels import OLDEST, MemberLevels, version_refusal
-from sadik.members.move_reports import RebalancingReport, RebalancingReports
 from sadik.members.ordering import PreferenceBuilder
 from sadik.members.own_record import OwnRecord, admission
 from sadik.members.persistence import ALIVE, Persistence
 from sadik.members.plan import LayoutPlan
 from sadik.members.proof_record import OLD_COPY, GossipedProofs, ProofRecord
+from sadik.members.rebalancing_reports import RebalancingReport, RebalancingReports
 from sadik.members.staging import LayoutState
 from sadik.members.state import Member, absence_advice, as_document, presence, refusal
 from sadik.members.statistics import MembersStatistics

@@ -25,7 +25,7 @@ from sadik.members.copies import Copies
 from sadik.members.layout import COPYING, SWITCHED, Layout
 from sadik.members.layout_change import Action, LayoutChange
 from sadik.members.membership import Membership
-from sadik.members.move_reports import changes_of, waits_for
+from sadik.members.rebalancing_reports import changes_of, waits_for
 
 log = logging.getLogger("sadik.members")
 

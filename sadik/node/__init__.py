@@ -1,1 +1,3 @@
-"""The Dynamo core. Start reading at ``coordinator/coordinator.py``; ``node.py`` connects the services."""
+"""The Dynamo core. Start reading at ``coordinator/embedded/coordinator.py``; ``node.py`` connects the
+services.
+"""

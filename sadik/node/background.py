@@ -2,7 +2,7 @@
 
 A *worker* is a named asyncio loop. It continues after any error, is stopped when the node closes, and may
 report its progress. A *job* is the simplest worker: it repeats one bounded synchronous step, and sleeps
-between steps as its throttle (``pace.py``) demands.
+between steps as its throttle (``throttle.py``) demands.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from sadik.env.backoff import Backoff
 from sadik.env.clock import Clock
 from sadik.env.worker import Done, Work
 from sadik.errors import SadikError
-from sadik.node.pace import Throttle
+from sadik.node.throttle import Throttle
 from sadik.storage.cold_reads import WAITS_MAX, ColdRead, ColdReads
 
 log = logging.getLogger("sadik.background")

@@ -21,7 +21,7 @@ from sadik.env.awaiting import until
 from sadik.errors import Unavailable
 from sadik.ids import NodeId, node_of
 from sadik.node.background import wait_all
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 
 Work = Callable[[], Collection[object]]
 """A callback that returns the items of one kind of work that are currently in flight."""

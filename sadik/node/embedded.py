@@ -18,7 +18,7 @@ from sadik.errors import InvalidRequest
 from sadik.members.bootstrap import chosen_placement
 from sadik.members.placements import Task
 from sadik.metrics.registry import Registry
-from sadik.node.coordinator.coordinator import Siblings
+from sadik.node.coordinator.embedded.coordinator import Siblings
 from sadik.node.embedded_node import TIMEOUT_MS, EmbeddedNode, Member, run_node, wait_until_serving
 from sadik.node.environment import Environment
 from sadik.node.policies import KINDS, FailureDetector, Policies, ReadRepair, ReplicaSelection

@@ -20,7 +20,7 @@ from sadik.members.node_changes import NodeChanges
 from sadik.members.state import Presence
 from sadik.members.view import View
 from sadik.node.buckets.property_documents import decode_changes, properties_document, with_changes
-from sadik.node.coordinator.coordinator import DEFAULT_BUCKET, require_bytes
+from sadik.node.coordinator.embedded.coordinator import DEFAULT_BUCKET, require_bytes
 from sadik.node.directory import DataDirectory
 from sadik.node.environment import Environment
 from sadik.node.joining import join_cluster

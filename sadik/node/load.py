@@ -15,7 +15,7 @@ from sadik.env.clock import Clock
 from sadik.ids import NodeId
 from sadik.metrics.instruments import SECONDS
 from sadik.metrics.registry import Registry
-from sadik.node.coordinator.waking import STALL_NS, TICK_NS
+from sadik.node.coordinator.resume_guard import STALL_NS, TICK_NS
 
 Bottleneck = Literal["overload", "hot_key", "large_command", "rewrite", "cold_disk", "slow_node"]
 

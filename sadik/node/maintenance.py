@@ -10,8 +10,8 @@ from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
 from sadik.node.full_scans import FullScans
 from sadik.node.garbage_collection.collector import Collector
-from sadik.node.pace import AdmissionController, Throttle
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
+from sadik.node.throttle import AdmissionController, Throttle
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import cold_reads_of
 from sadik.storage.service import SyncService

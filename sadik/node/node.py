@@ -37,15 +37,15 @@ from sadik.node.cluster_state import ClusterState
 from sadik.node.coordinator.batches import TICK_MS, Batches
 from sadik.node.coordinator.context_operations import ContextOperations
 from sadik.node.coordinator.contexts import Contexts
-from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.coordinator.embedded.coordinator import Coordinator
+from sadik.node.coordinator.embedded.older_nodes import OlderNodes
+from sadik.node.coordinator.embedded.request_batcher import RequestBatcher
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.forwards import ForwardService
-from sadik.node.coordinator.older_nodes import OlderNodes
-from sadik.node.coordinator.prefetch import Prefetcher
 from sadik.node.coordinator.readiness import Readiness
-from sadik.node.coordinator.request_batcher import RequestBatcher
+from sadik.node.coordinator.reads.prefetch import Prefetcher
+from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.coordinator.routing import Routing
-from sadik.node.coordinator.waking import ResumeGuard
 from sadik.node.data.purges import Purges
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
@@ -61,7 +61,6 @@ from sadik.node.keyspace.failback import Failback
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.keyspace.stand_in_repair import FallbackSiteRepair
 from sadik.node.load import REWRITE_BYTES, LoadMonitor
-from sadik.node.pace import AdmissionController, Throttle
 from sadik.node.purging.doubted_keys import accept_lost_regions
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.leader import ProofLeader
@@ -70,21 +69,22 @@ from sadik.node.purging.participant import ProofParticipant
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copy_source import CopySource
 from sadik.node.rebalancing.copying import PartitionFetcher
-from sadik.node.rebalancing.moves import RebalancingService
 from sadik.node.rebalancing.refills import Refill
+from sadik.node.rebalancing.service import RebalancingService
+from sadik.node.repair.anti_entropy.comparison import ExchangeProgress
+from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
+from sadik.node.repair.anti_entropy.rounds import Exchanges
 from sadik.node.repair.delivery import RecordDelivery
-from sadik.node.repair.exchange_comparison import ExchangeProgress
-from sadik.node.repair.exchange_rounds import Exchanges
-from sadik.node.repair.hint_lifetime import HintLifetime
-from sadik.node.repair.hint_replay import HintReplay
-from sadik.node.repair.hints import HintStore
-from sadik.node.repair.holdings import ExchangeStore
+from sadik.node.repair.hints.handoff import HintReplay
+from sadik.node.repair.hints.lifetime import HintLifetime
+from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import push
 from sadik.node.replica.service import ReplicaService
-from sadik.node.room import UsageMeter
 from sadik.node.takeover.handing_over import HandOver
 from sadik.node.takeover.service import Takeover
+from sadik.node.throttle import AdmissionController, Throttle
+from sadik.node.usage import UsageMeter
 from sadik.settings import Address
 from sadik.storage.engine import Entry
 from sadik.storage.service import SyncService

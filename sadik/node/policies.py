@@ -9,7 +9,7 @@ from sadik import parts
 from sadik.comms.failure_detection import FailureDetector
 from sadik.config import HOUR, NodeConfig
 from sadik.errors import InvalidRequest
-from sadik.node.coordinator.read_repair import ReadRepair, Repair
+from sadik.node.coordinator.reads.read_repair import ReadRepair, Repair
 from sadik.node.quorums.selection_policy import ReplicaSelection
 
 __all__ = ["FailureDetector", "Policies", "ReadRepair", "Repair", "ReplicaSelection"]

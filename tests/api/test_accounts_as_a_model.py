@@ -14,7 +14,7 @@ import pytest
 
 from sadik.api import logins
 from sadik.api.http.routes import user_routes
-from sadik.features.access.rights import Level, User
+from sadik.features.access.permissions import Level, User
 from tests.api.resp_node import OK
 from tests.node.cluster import Cluster, NodeClient, cluster, run
 

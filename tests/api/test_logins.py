@@ -8,7 +8,7 @@ import hashlib
 import pytest
 
 from sadik.errors import Overloaded
-from sadik.features.access.rights import OPERATOR
+from sadik.features.access.permissions import OPERATOR
 from sadik.features.access.users import Account
 from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.login_parts import logins

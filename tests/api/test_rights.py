@@ -21,10 +21,10 @@ from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.core.command import Command
 from sadik.commands.core.session import Session
 from sadik.config import HttpConfig, NodeConfig
-from sadik.features.access.rights import Level, Permission, User
+from sadik.features.access.permissions import Level, Permission, User
 from sadik.features.access.users import Account
 from sadik.metrics.registry import Registry
-from sadik.node.buckets.facts import spare_of
+from sadik.node.buckets.bucket import spare_of
 from sadik.settings import Address
 from tests.api.http_harness import Client as HttpClient
 from tests.api.resp_node import Client, World, command, configuration, running

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from sadik.features.access.rights import Level, Permission, User
-from sadik.node.buckets.facts import ConversionPhase, spare_of
+from sadik.features.access.permissions import Level, Permission, User
+from sadik.node.buckets.bucket import ConversionPhase, spare_of
 from tests.commands.nodes import serving
 from tests.features.keyspace.stories import filled, set_properties, wait_for_phase
 from tests.node.cluster import run

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, contextmanager
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from sadik.backup.exact_copies import PACKET_RECORDS
+from sadik.backup.strong_copies import PACKET_RECORDS
 from sadik.sim.runtime.loop import in_steps
 from tests.api.http.exact_nodes import ask
 from tests.cli.virtual import Step, sadik

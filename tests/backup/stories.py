@@ -19,7 +19,7 @@ from sadik.features.backups.restoring import RestoreService
 from sadik.kernels import digest, versions
 from sadik.node import identity
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.pace import Throttle
+from sadik.node.throttle import Throttle
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.log_engine import LogEngine

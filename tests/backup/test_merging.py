@@ -12,7 +12,7 @@ from sadik.ids import NodeId
 from sadik.kernels import packets, typed, versions
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.data.field_heads import with_expiry
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.storage.engine import Engine
 from sadik.storage.memory_engine import MemoryEngine
 from tests.backup.stories import BUCKET, digest_and_name

@@ -11,7 +11,7 @@ from sadik.api.http.protocol.bodies import decode_properties, properties_documen
 from sadik.cli.remote import HttpReply, RemoteError
 from sadik.cli.restore import half_converted, set_buckets
 from sadik.ids import NodeId
-from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
+from sadik.node.buckets.bucket import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine

@@ -9,7 +9,7 @@ import pytest
 from sadik.errors import InvalidRequest
 from sadik.features.capacity import layout_shortages, memory_for, shortage_of
 from sadik.members.plan import compare
-from sadik.node.room import Amount, NodeCapacity, Usage
+from sadik.node.usage import Amount, NodeCapacity, Usage
 from tests.commands.nodes import serving
 from tests.features.keyspace.stories import set_properties
 from tests.members.layouts import layout_of, nodes_of

@@ -19,7 +19,7 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
 from sadik.members.levels import LEVEL
 from sadik.members.membership import QUIET_MAX
-from sadik.members.move_reports import RebalancingReport, RebalancingReports
+from sadik.members.rebalancing_reports import RebalancingReport, RebalancingReports
 from sadik.members.records import MEMBERS_MAX
 from sadik.members.staging import LayoutState
 from sadik.members.state import Member, MemberTable, raised

@@ -14,8 +14,8 @@ from sadik.ids import NodeId
 from sadik.members.layout import Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
-from sadik.members.move_reports import CopiesChange, missing_majority
 from sadik.members.plan import gains, owners_change, violations
+from sadik.members.rebalancing_reports import CopiesChange, missing_majority
 from sadik.members.staging import LayoutState
 from tests.members.layouts import changed, clusters, layout_of, nodes_of
 

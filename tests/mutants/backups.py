@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from sadik.api.http.routes import line_import
-from sadik.backup import exact_copies
+from sadik.backup import strong_copies
 from sadik.commands.handlers.keyspace import imports
 from sadik.features.backups import restoring
 from sadik.kernels import typed
@@ -26,7 +26,7 @@ def a_restore_takes_a_counted_element_for_a_removed_one() -> Iterator[None]:
         view = typed.look(stored, *rest)
         return typed.look(b"", *rest) if view.value is None and not view.kind else view
 
-    with replaced(exact_copies, "typed", Shim(typed, look=look)):
+    with replaced(strong_copies, "typed", Shim(typed, look=look)):
         yield
 
 

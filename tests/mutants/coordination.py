@@ -15,7 +15,7 @@ from sadik.kernels.buffers import Buffer
 from sadik.node import node as assembly
 from sadik.node.coordinator import batches, pending_batch, refusals
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import PendingBatch, ReplicaRequest
+from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.sizes import QuorumSizes
 from tests.mutants.mutant import Shim, mutant, overridden, replaced

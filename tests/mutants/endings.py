@@ -11,7 +11,7 @@ from sadik.features.collections.collector import CollectionCollector
 from sadik.features.collections.revival import Reviver
 from sadik.kernels import replica, typed, versions
 from sadik.node.data.fence import FencedBackdating
-from sadik.node.repair.exchange_rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import Exchanges
 from tests.mutants.mutant import replaced, wrapped_handlers
 
 

@@ -17,8 +17,8 @@ from sadik.node.data.store import Store
 from sadik.node.garbage_collection import collector
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.participant import ProofParticipant
-from sadik.node.rebalancing.moves import RebalancingService
-from sadik.node.repair.exchange_rounds import Exchanges
+from sadik.node.rebalancing.service import RebalancingService
+from sadik.node.repair.anti_entropy.rounds import Exchanges
 from sadik.storage.engine import STORED, ReadBatch
 from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
 

@@ -17,10 +17,10 @@ from sadik.members.layout import SWITCHED, Layout
 from sadik.node import node as assembly
 from sadik.node.data.store import Store
 from sadik.node.keyspace import property_changes
-from sadik.node.rebalancing import moves
+from sadik.node.rebalancing import service as moves
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copying import PartitionFetcher
-from sadik.node.repair.hint_replay import HintReplay
+from sadik.node.repair.hints.handoff import HintReplay
 from tests.mutants.mutant import mutant, overridden, replaced
 
 _LOST = ("Q1", "D2", "D6", "C1", "C2", "T1", "Q4")

@@ -48,18 +48,18 @@ PROTOCOLS = {
         "slow_links/test_failback*.py node/takeover/test_decisions.py",
     ),
     "contexts": Protocol(
-        "node/coordinator/context*.py node/coordinator/request_batcher.py commands/execution/context_batches.py",
-        "node/coordinator/test_context*.py node/coordinator/test_request_batcher.py "
+        "node/coordinator/context*.py node/coordinator/embedded/request_batcher.py commands/execution/context_batches.py",
+        "node/coordinator/test_context*.py node/coordinator/embedded/test_request_batcher.py "
         "node/coordinator/test_get_and_put.py commands/handlers/test_sadik_commands.py",
         "node/test_contexts_and_times.py node/test_cold_reads.py api/http/test_application.py",
     ),
     "cold-reads": Protocol(
-        "storage/cold_reads.py node/coordinator/prefetch.py",
-        "storage/test_cold_read_queue.py node/coordinator/test_prefetch.py node/test_cold_reads.py",
+        "storage/cold_reads.py node/coordinator/reads/prefetch.py",
+        "storage/test_cold_read_queue.py node/coordinator/reads/test_prefetch.py node/test_cold_reads.py",
         "node/data/test_trees.py",
     ),
     "takeover": Protocol(
-        "node/takeover/*.py node/data/fence.py node/coordinator/waking.py",
+        "node/takeover/*.py node/data/fence.py node/coordinator/resume_guard.py",
         "node/takeover/test_*.py",
         "node/test_sick_node.py",
     ),
@@ -96,7 +96,7 @@ PROTOCOLS = {
         "node/test_old_copies.py slow_links/test_purged_keys.py",
     ),
     "admission": Protocol(
-        "commands/execution/admission.py commands/execution/admission_control.py commands/execution/request_queue.py node/load.py node/pace.py",
+        "commands/execution/admission.py commands/execution/admission_control.py commands/execution/request_queue.py node/load.py node/throttle.py",
         "commands/execution/test_admission.py commands/execution/test_admission_control.py commands/execution/test_request_queue.py "
         "node/test_workers.py node/test_load.py commands/test_connection_state.py",
         "api/test_overload.py api/test_rights.py api/resp/batching/test_metering.py",
@@ -132,7 +132,7 @@ PROTOCOLS = {
     ),
     "store": Protocol(
         "node/data/*.py",
-        "node/data/test_*.py features/collections/test_field_expiry.py node/repair/test_holdings.py "
+        "node/data/test_*.py features/collections/test_field_expiry.py node/repair/anti_entropy/test_local_replica.py "
         "node/repair/test_unreadable_records.py node/garbage_collection/test_pruning_rules.py "
         "node/garbage_collection/test_collector.py features/transactions/test_transaction.py "
         "commands/handlers/datatypes/test_counters.py",
@@ -170,7 +170,7 @@ PROTOCOLS = {
     ),
     "embedding": Protocol(
         "node/embedded*.py node/joining.py members/node_changes.py members/commits.py::_win_vote "
-        "node/rebalancing/moves.py::obstacle api/overview/refusals.py",
+        "node/rebalancing/service.py::obstacle api/overview/refusals.py",
         "sim/programs/test_operations.py node/test_embedded.py node/test_node.py sim/test_doctor.py",
         "sim/programs/test_world.py sim/programs/test_cart.py sim/programs/test_embedded_run.py",
     ),

@@ -7,7 +7,7 @@ from typing import Any
 
 from sadik.api.logins import Logins
 from sadik.backup.merging import Merged
-from sadik.features.access.rights import User
+from sadik.features.access.permissions import User
 from sadik.features.access.users import Account, UserRegistry
 from sadik.features.collections import pruning
 from sadik.kernels.reference import quorum

@@ -16,8 +16,9 @@ from sadik.ids import stamp_ms
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.node import node as assembly
-from sadik.node.coordinator import merged_reads, refusals
+from sadik.node.coordinator import refusals
 from sadik.node.coordinator.contexts import Contexts
+from sadik.node.coordinator.reads import merged_reads
 from sadik.node.data import batch_store, pruning, records
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store

@@ -10,12 +10,12 @@ from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.node.data.items import Item
 from sadik.node.garbage_collection import collector
-from sadik.node.repair import hints
-from sadik.node.repair.exchange_comparison import MerkleComparison
-from sadik.node.repair.hint_lifetime import HintLifetime
-from sadik.node.repair.hint_records import Hint, decode
-from sadik.node.repair.hint_replay import HintReplay
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.anti_entropy.comparison import MerkleComparison
+from sadik.node.repair.hints import store as hints
+from sadik.node.repair.hints.handoff import HintReplay
+from sadik.node.repair.hints.lifetime import HintLifetime
+from sadik.node.repair.hints.records import Hint, decode
+from sadik.node.repair.hints.store import HintStore
 from tests.mutants.mutant import mutant, replaced
 
 _AAE_TIMER_NS = 15 * 60 * 1_000_000_000

@@ -10,7 +10,7 @@ from sadik.ids import NodeId
 from sadik.kernels import quorum
 from sadik.node.coordinator import quorum_tracker
 from sadik.node.coordinator.fallback import MissedWrites
-from sadik.node.coordinator.flight import ReplicaRequest
+from sadik.node.coordinator.pending_batch import ReplicaRequest
 from sadik.node.coordinator.unanswered import UnansweredRequests
 from sadik.node.repair import delivery
 from sadik.node.repair.pushes import push

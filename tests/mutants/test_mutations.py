@@ -115,9 +115,14 @@ def test_changed_lines_are_those_of_the_work_tree_and_a_renamed_file_has_none(tm
 
 
 def test_changed_tests_look_for_the_mutations_of_changed_lines() -> None:
-    files = ["sadik/node/pace.py", "tests/api/test_a.py", "tests/node/test_b.py", "tests/system/test_c.py"]
+    files = [
+        "sadik/node/throttle.py",
+        "tests/api/test_a.py",
+        "tests/node/test_b.py",
+        "tests/system/test_c.py",
+    ]
     (target,) = changed_targets({Path(file): {3} for file in files})
-    assert target.stages[0] == ["tests/node/test_pace.py", files[2]]
+    assert target.stages[0] == ["tests/node/test_throttle.py", files[2]]
     assert {*files} & {*target.stages[1]} == {files[1], files[2]}
     assert {mutation.line for mutation in target.mutations(SOURCE, ast.parse(SOURCE))} == {3}
 
@@ -149,7 +154,7 @@ def test_one_look_at_many_mutations_names_those_that_fail_alone(
 def test_a_module_has_its_own_tests_first() -> None:
     own, others = nearest(Path("sadik/node/coordinator/forwards.py"))
     assert own == ["tests/node/coordinator/test_forwards.py"]
-    assert "tests/node/coordinator/test_coordinator.py" in others
+    assert "tests/node/coordinator/embedded/test_coordinator.py" in others
 
 
 def test_functions_change_where_they_are_and_tell_which_mutations_matter(
@@ -188,7 +193,7 @@ def test_probes_take_arrays() -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("file", ["node/pace.py", "comms/mailbox.py"], ids=["plain", "compiled"])
+@pytest.mark.parametrize("file", ["node/throttle.py", "comms/mailbox.py"], ids=["plain", "compiled"])
 def test_tests_notice_mutations(file: str) -> None:
     own = "tests/" + file.replace("/", "/test_")
     arguments = (f"sadik/{file}", "--count", "4", "--seeds", "0", "--test", own)

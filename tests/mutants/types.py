@@ -10,14 +10,15 @@ from sadik.comms import mailbox
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
-from sadik.node.coordinator import merged_reads, read_repair, routing
+from sadik.node.coordinator import routing
+from sadik.node.coordinator.reads import merged_reads, read_repair
 from sadik.node.data import pruning
 from sadik.node.data.items import Item, key_bytes
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection import collector
 from sadik.node.quorums import selection
-from sadik.node.repair.hint_replay import HintReplay
+from sadik.node.repair.hints.handoff import HintReplay
 from tests.mutants.mutant import mutant, replaced
 
 

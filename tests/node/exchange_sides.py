@@ -22,14 +22,14 @@ from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
-from sadik.node.pace import AdmissionController, Throttle
-from sadik.node.repair import exchange_messages as messages
-from sadik.node.repair.exchange_answers import ExchangeResponder
-from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison, PageCopier
-from sadik.node.repair.exchange_messages import Begin, decode_exchange_request
-from sadik.node.repair.exchange_rounds import Exchanges
-from sadik.node.repair.holdings import ExchangeStore
+from sadik.node.repair.anti_entropy import messages as messages
+from sadik.node.repair.anti_entropy.comparison import ExchangeProgress, MerkleComparison, PageCopier
+from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
+from sadik.node.repair.anti_entropy.messages import Begin, decode_exchange_request
+from sadik.node.repair.anti_entropy.responder import ExchangeResponder
+from sadik.node.repair.anti_entropy.rounds import Exchanges
 from sadik.node.repair.oversized import OversizedSets
+from sadik.node.throttle import AdmissionController, Throttle
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.engine import Entry
 from sadik.storage.memory_engine import MemoryEngine, MemoryStore

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from sadik.ids import NodeId
 from sadik.kernels import digest, versions
 from sadik.node.data.items import Item
-from sadik.node.repair.hint_records import Hint
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.records import Hint
+from sadik.node.repair.hints.store import HintStore
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.engine import Engine

@@ -11,7 +11,7 @@ from sadik.features.collections.revival import Reviver
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.data.items import Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store

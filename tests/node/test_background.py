@@ -9,7 +9,7 @@ from sadik.env.clock import SystemClock
 from sadik.errors import StorageFull
 from sadik.node import background
 from sadik.node.background import BackgroundJob, BackgroundRunner
-from sadik.node.pace import AdmissionController, Throttle
+from sadik.node.throttle import AdmissionController, Throttle
 
 
 def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:

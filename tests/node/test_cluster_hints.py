@@ -14,7 +14,7 @@ from sadik.ids import NodeId
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.items import Item
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.repair.hint_records import OwnerRange
+from sadik.node.repair.hints.records import OwnerRange
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, dots, payloads, run
 
 KEYS = [b"key-%d" % number for number in range(200)]

@@ -25,12 +25,12 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica
 from sadik.members import bootstrap, gossip, layout, rebalancing_reports, staging, state, voting
-from sadik.node.buckets import facts
+from sadik.node.buckets import bucket as facts
 from sadik.node.coordinator import refusals
 from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, WRITE, encode_items
 from sadik.node.keyspace import messages as keyspace
-from sadik.node.repair import exchange_messages as messages
+from sadik.node.repair.anti_entropy import messages as messages
 
 TEXT = (Path(__file__).resolve().parents[2] / "docs" / "inside" / "protocol.md").read_text()
 CONTROL = TEXT.split("## Control payloads")[1].split("\n## ")[0]

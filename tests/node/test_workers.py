@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sadik.node.background import BackgroundJob, BackgroundRunner, BackgroundWorker, computed, wait_all
-from sadik.node.pace import AdmissionController, Throttle
+from sadik.node.throttle import AdmissionController, Throttle
 from sadik.sim.runtime.outside import NodeClock
 from tests.api.resp_node import HandWorker
 from tests.network import in_virtual_time, pass_ms

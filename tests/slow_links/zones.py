@@ -6,8 +6,8 @@ import asyncio
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from sadik.node.repair.exchange_rounds import Exchanges
-from sadik.node.repair.hint_replay import HintReplay
+from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.hints.handoff import HintReplay
 from tests.commands.nodes import OK, Error
 from tests.slow_links.sites import at_distance
 

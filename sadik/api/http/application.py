@@ -51,13 +51,13 @@ from sadik.api.traces import Note, Tracer, overriding_method
 from sadik.commands.execution.sibling_values import SiblingValues
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
-from sadik.features.access.rights import OPERATOR, Level, Permission, User, refuse_spare
+from sadik.features.access.permissions import OPERATOR, Level, Permission, User, refuse_spare
 from sadik.features.conversions.driver import Conversions
 from sadik.features.keyspace.requests import BucketRequests
 from sadik.features.operations.bucket_changes import BucketChanges
 from sadik.features.operations.status_documents import StatusDocuments
 from sadik.metrics import Registry
-from sadik.node.buckets.facts import SPARE_PREFIX
+from sadik.node.buckets.bucket import SPARE_PREFIX
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.readiness import Readiness
 from sadik.node.keyspace.listing import BucketLister

@@ -12,7 +12,7 @@ from sadik.api.http.protocol.problems import ProblemError
 from sadik.api.http.protocol.transfers import body_bytes
 from sadik.commands.monitoring.client_errors import ClientErrors
 from sadik.errors import Overloaded
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.metrics import SECONDS, HistogramChild, Registry
 
 _METHODS: Final = ("GET", "HEAD", "PUT", "PATCH", "POST", "DELETE")

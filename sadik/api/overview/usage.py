@@ -17,7 +17,7 @@ from sadik.features.collections import stream_records as streams
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
-from sadik.node.buckets.facts import ELEMENTS, SPARE_PREFIX
+from sadik.node.buckets.bucket import ELEMENTS, SPARE_PREFIX
 from sadik.node.buckets.properties import policy_of
 
 _SHOWN_MAX: Final = 20

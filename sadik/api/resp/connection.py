@@ -15,7 +15,7 @@ off*) if too much input or output accumulates and it still reads nothing.
 Half-close: a client may close its side and still read the replies, as ``nc`` does, or exit without reading
 them. Its complete commands run in both cases, so a connection can outlive its transport. But in a cluster, a
 client that closes while the node is paused, or after a long wait, has *given up*. It may have retried at
-another node, so its remaining input is dropped (``node/coordinator/waking.py``).
+another node, so its remaining input is dropped (``node/coordinator/resume_guard.py``).
 
 Protocol errors: after one, a connection *lingers*. The server sends the error, half-closes, and drops further
 input until the next tick. Closing at once with unread input would make the operating system reset the
@@ -36,7 +36,7 @@ from sadik.commands.execution.admission import Oversized
 from sadik.commands.handlers import transactions
 from sadik.env.sockets import wait_before_close_ns
 from sadik.env.tls import TlsStream
-from sadik.features.access.rights import Level
+from sadik.features.access.permissions import Level
 from sadik.kernels import resp
 
 if TYPE_CHECKING:

@@ -44,8 +44,8 @@ from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock
 from sadik.env.ports import SharedPort
+from sadik.features.access.permissions import OPERATOR, Permission, User
 from sadik.features.access.quotas import Allowance, Quotas
-from sadik.features.access.rights import OPERATOR, Permission, User
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import resp
 from sadik.settings import Address

@@ -14,7 +14,7 @@ from sadik.commands.handlers.streams.stream_state import stream_items
 from sadik.config import SETTINGS
 from sadik.errors import LimitReached
 from sadik.features.capacity import shortage_of
-from sadik.node.room import NodeCapacity
+from sadik.node.usage import NodeCapacity
 from sadik.rdb import RdbHash, RdbKey, RdbList, RdbSet, RdbSortedSet, RdbStream
 from sadik.shell import quoted
 

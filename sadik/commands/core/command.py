@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from sadik.commands.core.values import Reply, Special
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.features.transactions.interface import ANY_NODE, COORDINATOR
 from sadik.node.quorums.options import RequestOptions
 

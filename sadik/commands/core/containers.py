@@ -9,7 +9,7 @@ from typing import Final
 from sadik.commands.core.call import Call
 from sadik.commands.core.command import Command, Handler
 from sadik.commands.core.values import Reply, Status
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 
 _HELP_FLAGS: Final = ("loading", "stale")
 

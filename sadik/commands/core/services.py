@@ -27,15 +27,15 @@ from sadik.node.barrier import Barrier
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.contexts import Contexts
-from sadik.node.coordinator.prefetch import Prefetcher
+from sadik.node.coordinator.reads.prefetch import Prefetcher
+from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.coordinator.routing import Routing
-from sadik.node.coordinator.waking import ResumeGuard
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.load import LoadMonitor
-from sadik.node.room import UsageMeter
 from sadik.node.takeover.service import Takeover
+from sadik.node.usage import UsageMeter
 
 if TYPE_CHECKING:
     from sadik.commands.core.command import Command

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from sadik.errors import SadikError
-from sadik.features.access.rights import OPERATOR, User
+from sadik.features.access.permissions import OPERATOR, User
 from sadik.node.quorums.options import RequestOptions
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from sadik.commands.core.session import CommandError, Session
 from sadik.commands.core.values import Failure, Reply, Status
 from sadik.commands.handlers.unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unknown_command_error
 from sadik.errors import LimitReached, SadikError
-from sadik.features.access.rights import OPERATOR
+from sadik.features.access.permissions import OPERATOR
 from sadik.features.transactions.interface import REPLICA
 from sadik.node.quorums.options import DEFAULT
 

@@ -48,7 +48,7 @@ from sadik.env.entropy import random_uint64
 from sadik.errors import LimitReached, Unavailable
 from sadik.features.transactions.interface import COORDINATOR
 from sadik.ids import NodeId
-from sadik.node.coordinator.waking import STALL_NS
+from sadik.node.coordinator.resume_guard import STALL_NS
 from sadik.node.load import describe_key
 from sadik.node.quorums.options import DEFAULT
 

@@ -2,7 +2,7 @@ cimport cython
 
 from sadik.commands.core.command cimport Command
 from sadik.commands.core.job cimport Job, Pipeline
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 
 
 cdef int _STAGE_KEYS_MAX, _REPLICA, _COORDINATOR

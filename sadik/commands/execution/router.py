@@ -30,7 +30,7 @@ from sadik.errors import Misrouted, SadikError
 from sadik.features.transactions import interface
 from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.batches import TICK_MS
 from sadik.node.coordinator.routing import Routes
 from sadik.node.quorums.options import DEFAULT

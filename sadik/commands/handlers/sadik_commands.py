@@ -36,7 +36,7 @@ from sadik.commands.core.values import OK, Failure, Reply
 from sadik.commands.handlers.datatypes.strings import always_blind
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import InvalidRequest, Misrouted
-from sadik.features.access.rights import Permission, refuse_spare
+from sadik.features.access.permissions import Permission, refuse_spare
 from sadik.features.consistent.voting import Ballot
 from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 from sadik.features.transactions.calls import WriteReply, WriteRequest

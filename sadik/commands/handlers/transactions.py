@@ -38,7 +38,7 @@ from sadik.commands.handlers.cross_partition import CROSS_SLOT, cross_slot_error
 from sadik.commands.handlers.lua.script_run import CommitScope
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import LimitReached, SadikError
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.features.transactions.interface import COORDINATOR, LIST_READER
 from sadik.node.quorums.options import DEFAULT
 

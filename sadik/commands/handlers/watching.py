@@ -34,7 +34,7 @@ from sadik.commands.core.session import CommandError, Session
 from sadik.commands.core.values import OK, Failure, Reply, unwrapped
 from sadik.commands.execution.admission import job_of, note_outcome
 from sadik.errors import LimitReached, SadikError
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.features.transactions.interface import COORDINATOR, ONE_NODE
 from sadik.kernels import typed
 from sadik.node.data.records import Record

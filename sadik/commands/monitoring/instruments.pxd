@@ -2,7 +2,7 @@ cimport cython
 
 from sadik.commands.monitoring.statistics cimport SlowLog
 from sadik.metrics.children cimport CounterChild, HistogramChild
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 
 
 @cython.final

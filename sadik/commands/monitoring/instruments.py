@@ -17,7 +17,7 @@ from sadik.errors import Overloaded
 from sadik.metrics.children import CounterChild
 from sadik.metrics.instruments import COUNTS, SECONDS
 from sadik.metrics.registry import Registry
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 
 KINDS: Final = frozenset(
     [

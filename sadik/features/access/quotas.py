@@ -26,7 +26,7 @@ from sadik.decoding import DECODE_ERRORS
 from sadik.env.clock import Clock
 from sadik.env.listeners import Listeners
 from sadik.errors import QuotaReached, TooManyRequests
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.features.access.users import UserRegistry
 from sadik.ids import NodeId
 from sadik.metrics.registry import Registry
@@ -34,7 +34,7 @@ from sadik.node.background import BackgroundJob
 from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.node import Node
-from sadik.node.pace import Throttle
+from sadik.node.throttle import Throttle
 
 log = logging.getLogger("sadik.quotas")
 

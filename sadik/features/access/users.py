@@ -5,8 +5,8 @@ of a user merge field by field, using a timestamp per field (``members/metadata.
 removing a user sets all fields at once, and begins a new incarnation of the record. A removed user stays as a
 tombstone, because nodes that were down must learn of the removal.
 
-``Account`` is the stored record, and ``User`` (``rights.py``) is the form in which permissions are checked.
-Gossip calls ``UserRegistry.export`` and ``UserRegistry.merge``.
+``Account`` is the stored record, and ``User`` (``permissions.py``) is the form in which permissions are
+checked. Gossip calls ``UserRegistry.export`` and ``UserRegistry.merge``.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from msgspec.structs import astuple, replace
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError
-from sadik.features.access.rights import Level, User
+from sadik.features.access.permissions import Level, User
 from sadik.members.metadata import FieldTimestamps, RecordVersion, merge_versions, timestamps_or_whole
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary

@@ -31,7 +31,7 @@ from sadik.node.backup_mark import MARK_TEXT
 from sadik.node.identity import FILE_NAME as BIRTH
 from sadik.node.identity import FROM_BACKUP, IdentityRecord
 from sadik.node.identity import encode as encode_identity
-from sadik.node.pace import Throttle
+from sadik.node.throttle import Throttle
 from sadik.storage.checkpoint import Checkpoint, CheckpointFile
 from sadik.storage.engine import Engine
 from sadik.storage.key_value_engine import KeyValueEngine

@@ -16,7 +16,7 @@ from sadik.env.files import Files
 from sadik.env.worker import Worker
 from sadik.errors import SadikError, StorageError
 from sadik.node.background import computed
-from sadik.node.pace import Throttle
+from sadik.node.throttle import Throttle
 from sadik.storage.checkpoint import CheckpointFile
 from sadik.storage.log_copy import LogCopy
 from sadik.storage.log_engine import LogEngine

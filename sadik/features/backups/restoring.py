@@ -32,20 +32,20 @@ from sadik.features.backups.live_keys import completes_live_key, live_keys
 from sadik.features.backups.newer_keys import BackedUpKeys, NewerKeys
 from sadik.features.consistent.records import StrongRecords
 from sadik.features.consistent.restoring import Piece, pieces_of
-from sadik.features.conversions.exact_form import above
+from sadik.features.conversions.strong_form import above
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica, versions
 from sadik.members.view import View
 from sadik.node.background import wait_all
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data import pages
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.data.items import EXCHANGE, Item, hash_names, key_bytes
 from sadik.node.data.store import Store
-from sadik.node.pace import Throttle
 from sadik.node.purging.participant import ProofParticipant
 from sadik.node.repair.pushes import TIMEOUT_MS
+from sadik.node.throttle import Throttle
 from sadik.storage.engine import DIGEST_BYTES
 from sadik.storage.service import SyncService
 
@@ -227,7 +227,7 @@ class RestoreService:
         return bytes(batch.status)
 
     async def write_strong(self, packet: bytes) -> dict[str, Any]:
-        """Have the leaders write a packet of strongly consistent keys (``backup/exact_copies.py``).
+        """Have the leaders write a packet of strongly consistent keys (``backup/strong_copies.py``).
 
         Returns:
             The same as ``merge``, plus ``kept``: the number of keys that keep a value other than the

@@ -22,7 +22,7 @@ from sadik.errors import SadikError, Unavailable
 from sadik.features.caches.messages import Exclusion
 from sadik.ids import NodeId, node_of
 from sadik.members.persistence import reading
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import evicts_only_volatile
 from sadik.node.node import Node
 from sadik.node.quorums.sizes import quorum_sizes_of

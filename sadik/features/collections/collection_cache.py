@@ -30,7 +30,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.kernels.buffers import Hasher
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
 from sadik.node.data.memory import MemoryLimit

@@ -6,7 +6,7 @@ from sadik.comms.peers cimport Peers
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native cimport frames, typed
 from sadik.kernels.native.collection_index cimport CollectionIndex
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 from sadik.features.collections.collection_cache cimport CacheEntry, CollectionCache, PeerProgress

@@ -25,7 +25,7 @@ from sadik.features.collections.remote_copies import CollectionRef
 from sadik.ids import NodeId
 from sadik.kernels import digest, replica, typed
 from sadik.kernels.buffers import Hasher
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.routing import Routes, RoutingRule
 from sadik.node.data.items import CollectionKind, Digest, Item
 from sadik.node.data.records import Record

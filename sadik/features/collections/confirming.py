@@ -14,8 +14,8 @@ from sadik.errors import SadikError
 from sadik.kernels import batch as columns
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import PendingBatch
-from sadik.node.coordinator.read_repair import repair_local_replica
+from sadik.node.coordinator.pending_batch import PendingBatch
+from sadik.node.coordinator.reads.read_repair import repair_local_replica
 from sadik.node.coordinator.updates import NewerSets
 from sadik.node.data.items import HashedKey
 from sadik.node.data.store import Store

@@ -45,7 +45,7 @@ from sadik.kernels import collection_index as kernel
 from sadik.kernels import versions
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.read_repair import repair_local_replica
+from sadik.node.coordinator.reads.read_repair import repair_local_replica
 from sadik.node.data import amounts
 from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, encode_items
 from sadik.node.data.records import Record
@@ -53,7 +53,7 @@ from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import QuorumSizes
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 
 log = logging.getLogger("sadik.coordinator")
 

@@ -7,7 +7,7 @@ voting.py             the rules of ballots, positions and majorities, as pure fu
 messages.py           the messages between replicas
 sessions.py           how each message finds its handler
 hard_state.py         the state that a replica keeps on disk
-owners.py             the preferred leader of each partition
+leaders.py             the preferred leader of each partition
 election_schedule.py  when a replica holds an election
 election.py           how a replica becomes the leader
 term.py               the leader's side: it replicates its writes, and counts the acknowledgements

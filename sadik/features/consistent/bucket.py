@@ -32,9 +32,9 @@ from sadik.features.consistent.election import Election
 from sadik.features.consistent.election_schedule import NEVER_NS, ElectionSchedule
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import HardState
+from sadik.features.consistent.leaders import with_common_leaders
 from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, Join, Message, NoLeader
 from sadik.features.consistent.openings import OpenedPartitions
-from sadik.features.consistent.owners import with_common_leaders
 from sadik.features.consistent.places import PartitionRoute, PartitionRoutes
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term

@@ -15,7 +15,7 @@ from sadik.features.consistent.service import StrongService
 from sadik.ids import NodeId
 from sadik.kernels import quorum
 from sadik.members.view import View
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.protocol import BucketProtocol
 from sadik.node.data.batch_store import BatchSpan
 from sadik.storage.engine import Entry

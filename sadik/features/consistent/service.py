@@ -27,7 +27,7 @@ from sadik.features.consistent.voting import INTACT, Ballot, Position, Voter, so
 from sadik.ids import NodeId
 from sadik.members.membership import Membership
 from sadik.members.view import View
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 from sadik.storage.engine import Entry

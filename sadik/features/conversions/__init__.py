@@ -4,6 +4,6 @@ driver.py       the node that takes all members through the phases; start here
 participant.py  a member's steps, and its staged copy of the bucket
 sender.py       how a replica sends its pages, and then the records that change
 messages.py     the payloads of CONVERT calls
-exact_form.py   how eventually consistent records are rewritten for a strongly consistent bucket
+strong_form.py   how eventually consistent records are rewritten for a strongly consistent bucket
 late_writes.py  how a member that missed a conversion saves the writes that only it has
 """

@@ -45,7 +45,7 @@ from sadik.members import levels
 from sadik.members.membership import Membership
 from sadik.members.state import absence_advice
 from sadik.node.background import WorkProgress
-from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
+from sadik.node.buckets.bucket import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature

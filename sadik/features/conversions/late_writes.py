@@ -16,9 +16,9 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from sadik.features.conversions.exact_form import above
+from sadik.features.conversions.strong_form import above
 from sadik.ids import NodeId
-from sadik.node.buckets.facts import ELEMENTS, SPARE_PREFIX, Bucket
+from sadik.node.buckets.bucket import ELEMENTS, SPARE_PREFIX, Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.data.items import Item, digest_in, is_flushed_or_expired
 from sadik.node.node import Node

@@ -36,11 +36,11 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.members.view import View
-from sadik.node.buckets.facts import Bucket, ConversionPhase, StagedCopy, spare_of
+from sadik.node.buckets.bucket import Bucket, ConversionPhase, StagedCopy, spare_of
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data import pages
 from sadik.node.data.store import Store
-from sadik.node.pace import Throttle
+from sadik.node.throttle import Throttle
 from sadik.storage.engine import DIGEST_BYTES
 from sadik.storage.service import SyncService
 

@@ -21,19 +21,19 @@ from numpy.typing import NDArray
 
 from sadik.comms.peers import Peers
 from sadik.errors import ProtocolError, Unavailable
-from sadik.features.conversions.exact_form import in_strong_form, page_in_strong_form
 from sadik.features.conversions.messages import Check, ConvertReply, Fetch, Order, Records
+from sadik.features.conversions.strong_form import in_strong_form, page_in_strong_form
 from sadik.ids import NodeId
 from sadik.kernels import digest, packets, replica
 from sadik.members.view import View
 from sadik.node.background import read_cached
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE, Item, key_bytes
 from sadik.node.data.store import Store
-from sadik.node.pace import Throttle
 from sadik.node.ranges import partition_ranges
 from sadik.node.repair.pushes import push
+from sadik.node.throttle import Throttle
 from sadik.storage.engine import DIGEST_BYTES, PackedScan
 
 PAGE_KEYS: Final = 2048

@@ -22,7 +22,7 @@ from sadik.features.events.endings import Ending, Endings, EventId, event_id
 from sadik.ids import stamp_at
 from sadik.kernels import typed, versions
 from sadik.members.view import View
-from sadik.node.buckets.facts import SPARE_PREFIX
+from sadik.node.buckets.bucket import SPARE_PREFIX
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import digest_in_bucket, has_value, key_bytes
 from sadik.node.data.store import Store

@@ -23,7 +23,7 @@ from sadik.comms.peers import Peers
 from sadik.errors import Unavailable
 from sadik.features.keyspace.messages import CountReply, CountRequest
 from sadik.ids import NodeId
-from sadik.members.move_reports import RebalancingReports
+from sadik.members.rebalancing_reports import RebalancingReports
 from sadik.members.view import Targets, View
 from sadik.node.data.store import Store
 from sadik.node.keyspace.listing import BucketLister, Partitions, partitions_of_bucket

@@ -37,7 +37,7 @@ from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import versions
 from sadik.members.membership import Membership
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.store import Store
 from sadik.node.keyspace.pauses import WritePauses, being_converted

@@ -19,7 +19,7 @@ import msgspec
 from sadik.errors import StorageError
 from sadik.kernels import digest
 from sadik.members.membership import Membership
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.registry import BucketRegistry
 
 log = logging.getLogger("sadik.buckets")

@@ -28,7 +28,7 @@ from sadik.features.keyspace.messages import (
 from sadik.features.keyspace.sampling import KeySampler
 from sadik.ids import NodeId
 from sadik.kernels import typed, versions
-from sadik.members.move_reports import RebalancingReports
+from sadik.members.rebalancing_reports import RebalancingReports
 from sadik.members.view import NO_NODE
 from sadik.node.buckets.quorum_names import name_of
 from sadik.node.coordinator.batches import Batches
@@ -39,7 +39,7 @@ from sadik.node.keyspace.listing import BucketLister
 from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import quorum_sizes_of
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 
 _COLLECTIONS: Final = {
     typed.SET: "set",

@@ -34,14 +34,14 @@ from sadik.ids import NodeId, node_of, process_name
 from sadik.members.copies import sites_of
 from sadik.members.layout_change import LayoutChange, changed_placement
 from sadik.members.membership import Membership
-from sadik.members.move_reports import changes_of, missing_majority
 from sadik.members.node_changes import abandon_rebalancing
 from sadik.members.placements import Placement, tokens
 from sadik.members.plan import LayoutPlan
+from sadik.members.rebalancing_reports import changes_of, missing_majority
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.coordinator.routing import Topology
-from sadik.node.repair.exchange_rounds import Exchanges
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.hints.store import HintStore
 
 log = logging.getLogger("sadik.administration")
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from sadik.kernels import quorum
 from sadik.node.coordinator.batches import Batches
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 
 
 class Backlog(NamedTuple):

@@ -16,7 +16,7 @@ import numpy as np
 
 from sadik.causality.resolvers import load_resolver
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
-from sadik.features.access.rights import refuse_spare
+from sadik.features.access.permissions import refuse_spare
 from sadik.features.capacity import bucket_shortages
 from sadik.features.consistent.records import StrongRecords
 from sadik.features.consistent.service import BUCKETS_MAX
@@ -27,7 +27,7 @@ from sadik.ids import NodeId
 from sadik.members.copies import Copies
 from sadik.members.membership import Membership
 from sadik.members.view import View
-from sadik.node.buckets.facts import SPARE_PREFIX
+from sadik.node.buckets.bucket import SPARE_PREFIX
 from sadik.node.buckets.key_placement import are_placed_alike
 from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
 from sadik.node.data.store import Store
@@ -35,7 +35,7 @@ from sadik.node.keyspace import pauses
 from sadik.node.keyspace.pauses import WritePauses, being_converted
 from sadik.node.keyspace.property_changes import PropertyChange, PropertyChanges
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.room import Usage
+from sadik.node.usage import Usage
 from sadik.storage.service import SyncService
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from sadik.members.copies import Copies
-from sadik.node.buckets.facts import Bucket, split_updates
+from sadik.node.buckets.bucket import Bucket, split_updates
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.engine import Engine
 

@@ -19,9 +19,9 @@ from sadik.features.processes import whole_nodes
 from sadik.ids import NodeId
 from sadik.members.layout import STEP_NAMES
 from sadik.members.membership import Membership
-from sadik.node.rebalancing.moves import RebalancingService
+from sadik.node.rebalancing.service import RebalancingService
 from sadik.node.rebalancing.statistics import RebalancingStatistics
-from sadik.node.room import Amount, Usage
+from sadik.node.usage import Amount, Usage
 
 _ASSUMED_BYTES_PER_SECOND: Final = 5 << 20
 """The assumed rebalancing rate until one is measured: that of a small node under client load."""

@@ -26,8 +26,8 @@ from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerp
 from sadik.features.transactions.conditions import Condition
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import TICK_MS, TIMEOUT_MS_MAX, Batches
-from sadik.node.coordinator.older_nodes import Write, Written
-from sadik.node.coordinator.waking import ResumeGuard
+from sadik.node.coordinator.embedded.older_nodes import Write, Written
+from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.data.items import BucketName
 from sadik.node.quorums.options import RequestOptions
 

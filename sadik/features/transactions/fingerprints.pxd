@@ -3,7 +3,7 @@ cimport cython
 from sadik.env.clock cimport wall_ms
 from sadik.kernels.native cimport digest, typed, versions
 from sadik.kernels.native.collection_index cimport CollectionIndex
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 from sadik.features.collections.remote_copies cimport RemoteCopies, SentFingerprints

@@ -20,7 +20,7 @@ from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerp
 from sadik.features.transactions.transaction import Transaction
 from sadik.ids import NodeId
 from sadik.kernels import digest, typed, versions
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.storage.cold_reads import ColdRead

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.kernels import digest
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.storage.engine import ERROR, Engine
 
 _BYTES_MAX: Final = 32 * 1024

@@ -2,9 +2,9 @@ cimport cython
 
 from sadik.comms.peers cimport Peers
 from sadik.kernels.native.batch cimport Batch
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.coordinator.batches cimport Batches
-from sadik.node.coordinator.flight cimport PendingBatch
+from sadik.node.coordinator.pending_batch cimport PendingBatch
 from sadik.node.coordinator.updates cimport Updates
 from sadik.node.data.records cimport Record
 from sadik.features.collections.remote_copies cimport RemoteCopies, SentFingerprints

@@ -34,11 +34,11 @@ from sadik.features.transactions.write_back import records_to_write_back, write_
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator
-from sadik.node.coordinator.flight import PendingBatch
-from sadik.node.coordinator.read_repair import repair_local_replica
+from sadik.node.coordinator.pending_batch import PendingBatch
+from sadik.node.coordinator.reads.read_repair import repair_local_replica
 from sadik.node.coordinator.routing import Routes, Routing
 from sadik.node.coordinator.updates import Failures, NewerSets
 from sadik.node.data.items import digest_in_bucket
@@ -46,7 +46,7 @@ from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 
 
 class BucketQuorums:

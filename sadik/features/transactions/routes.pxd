@@ -1,7 +1,7 @@
 cimport cython
 
 from sadik.kernels.native cimport digest
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.coordinator.batches cimport Batches
 
 

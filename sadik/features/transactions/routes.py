@@ -15,7 +15,7 @@ from sadik.features.transactions import interface
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.members.view import NO_NODE
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routes, Routing

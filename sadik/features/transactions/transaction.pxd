@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint64_t
 from sadik.env.clock cimport wall_ms
 from sadik.kernels.native cimport digest, typed, versions
 from sadik.kernels.native.collection_index cimport CollectionIndex
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.features.transactions.keys_ahead cimport KeysAhead
 from sadik.node.data.records cimport Record, RecordOwner

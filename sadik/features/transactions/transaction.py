@@ -35,15 +35,15 @@ from sadik.features.collections.used import UsedElements
 from sadik.features.transactions.keys_ahead import KeysAhead
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import digest, typed, versions
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.writes import (
     check_version_set,
 )
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record, RecordOwner
-from sadik.node.data.stamps import GAP
 from sadik.node.data.store import Store
+from sadik.node.data.timestamps import GAP
 from sadik.storage.engine import NAME_BYTES_MAX
 
 _SEARCHED_MAX: Final = 256

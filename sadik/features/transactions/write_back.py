@@ -15,7 +15,7 @@ from sadik.features.transactions.transaction import Transaction
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, versions
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.updates import Failures, by_key
 from sadik.node.data.items import is_flushed_or_expired
 from sadik.node.data.records import Record

@@ -1,7 +1,7 @@
 """The storage format of hinted handoff, and the loops that add key-only hints in bulk.
 
-``node/repair/hints.py`` is the caller. A hint's *owner* is the node that missed the write. A *place* is the
-digest under which the engine stores a hint. It is one byte for the owner, then the first 15 bytes of the
+``node/repair/hints/store.py`` is the caller. A hint's *owner* is the node that missed the write. A *place* is
+the digest under which the engine stores a hint. It is one byte for the owner, then the first 15 bytes of the
 key's digest, the last eight of them mixed with the owner again (``h`` is the hash of the owner's name)::
 
     0   h[0]                           all hints of an owner are one range of the engine

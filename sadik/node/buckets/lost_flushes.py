@@ -17,7 +17,7 @@ from copy import copy
 from typing import Final
 
 from sadik.kernels import versions
-from sadik.node.buckets.facts import ELEMENTS, Bucket
+from sadik.node.buckets.bucket import ELEMENTS, Bucket
 from sadik.node.ranges import LAST_DIGEST
 from sadik.storage.engine import Engine
 

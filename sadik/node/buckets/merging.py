@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from sadik.members.metadata import FieldTimestamps, RecordVersion, merge_versions, timestamps_or_whole
-from sadik.node.buckets.facts import GossipedBucket, rank_of, split_updates, with_updates
+from sadik.node.buckets.bucket import GossipedBucket, rank_of, split_updates, with_updates
 from sadik.node.buckets.properties import DEFAULTS, PLACEMENT_PROPERTIES, BucketProperties, conflicts
 
 _PLACEMENT: Final = "placement"

@@ -1,8 +1,8 @@
 """The bucket registry: each bucket's properties, flush timestamp and space, persisted and gossiped.
 
-A bucket exists from its first write on. Its metadata (``facts.py``) is one small value in the engine's system
-table, which is written to the same log as the data, and in order with it. A flush (FLUSHDB, here also called
-*truncation*) changes two numbers:
+A bucket exists from its first write on. Its metadata (``bucket.py``) is one small value in the engine's
+system table, which is written to the same log as the data, and in order with it. A flush (FLUSHDB, here also
+called *truncation*) changes two numbers:
 
 - The *flush timestamp* (``floor``) hides every value that is not newer.
 - The *space* is the number under which the engine stores and counts the bucket's keys since the flush. The
@@ -32,8 +32,8 @@ from sadik.members.metadata import FieldTimestamps, timestamps_or_whole
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets import merging
-from sadik.node.buckets.facts import ELEMENTS as ELEMENTS
-from sadik.node.buckets.facts import (
+from sadik.node.buckets.bucket import ELEMENTS as ELEMENTS
+from sadik.node.buckets.bucket import (
     NO_COPY,
     SPARE_PREFIX,
     Conversion,
@@ -47,7 +47,7 @@ from sadik.node.buckets.facts import (
     stored_metadata,
     with_updates,
 )
-from sadik.node.buckets.facts import Bucket as Bucket
+from sadik.node.buckets.bucket import Bucket as Bucket
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.lost_flushes import recover_lost_flushes
 from sadik.node.buckets.properties import DEFAULTS

@@ -14,7 +14,7 @@ from typing import Final
 from sadik.causality.resolvers import Resolver, load_resolver
 from sadik.errors import InvalidRequest
 from sadik.kernels import versions
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 
 log = logging.getLogger("sadik.resolvers")
 

@@ -5,7 +5,7 @@ from sadik.comms.peers cimport Peers
 from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native cimport digest, packets
 from sadik.kernels.native.batch cimport Batch
-from sadik.node.coordinator.flight cimport PendingBatch
+from sadik.node.coordinator.pending_batch cimport PendingBatch
 from sadik.node.coordinator.quorum_tracker cimport QuorumTracker
 from sadik.node.coordinator.touched cimport TouchedKeys
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore

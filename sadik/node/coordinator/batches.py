@@ -41,13 +41,14 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, quorum
 from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketProperties
-from sadik.node.coordinator import context_routing, direct_reads, refusals
-from sadik.node.coordinator.differences import DivergentReads
+from sadik.node.coordinator import context_routing, refusals
 from sadik.node.coordinator.fallback import FallbackCoordinator, MissedWrites
-from sadik.node.coordinator.flight import Done, PendingBatch
+from sadik.node.coordinator.pending_batch import Done, PendingBatch
 from sadik.node.coordinator.protocol import BucketProtocol
 from sadik.node.coordinator.quorum_tracker import QuorumTracker
-from sadik.node.coordinator.read_repair import ReadRepair
+from sadik.node.coordinator.reads import direct_reads
+from sadik.node.coordinator.reads.differences import DivergentReads
+from sadik.node.coordinator.reads.read_repair import ReadRepair
 from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.coordinator.routing import Routes, RoutingInputs
 from sadik.node.coordinator.touched import TouchedKeys
@@ -58,7 +59,7 @@ from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.selection_policy import ReplicaSelection
 from sadik.node.quorums.sizes import quorum_sizes_of
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.storage.cold_reads import ColdRead
 from sadik.storage.engine import ReadBatch
 from sadik.storage.service import SyncService
@@ -96,7 +97,7 @@ class Batches:
         has_others, has_sites: Whether a batch may have to wait for other nodes, and for other sites.
         touched: The keys used since a takeover, with which a former coordinator detects conflicts.
         awake_until_ns: If the monotonic clock is past this time, the event loop has been blocked since its
-            last tick, and the process may have been paused (``waking.py``).
+            last tick, and the process may have been paused (``resume_guard.py``).
         now_ns: Returns the monotonic time.
         quorums: Tracks the batches that are waiting for replies.
         updates: Runs read-modify-writes: a quorum read, followed by the write.

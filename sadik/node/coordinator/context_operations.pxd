@@ -3,7 +3,7 @@ from libc.stdint cimport int64_t
 
 from sadik.kernels.native cimport contexts
 from sadik.kernels.native.batch cimport Batch
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.coordinator.contexts cimport Contexts
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 from sadik.node.data.records cimport DotSource, Record

@@ -17,7 +17,7 @@ from sadik.env.tracebacks import drop_traceback
 from sadik.errors import SadikError, WrongType
 from sadik.kernels import batch as columns
 from sadik.kernels import contexts, typed, versions
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.coordinator.writes import check_version_set
 from sadik.node.data.records import DotSource, Record

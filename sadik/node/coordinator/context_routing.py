@@ -9,7 +9,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import contexts, quorum
 from sadik.node.coordinator import refusals
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.routing import Routes, node_hint
 from sadik.node.data.batch_store import BatchSpan
 

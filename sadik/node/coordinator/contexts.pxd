@@ -1,7 +1,7 @@
 cimport cython
 
 from sadik.causality.context cimport decode_whole, seal_context
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.purges cimport Purges
 from sadik.node.data.records cimport Record

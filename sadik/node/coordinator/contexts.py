@@ -15,7 +15,7 @@ from sadik.causality.context import decode_whole, is_flush, seal_context
 from sadik.errors import InvalidContext
 from sadik.kernels import typed, versions
 from sadik.members.membership import Membership
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import node_hint
 from sadik.node.data.census import marked_foreign

@@ -31,14 +31,14 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
 from sadik.members.view import Targets, View
 from sadik.metrics.instruments import CounterChild
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.refusals import end, leave
 from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.items import Item
 from sadik.node.data.records import DotSource, Record, draw_actor
 from sadik.node.data.store import Store
 from sadik.node.quorums import selection
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.storage.engine import ABSENT, ERROR, STORED, ReadBatch
 from sadik.storage.service import SyncService
 

@@ -7,7 +7,7 @@ from sadik.kernels.native cimport frames, packets
 from sadik.kernels.native.batch cimport Batch
 from sadik.metrics.children cimport CounterChild
 from sadik.node.coordinator.batches cimport Batches
-from sadik.node.coordinator.flight cimport PendingBatch
+from sadik.node.coordinator.pending_batch cimport PendingBatch
 
 cdef int _FORWARD_REPLY
 cdef object _PEER

@@ -27,9 +27,9 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.refusals import encode_failures, leave
-from sadik.node.coordinator.waking import ResumeGuard
+from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import unpack_quorums
 
@@ -94,7 +94,7 @@ class ForwardService:
         """Coordinate some messages as one batch.
 
         Args:
-            is_stale: Execute nothing, and reply with the status AGAIN (``waking.py``).
+            is_stale: Execute nothing, and reply with the status AGAIN (``resume_guard.py``).
             quorums: The four bytes that precede the operations in FORWARD_QUORUMS; empty for FORWARD.
         """
         batches, refusal = self._batches, None

@@ -19,7 +19,7 @@ from sadik.env.policy_guard import PolicyGuard
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum
-from sadik.node.coordinator.flight import PendingBatch, ReplicaRequest
+from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.selection_policy import ReplicaSelection

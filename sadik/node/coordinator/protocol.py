@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.members.view import View
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.data.batch_store import BatchSpan
 from sadik.storage.engine import Entry
 

@@ -8,7 +8,7 @@ from sadik.kernels.native cimport frames, packets
 from sadik.kernels.native.batch cimport Batch
 from sadik.kernels.native.quorum cimport Tally
 from sadik.metrics.children cimport CounterChild, HistogramChild
-from sadik.node.coordinator.flight cimport PendingBatch, ReplicaRequest
+from sadik.node.coordinator.pending_batch cimport PendingBatch, ReplicaRequest
 
 cdef int _FORWARD, _WRITE, _HINT, _READ, _MISSING, _DISK, _SPARE, _REASON_WRITE
 cdef dict _KINDS

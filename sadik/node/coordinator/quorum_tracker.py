@@ -52,10 +52,10 @@ from sadik.errors import ProtocolError, StorageFailed
 from sadik.ids import NodeId
 from sadik.kernels import packets, quorum, replica
 from sadik.node.coordinator import refusals
-from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import MissedWrites
-from sadik.node.coordinator.flight import DeferredReads, PendingBatch, ReplicaRequest
+from sadik.node.coordinator.pending_batch import DeferredReads, PendingBatch, ReplicaRequest
 from sadik.node.coordinator.policy_selector import PolicySelector
+from sadik.node.coordinator.reads.differences import DivergentReads
 from sadik.node.coordinator.relays import encode_relay_request
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.unanswered import UnansweredRequests

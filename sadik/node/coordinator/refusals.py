@@ -32,7 +32,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, replica
 from sadik.members.view import NO_NODE, Targets, View
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED

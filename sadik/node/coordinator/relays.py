@@ -24,7 +24,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.members.view import View
-from sadik.node.coordinator.flight import PendingBatch, ReplicaRequest
+from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
 from sadik.node.data.items import HINT, READ_REPAIR, WRITE
 from sadik.node.quorums.selection import Relayed
 

@@ -26,7 +26,7 @@ from sadik.kernels import quorum
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import MissedWrites
-from sadik.node.coordinator.flight import PendingBatch, ReplicaRequest
+from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
 
 if TYPE_CHECKING:
     from sadik.node.coordinator.quorum_tracker import QuorumTracker, Replies

@@ -4,7 +4,7 @@ from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native cimport replica
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.coordinator.batches cimport Batches
-from sadik.node.coordinator.flight cimport PendingBatch
+from sadik.node.coordinator.pending_batch cimport PendingBatch
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 

@@ -37,14 +37,14 @@ from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import FallbackCoordinator
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.health import UNREAD
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.storage.engine import ERROR
 
 if TYPE_CHECKING:

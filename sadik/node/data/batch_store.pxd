@@ -6,10 +6,10 @@ from sadik.env.clock cimport wall_ms
 from sadik.kernels.native cimport versions
 from sadik.kernels.native.batch cimport Batch
 from sadik.kernels.native.merkle cimport Forest
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 from sadik.node.data.change_feed cimport ChangeFeed
 from sadik.node.data.records cimport Record, RecordOwner
-from sadik.node.data.stamps cimport Backdating, TimestampBound
+from sadik.node.data.timestamps cimport Backdating, TimestampBound
 from sadik.node.data.observer cimport WriteObserver
 from sadik.node.data.memory cimport MemoryLimit
 from sadik.node.data.trees cimport Trees

@@ -26,7 +26,7 @@ from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import batch as columns
 from sadik.kernels import deadlines, replica, versions
 from sadik.kernels.buffers import Buffer
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.change_feed import ChangeFeed
 from sadik.node.data.fence import FencedBackdating
@@ -34,7 +34,7 @@ from sadik.node.data.items import hash_names
 from sadik.node.data.memory import MemoryLimit, growing_sets
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.records import DotSource, Record, RecordOwner, draw_actor
-from sadik.node.data.stamps import GAP, TimestampBound
+from sadik.node.data.timestamps import GAP, TimestampBound
 from sadik.node.data.trees import Trees
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
 from sadik.storage.log_engine import cold_reads_of
@@ -65,7 +65,7 @@ class BatchStore(RecordOwner):
     Attributes:
         actor: The actor ID in this node's dots. A new one is drawn at each start, and whenever stored version
             sets were discarded or lost.
-        backdating: Limits how far back an update's timestamp may lie (``stamps.py``, ``fence.py``).
+        backdating: Limits how far back an update's timestamp may lie (``timestamps.py``, ``fence.py``).
         bound: A persistent upper bound of every timestamp on this disk, including those of earlier runs.
         applied_at: The wall clock at the latest ``apply``, as a timestamp.
         ticket_last: The ticket of the latest write.
@@ -297,7 +297,7 @@ class BatchStore(RecordOwner):
             stored: The result of ``read`` for this batch.
             asks: Operations that would create a collection need a quorum read first. They are skipped, and
                 marked as ASKING in ``Batch.places``.
-            has_asked: The keys were just read from a quorum, so updates are backdated (``stamps.py``).
+            has_asked: The keys were just read from a quorum, so updates are backdated (``timestamps.py``).
         Returns:
             The ticket of the write; 0 if nothing was stored.
         Raises:

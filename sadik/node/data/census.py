@@ -13,7 +13,7 @@ from typing import Final
 from zlib import crc32
 
 from sadik.kernels import versions
-from sadik.node.buckets.facts import ELEMENTS
+from sadik.node.buckets.bucket import ELEMENTS
 from sadik.node.data.items import KEY_DIGEST_BYTES, Item, key_bytes
 from sadik.node.data.pruning import is_proven
 

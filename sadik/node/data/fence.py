@@ -1,7 +1,8 @@
 """Orders a new coordinator's updates after the failed updates of earlier coordinators.
 
-An update is backdated to just above the version that it read (``stamps.py``). A failed update that only the
-old coordinator stored has read the same version, so either of the two could win. Each change of coordinators
+An update is backdated to just above the version that it read (``timestamps.py``). A failed update that only
+the old coordinator stored has read the same version, so either of the two could win. Each change of
+coordinators
 therefore raises a *fence*: a timestamp that nodes exchange in their takeover views, and merge by its maximum.
 It has three effects:
 
@@ -21,7 +22,7 @@ from typing import Final
 from sadik.causality.clock import TIMESTAMP_MAX, HybridClock
 from sadik.ids import stamp_at
 from sadik.kernels import versions
-from sadik.node.data.stamps import Backdating
+from sadik.node.data.timestamps import Backdating
 
 STEP: Final = 4096
 """How many unreplicated updates of one record the next coordinator outranks. As a time, this is 1/16 ms."""

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from sadik.env.clock import Clock
 from sadik.kernels import batch as columns
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data.records import Record
 
 

@@ -14,7 +14,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, replica, versions
 from sadik.members.view import View
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.data.items import Item
 from sadik.storage.engine import ABSENT, DIGEST_BYTES, Engine, PackedScan
 

@@ -1,4 +1,4 @@
-from sadik.node.buckets.facts cimport Bucket
+from sadik.node.buckets.bucket cimport Bucket
 
 
 cdef class Purges:

@@ -26,7 +26,7 @@ from sadik.causality.clock import TIMESTAMP_MAX
 from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import versions
 from sadik.members.proof_record import ProofRecord
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.merging import timestamp_of
 from sadik.node.data.store import Store
 

@@ -11,7 +11,7 @@ stores it later (``features/transactions/transaction.py``). The terms come from
 - A counter is an optional base value plus *totals*, each the running sum of one actor's *series* of
   increments.
 - To *backdate* a write is to give it a timestamp just above what it read, so that a concurrent blind write
-  wins (``stamps.py``).
+  wins (``timestamps.py``).
 
 This module is compiled (``records.pxd``). Over 600 lines, because a compiled class cannot be split.
 """

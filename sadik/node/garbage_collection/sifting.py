@@ -8,7 +8,7 @@ This module is compiled (``sifting.pxd``).
 from __future__ import annotations
 
 from sadik.kernels import versions
-from sadik.node.buckets.facts import ELEMENTS
+from sadik.node.buckets.bucket import ELEMENTS
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.ranges import range_of
 from sadik.storage.engine import Engine, PackedScan

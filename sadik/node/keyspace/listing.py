@@ -37,7 +37,7 @@ from sadik.node.keyspace.messages import BucketPage, ListingGaps, ScanReply, Sca
 from sadik.node.keyspace.pauses import outlast_switch
 from sadik.node.quorums import selection
 from sadik.node.ranges import partition_ranges
-from sadik.node.repair.exchange_messages import pack, unpack
+from sadik.node.repair.anti_entropy.messages import pack, unpack
 from sadik.storage.engine import DIGEST_BYTES, Entry
 
 CURSOR_BITS: Final = 52

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import NodeId
-from sadik.node.room import Usage
+from sadik.node.usage import Usage
 
 
 class ScanRequest(Packed, array_like=True, frozen=True):

@@ -25,14 +25,14 @@ from sadik.env.awaiting import until
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.node.barrier import Barrier
-from sadik.node.buckets.facts import ConversionPhase
+from sadik.node.buckets.bucket import ConversionPhase
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 from sadik.node.keyspace.messages import PauseReply, PauseRequest
-from sadik.node.repair.exchange_rounds import Exchanges
-from sadik.node.repair.hints import HintStore
-from sadik.node.room import UsageMeter
+from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.hints.store import HintStore
+from sadik.node.usage import UsageMeter
 from sadik.storage.service import SyncService
 
 TIMEOUT_MS: Final = 30_000

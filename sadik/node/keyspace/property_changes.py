@@ -15,7 +15,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.members import levels
 from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
-from sadik.members.move_reports import CopiesChange, changing_partitions
+from sadik.members.rebalancing_reports import CopiesChange, changing_partitions
 from sadik.members.view import order_by
 from sadik.node.buckets.merging import named_properties, timestamp_of
 from sadik.node.buckets.property_documents import with_changes

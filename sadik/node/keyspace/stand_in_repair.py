@@ -11,7 +11,7 @@ from typing import Final
 
 from sadik.env.backoff import Backoff
 from sadik.node.background import BackgroundWorker
-from sadik.node.repair.exchange_rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import Exchanges
 from sadik.node.takeover.service import Takeover
 
 _SETTLE_S: Final = 1.0

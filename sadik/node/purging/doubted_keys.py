@@ -14,9 +14,9 @@ from sadik.ids import stamp_ms
 from sadik.members.proof_record import ProofRecord
 from sadik.node.data.store import Store
 from sadik.node.data.trees import bucket_of
-from sadik.node.pace import Throttle
 from sadik.node.purging.participant import ProofParticipant
 from sadik.node.ranges import LAST_DIGEST
+from sadik.node.throttle import Throttle
 
 _PAGE_KEYS: Final = 256
 _PAGE_BYTES: Final = 4 * 1024 * 1024

@@ -24,12 +24,12 @@ from sadik.node.background import wait_all
 from sadik.node.data.census import Census
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
-from sadik.node.pace import Throttle
 from sadik.node.ranges import LAST_DIGEST
-from sadik.node.repair.hint_records import Hint
-from sadik.node.repair.hint_replay import Primaries
-from sadik.node.repair.hints import HintPage, HintStore
-from sadik.node.repair.holdings import WithoutPurgeable
+from sadik.node.repair.anti_entropy.local_replica import WithoutPurgeable
+from sadik.node.repair.hints.handoff import Primaries
+from sadik.node.repair.hints.records import Hint
+from sadik.node.repair.hints.store import HintPage, HintStore
+from sadik.node.throttle import Throttle
 from sadik.storage.log_engine import LogEngine
 
 _PAGE_KEYS: Final = 512

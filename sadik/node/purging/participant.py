@@ -30,9 +30,9 @@ from sadik.node.data.purges import Purges
 from sadik.node.data.store import Store
 from sadik.node.purging.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
 from sadik.node.purging.partial import PartialProofs
-from sadik.node.rebalancing.moves import RebalancingService
-from sadik.node.repair.exchange_rounds import Exchanges
-from sadik.node.repair.hints import HintStore
+from sadik.node.rebalancing.service import RebalancingService
+from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.hints.store import HintStore
 
 _CLEARING: Final = "removes the elements of deleted keys"
 

@@ -1,1 +1,1 @@
-"""Rebalancing: moves partitions between nodes after a layout change. Read ``moves.py`` first."""
+"""Rebalancing: moves partitions between nodes after a layout change. Read ``service.py`` first."""

@@ -18,7 +18,7 @@ from sadik.errors import StorageError
 from sadik.ids import NodeId
 from sadik.members.copies import Copies
 from sadik.members.persistence import reading
-from sadik.node.repair.exchange_messages import pack, unpack
+from sadik.node.repair.anti_entropy.messages import pack, unpack
 from sadik.storage.engine import Engine
 
 _NAME: Final = b"arrivals"

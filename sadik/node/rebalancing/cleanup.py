@@ -1,8 +1,8 @@
 """Cleanup after rebalancing: removes the partitions of which this node is no longer a replica.
 
-``moves.py`` calls it once the layout is settled. For each page of keys, this node sends the fingerprints to a
-current replica (``Same``), and pushes the version sets that differ. Once that replica has a key on disk, this
-node removes the key, unless it was written meanwhile.
+``service.py`` calls it once the layout is settled. For each page of keys, this node sends the fingerprints to
+a current replica (``Same``), and pushes the version sets that differ. Once that replica has a key on disk,
+this node removes the key, unless it was written meanwhile.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data.items import Item
 from sadik.node.data.records import draw_actor
 from sadik.node.data.store import Store
-from sadik.node.pace import Throttle
 from sadik.node.ranges import digest_range
-from sadik.node.repair import exchange_messages as messages
+from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import push
+from sadik.node.throttle import Throttle
 from sadik.storage.engine import DIGEST_BYTES, VALUE_BYTES_MAX, PackedScan
 
 log = logging.getLogger("sadik.moves")

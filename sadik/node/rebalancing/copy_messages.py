@@ -10,7 +10,7 @@ from typing import Final
 from sadik.comms.messages import Packed, decoded
 from sadik.errors import ProtocolError
 from sadik.kernels.buffers import Buffer
-from sadik.node.repair.exchange_messages import BucketCopies
+from sadik.node.repair.anti_entropy.messages import BucketCopies
 from sadik.storage.engine import DIGEST_BYTES
 
 PARTITIONS_MAX: Final = 64

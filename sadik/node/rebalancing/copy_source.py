@@ -20,10 +20,10 @@ from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE
-from sadik.node.pace import Throttle
 from sadik.node.ranges import partition_ranges
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_request
-from sadik.node.repair.exchange_messages import unpack
+from sadik.node.repair.anti_entropy.messages import unpack
+from sadik.node.throttle import Throttle
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import cold_reads_of
 

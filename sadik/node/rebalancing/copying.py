@@ -1,10 +1,10 @@
 """The receiving side of rebalancing: copies partitions to a new replica, while clients read and write.
 
-``moves.py`` starts the copy once all coordinators send their writes to this node too. The older data arrives
-in two steps:
+``service.py`` starts the copy once all coordinators send their writes to this node too. The older data
+arrives in two steps:
 
 1. Pages from one old replica bring the bulk (COPY calls, answered by ``copy_source.py``).
-2. A Merkle tree comparison with each old replica finds the rest (``repair/exchange_comparison.py``). Only
+2. A Merkle tree comparison with each old replica finds the rest (``repair/anti_entropy/comparison.py``). Only
    this step proves a partition complete.
 
 All data is merged, so neither step can overwrite a newer write. ``arrivals.py`` stores the progress. A
@@ -30,16 +30,16 @@ from sadik.kernels import packets, replica
 from sadik.members.copies import Copies
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
-from sadik.node.pace import Throttle
 from sadik.node.quorums import selection
 from sadik.node.ranges import digest_range
 from sadik.node.rebalancing.arrivals import CopyProgressStore, ShareProgress
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_page
-from sadik.node.repair.exchange_comparison import ExchangeProgress as ComparisonProgress
-from sadik.node.repair.exchange_comparison import MerkleComparison
-from sadik.node.repair.exchange_messages import Begin, pack
-from sadik.node.repair.holdings import ExchangeStore
+from sadik.node.repair.anti_entropy.comparison import ExchangeProgress as ComparisonProgress
+from sadik.node.repair.anti_entropy.comparison import MerkleComparison
+from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
+from sadik.node.repair.anti_entropy.messages import Begin, pack
 from sadik.node.repair.pushes import push
+from sadik.node.throttle import Throttle
 from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.moves")

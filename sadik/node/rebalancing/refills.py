@@ -1,6 +1,6 @@
 """Refills: bulk copies of whole partitions between two replicas, if one of them lacks many keys.
 
-Anti-entropy decides on a refill (``repair/exchange_comparison.py``), and finds the remaining differences
+Anti-entropy decides on a refill (``repair/anti_entropy/comparison.py``), and finds the remaining differences
 afterwards. The pages are those of rebalancing (``copy_source.py``). A refill stores no progress, because the
 Merkle trees show which partitions are done.
 """
@@ -22,8 +22,8 @@ from sadik.node.data.items import REFILL
 from sadik.node.rebalancing.copy_messages import CopyRequest
 from sadik.node.rebalancing.copy_source import CopySource
 from sadik.node.rebalancing.copying import CALL_TIMEOUT_MS, PartitionFetcher
-from sadik.node.repair.exchange_comparison import ExchangeProgress
-from sadik.node.repair.exchange_messages import pack
+from sadik.node.repair.anti_entropy.comparison import ExchangeProgress
+from sadik.node.repair.anti_entropy.messages import pack
 
 _STREAMS: Final = 4
 """The number of pages in flight at once."""

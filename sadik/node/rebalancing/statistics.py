@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from sadik.node.background import WorkProgress
-from sadik.node.room import Amount, Usage
+from sadik.node.usage import Amount, Usage
 
 _ByBucket = dict[bytes, Amount]
 """An alias, because a field hides the type ``bytes`` inside the class."""

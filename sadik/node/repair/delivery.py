@@ -15,7 +15,7 @@ from sadik.kernels import replica
 from sadik.members.membership import Membership
 from sadik.node.data.items import Item, digest_in
 from sadik.node.data.store import Store
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.pushes import push_missed, share
 from sadik.storage.service import SyncService
 

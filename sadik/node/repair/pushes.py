@@ -15,7 +15,7 @@ from sadik.ids import NodeId
 from sadik.kernels import replica, versions
 from sadik.members.view import View
 from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, Item, encode_items
-from sadik.node.repair import exchange_messages as messages
+from sadik.node.repair.anti_entropy import messages as messages
 
 REASONS: Final = {"hint": HINT, "exchange": EXCHANGE, "conversion": EXCHANGE}
 """The code in the packet header for each reason for a push."""

@@ -25,9 +25,9 @@ from sadik.kernels import replica, versions
 from sadik.members.copies import Copies, count_of
 from sadik.members.view import View
 from sadik.node.data.items import Item
-from sadik.node.repair import exchange_messages as messages
-from sadik.node.repair.exchange_comparison import ExchangeProgress, read_items
-from sadik.node.repair.holdings import ExchangeStore, LocalKey
+from sadik.node.repair.anti_entropy import messages as messages
+from sadik.node.repair.anti_entropy.comparison import ExchangeProgress, read_items
+from sadik.node.repair.anti_entropy.local_replica import ExchangeStore, LocalKey
 
 log = logging.getLogger("sadik.exchange")
 

@@ -9,7 +9,7 @@ import numpy as np
 
 from sadik.kernels import replica, versions
 from sadik.node.data.store import Store
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.storage.engine import DIGEST_BYTES
 
 

@@ -38,7 +38,7 @@ from sadik.node.data import items
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.node.replica.hinted_reads import compare_with_hints
 from sadik.storage.cold_reads import ColdRead
 from sadik.storage.service import SyncService

@@ -27,7 +27,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.touched import ConflictsRequest, keys_of
 

@@ -28,13 +28,13 @@ from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.flight import PendingBatch
+from sadik.node.coordinator.pending_batch import PendingBatch
+from sadik.node.coordinator.resume_guard import PROBE, TICK_NS, ResumeGuard
 from sadik.node.coordinator.routing import Routes, RoutingInputs, RoutingMode
-from sadik.node.coordinator.waking import PROBE, TICK_NS, ResumeGuard
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.selection import mask_of
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.node.takeover.absence import SLOW, SUSPECTED
 from sadik.node.takeover.agreement import Change, demoting
 from sadik.node.takeover.conflicts import EarlierUpdates

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from sadik.errors import StorageError, StorageFull
 from sadik.kernels import versions
 from sadik.kernels.buffers import Buffer
-from sadik.node.repair.hint_records import Hint, decode
+from sadik.node.repair.hints.records import Hint, decode
 from sadik.sim.history import Dot, Mended
 from sadik.storage.engine import DIGEST_BYTES, ERROR, VALUE_BYTES_MAX, ReadBatch, SyncRequest
 

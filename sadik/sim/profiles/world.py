@@ -19,7 +19,7 @@ from sadik.kernels import versions
 from sadik.members.proof_record import OLD_COPY
 from sadik.members.view import View
 from sadik.node import identity
-from sadik.node.repair.hint_records import Hint
+from sadik.node.repair.hints.records import Hint
 from sadik.sim.clients.changes import PREFIX
 from sadik.sim.clients.client import OperationJournal, SimClient
 from sadik.sim.clients.http_client import HttpClient

@@ -12,7 +12,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from sadik.errors import SadikError
-from sadik.node.coordinator.coordinator import DEFAULT_BUCKET, Coordinator
+from sadik.node.coordinator.embedded.coordinator import DEFAULT_BUCKET, Coordinator
 from sadik.sim.history import History, Kind, Operation, Seen
 from sadik.sim.records.recording import key_in
 from sadik.sim.records.words import DisplayNames

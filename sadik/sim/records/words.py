@@ -38,7 +38,7 @@ from sadik.kernels import contexts, digest, frames, packets, versions
 from sadik.kernels.buffers import Buffer, Hasher
 from sadik.node.coordinator.relays import Passed, RelayRequest
 from sadik.node.rebalancing.copy_messages import decode_page, decode_request
-from sadik.node.repair.exchange_messages import decode_exchange_request, unpack
+from sadik.node.repair.anti_entropy.messages import decode_exchange_request, unpack
 from sadik.sim.history import FaultKind
 from sadik.sim.nodes.witness import BUCKET, address_of
 

@@ -8,7 +8,7 @@ import pytest
 
 from sadik.api.disk import Disk
 from sadik.api.overview import buckets
-from sadik.node.buckets.facts import ConversionPhase
+from sadik.node.buckets.bucket import ConversionPhase
 from tests.api.node_reports import by_name, overview_of
 from tests.commands.nodes import serving
 from tests.features.keyspace.stories import begin_slowly, filled, set_properties, wait_for_phase

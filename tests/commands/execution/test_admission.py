@@ -11,7 +11,7 @@ from sadik.commands.core.job import Job
 from sadik.commands.core.session import CommandError, Session
 from sadik.commands.core.values import NOT_RUN, Failure, Reply, Status
 from sadik.commands.execution.admission import Admission, Oversized
-from sadik.features.access.rights import Level, User
+from sadik.features.access.permissions import Level, User
 from sadik.features.transactions.interface import REPLICA
 from sadik.node.quorums.options import RequestOptions
 from tests.api.resp_harness import Harness

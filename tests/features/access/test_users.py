@@ -9,7 +9,7 @@ import pytest
 
 from sadik.errors import CorruptRecord, InvalidRequest, LimitReached, ProtocolError
 from sadik.features.access import users
-from sadik.features.access.rights import Level
+from sadik.features.access.permissions import Level
 from sadik.features.access.users import Account, UserRegistry
 from sadik.storage.memory_engine import MemoryEngine
 

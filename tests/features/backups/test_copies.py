@@ -16,7 +16,7 @@ from docs.example.sadik_example.engine import SqliteEngine
 from sadik.env.files import SystemFiles
 from sadik.errors import StorageError, Unavailable
 from sadik.features.backups.checkpoints import LEASE_S, Checkpoints, NodeLog
-from sadik.node.pace import Throttle
+from sadik.node.throttle import Throttle
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage import EngineSetup, LogEngine
 from sadik.testing.suites.engine_calls import digest, walk

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from sadik.backup import exact_copies
+from sadik.backup import strong_copies
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.features.consistent import restoring
 from sadik.kernels import digest, versions
@@ -30,7 +30,7 @@ MEMBERS = [b"m%02d" % number for number in range(25)]
 
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch):
-    monkeypatch.setattr(exact_copies, "PACKET_RECORDS", 10)
+    monkeypatch.setattr(strong_copies, "PACKET_RECORDS", 10)
     monkeypatch.setattr(restoring, "_ENTRY_RECORDS", 4)
     monkeypatch.setattr(restoring, "_PAGE_RECORDS", 7)
 

@@ -14,7 +14,7 @@ from sadik.features.conversions.participant import ConversionParticipant
 from sadik.kernels import packets
 from sadik.members.view import View
 from sadik.node.background import wait_all
-from sadik.node.buckets.facts import Conversion, ConversionPhase
+from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.data.items import HashedKey

@@ -13,10 +13,10 @@ from sadik.env.listeners import Listeners
 from sadik.errors import Unavailable
 from sadik.features.conversions.driver import Conversions
 from sadik.features.conversions.messages import Action, ConvertReply
-from sadik.node.buckets.facts import Conversion, ConversionPhase
+from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.keyspace.messages import PauseReply
-from sadik.node.room import Amount, NodeCapacity, Usage
+from sadik.node.usage import Amount, NodeCapacity, Usage
 from tests.clocks import HandClock
 from tests.network import pass_ms
 from tests.node.store import BUCKET, store_of

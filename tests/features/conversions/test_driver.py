@@ -10,9 +10,9 @@ import pytest
 
 from sadik.errors import InvalidRequest, LimitReached, Unavailable
 from sadik.features.conversions.messages import ConvertReply
-from sadik.node.buckets.facts import StagedCopy, spare_of
+from sadik.node.buckets.bucket import StagedCopy, spare_of
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.room import NodeCapacity
+from sadik.node.usage import NodeCapacity
 from tests.features.conversions.scripted_members import NODES, TAGS, Members, fail
 from tests.network import in_virtual_time
 from tests.node.store import BUCKET

@@ -9,7 +9,7 @@ import pytest
 from sadik.errors import InvalidRequest, LimitReached, Unavailable
 from sadik.features.conversions.messages import Action, Check, Fetch, Records, Step
 from sadik.kernels import packets, versions
-from sadik.node.buckets.facts import ConversionPhase
+from sadik.node.buckets.bucket import ConversionPhase
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE
 from sadik.node.ranges import LAST_DIGEST

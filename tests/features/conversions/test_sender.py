@@ -13,7 +13,7 @@ from sadik.features.conversions import sender
 from sadik.features.conversions.messages import Action, Check, ConvertReply, Fetch, Records
 from sadik.kernels import replica as statuses
 from sadik.kernels import versions
-from sadik.node.buckets.facts import ConversionPhase
+from sadik.node.buckets.bucket import ConversionPhase
 from sadik.node.ranges import LAST_DIGEST
 from tests.features.conversions.replicas import PLAIN, TOGETHER, converting, keys, steps
 from tests.network import in_virtual_time, pass_ms

@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 
 from sadik.errors import SadikError
-from sadik.node.buckets.facts import ConversionPhase, spare_of
+from sadik.node.buckets.bucket import ConversionPhase, spare_of
 from sadik.node.buckets.registry import ELEMENTS, BucketProperties
 from tests.commands.nodes import OK, Error, serving
 from tests.features.keyspace.stories import (

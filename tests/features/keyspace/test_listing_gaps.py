@@ -12,7 +12,7 @@ from sadik.api.resp.commands import whole_buckets
 from sadik.cli.line_requests import pages_of
 from sadik.cli.remote import HttpReply, RemoteError
 from sadik.errors import InvalidRequest, Unavailable
-from sadik.node.buckets.facts import ConversionPhase
+from sadik.node.buckets.bucket import ConversionPhase
 from sadik.sim.runtime.files import SimFiles
 from tests.commands.nodes import Error, serving
 from tests.features.keyspace.stories import set_properties, wait_for_phase

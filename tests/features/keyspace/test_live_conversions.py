@@ -11,7 +11,7 @@ import pytest
 from sadik.errors import InvalidRequest
 from sadik.features.conversions import sender
 from sadik.kernels import replica
-from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
+from sadik.node.buckets.bucket import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.data.items import digest_in
 from sadik.node.ranges import LAST_DIGEST

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sadik.errors import Unavailable
-from sadik.node.buckets.facts import Conversion, ConversionPhase
+from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.keyspace.messages import PauseRequest
 from sadik.node.keyspace.pauses import outlast_switch

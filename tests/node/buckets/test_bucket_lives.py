@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from sadik.node.buckets.facts import ELEMENTS, Conversion, ConversionPhase, StagedCopy, spare_of
+from sadik.node.buckets.bucket import ELEMENTS, Conversion, ConversionPhase, StagedCopy, spare_of
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.storage.memory_engine import MemoryEngine

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from sadik.errors import InvalidRequest
 from sadik.members.metadata import FieldTimestamps
-from sadik.node.buckets.facts import GossipedBucket
+from sadik.node.buckets.bucket import GossipedBucket
 from sadik.node.buckets.merging import timestamp_of
 from sadik.node.buckets.properties import check_properties
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry

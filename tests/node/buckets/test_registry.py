@@ -19,7 +19,7 @@ from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageFul
 from sadik.features.operations.bucket_summaries import count_like, sample_buckets
 from sadik.kernels import digest, versions
 from sadik.node.buckets import registry as buckets
-from sadik.node.buckets.facts import Bucket, stored_metadata
+from sadik.node.buckets.bucket import Bucket, stored_metadata
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import Engine, Entry

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from sadik.kernels import versions
-from sadik.node.buckets.facts import ConversionPhase
+from sadik.node.buckets.bucket import ConversionPhase
 from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.testbed import Testbed, measure, steady
 from tests.commands.nodes import WAYS, Caller, Error, Nodes, Status, serving

@@ -26,7 +26,7 @@ from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hints.store import HintStore
 from sadik.sim.runtime.outside import EPOCH_MS
 from sadik.storage.memory_engine import MemoryEngine
 from sadik.storage.service import SyncService

@@ -10,7 +10,7 @@ from sadik.causality.context import decode_whole
 from sadik.errors import InvalidContext
 from sadik.ids import stamp_at
 from sadik.members.proof_record import ProofRecord
-from sadik.node.buckets.facts import Conversion, ConversionPhase
+from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.data.census import Census, marked_foreign
 from sadik.node.data.purges import Purges

@@ -14,7 +14,7 @@ from sadik.metrics.instruments import CounterChild
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.fallback import MissedWrites
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.repair.hints import Hint, HintStore
+from sadik.node.repair.hints.store import Hint, HintStore
 from sadik.storage.memory_engine import MemoryEngine
 from tests.api.resp_node import bulk, command
 from tests.clocks import HandClock

@@ -7,7 +7,7 @@ import pytest
 from sadik.errors import InvalidRequest
 from sadik.kernels import quorum
 from sadik.members.view import NO_NODE, View
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import Lag, Routes, Routing, RoutingInputs, Topology, mode_of
 from sadik.node.quorums.options import RequestOptions

@@ -6,8 +6,8 @@ import pytest
 
 from sadik.kernels import typed, versions
 from sadik.node.data.census import Census, marked_foreign
-from sadik.node.pace import AdmissionController, Throttle
 from sadik.node.purging.partial import PartialProofs
+from sadik.node.throttle import AdmissionController, Throttle
 from sadik.sim.nodes.cluster import entries_of
 from tests.clocks import HandClock
 from tests.network import run

@@ -13,7 +13,7 @@ from sadik.ids import NodeId
 from sadik.kernels import quorum
 from sadik.members.layout_node import LayoutNode
 from sadik.members.view import NO_NODE, View
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import Routes, RoutingInputs, mode_of
 from sadik.node.quorums import selection

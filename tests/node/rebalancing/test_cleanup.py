@@ -13,7 +13,7 @@ from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.node.rebalancing import cleanup
 from sadik.node.rebalancing.cleanup import PartitionCleanup
-from sadik.node.repair.exchange_messages import Flags
+from sadik.node.repair.anti_entropy.messages import Flags
 from sadik.sim.runtime.outside import SeededEntropy
 from tests.node.cluster import Cluster, cluster, run
 from tests.node.rebalancing.stories import KEYS, TWO, fill, missing

@@ -7,7 +7,7 @@ import pytest
 from sadik.errors import ProtocolError
 from sadik.node.rebalancing import copy_source
 from sadik.node.rebalancing.copy_messages import CopyRequest, decode_request
-from sadik.node.repair.exchange_messages import pack
+from sadik.node.repair.anti_entropy.messages import pack
 from tests.node.cluster import SET, cluster, run
 from tests.node.rebalancing.stories import KEYS, TWO, Takers, fill, missing
 

@@ -11,10 +11,10 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.staging import LayoutState
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.pace import AdmissionController, Throttle
-from sadik.node.rebalancing import moves
+from sadik.node.rebalancing import service as moves
 from sadik.node.rebalancing.cleanup import CleanupProgress
 from sadik.node.rebalancing.copying import CopyProgress
+from sadik.node.throttle import AdmissionController, Throttle
 from sadik.sim.runtime.outside import NodeClock
 from sadik.storage.memory_engine import MemoryEngine
 from tests.members.layouts import layout_of, nodes_of

@@ -16,7 +16,8 @@ from sadik.errors import Unavailable
 from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.rebalancing import cleanup, copy_source, moves
+from sadik.node.rebalancing import cleanup, copy_source
+from sadik.node.rebalancing import service as moves
 from tests.node.cluster import Cluster, cluster, run
 from tests.node.rebalancing.stories import change_layout
 

@@ -10,7 +10,7 @@ import pytest
 from sadik.comms.messages import Kind, encode
 from sadik.kernels import packets, replica
 from sadik.node.data.items import digest_in
-from sadik.node.repair import exchange_messages as messages
+from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.delivery import RecordDelivery
 from tests.network import run
 from tests.node.coordinator.scripted_peers import LAYOUT, ME, THREE_SITES, Scripted, item_of, name_of, version

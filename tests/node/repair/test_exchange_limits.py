@@ -10,8 +10,8 @@ import pytest
 
 from sadik.errors import ProtocolError
 from sadik.kernels import replica
-from sadik.node.repair import exchange_messages as messages
-from sadik.node.repair.exchange_comparison import (
+from sadik.node.repair.anti_entropy import messages as messages
+from sadik.node.repair.anti_entropy.comparison import (
     ExchangeProgress,
     MerkleComparison,
     read_page,

@@ -8,7 +8,7 @@ import pytest
 
 from sadik.errors import LimitReached
 from sadik.kernels import digest, typed, versions
-from sadik.node.repair.hints import RECORD_BYTES
+from sadik.node.repair.hints.store import RECORD_BYTES
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
 from tests.node.hint_cases import B, C, add_keys, item_of, key_of, name_of, set_of, store_on, take_all

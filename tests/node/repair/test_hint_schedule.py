@@ -8,9 +8,9 @@ from unittest.mock import create_autospec
 
 from sadik.errors import Unavailable
 from sadik.members.view import View
-from sadik.node.pace import Throttle
-from sadik.node.repair.hint_replay import HintReplay
+from sadik.node.repair.hints.handoff import HintReplay
 from sadik.node.repair.oversized import OversizedSets
+from sadik.node.throttle import Throttle
 from sadik.sim.runtime.outside import NodeClock
 from sadik.storage.memory_engine import MemoryEngine
 from tests.network import in_virtual_time, pass_ms

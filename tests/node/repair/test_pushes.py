@@ -12,7 +12,7 @@ from sadik.comms.messages import Kind, encode
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.kernels import packets, replica
-from sadik.node.repair.exchange_messages import DIFFERENT, EQUAL, Flags, decode_exchange_request
+from sadik.node.repair.anti_entropy.messages import DIFFERENT, EQUAL, Flags, decode_exchange_request
 from sadik.node.repair.pushes import push, push_missed
 from tests.node.exchange_sides import address, name_of, one
 

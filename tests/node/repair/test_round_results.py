@@ -10,8 +10,8 @@ import pytest
 
 from sadik.errors import Unavailable
 from sadik.members.view import View
-from sadik.node.pace import Throttle
-from sadik.node.repair.exchange_rounds import shared_partitions
+from sadik.node.repair.anti_entropy.rounds import shared_partitions
+from sadik.node.throttle import Throttle
 from tests.members.layouts import layout_of, nodes_of
 from tests.network import in_virtual_time, pass_ms
 from tests.node.coordinator.scripted_peers import THREE_SITES

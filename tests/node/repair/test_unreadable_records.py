@@ -14,7 +14,7 @@ from sadik.members.layout import COPYING, ResizedBucket
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data import trees
-from sadik.node.repair import exchange_messages as messages
+from sadik.node.repair.anti_entropy import messages as messages
 from tests.node.exchange_sides import BUCKET, ExchangeCluster, Side, address, one, run
 
 KEY = 7

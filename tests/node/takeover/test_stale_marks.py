@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from sadik.errors import StorageFull
-from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import RoutingInputs, Topology, mode_of
 from sadik.node.takeover.stand_ins import SiteFailover

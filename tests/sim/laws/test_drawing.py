@@ -8,7 +8,8 @@ import msgspec
 import pytest
 
 from sadik.node.rebalancing import copy_source
-from sadik.node.repair import exchange_messages, local_replica
+from sadik.node.repair import local_replica
+from sadik.node.repair.anti_entropy import messages as exchange_messages
 from sadik.sim.laws.drawing import decode_trial, draw_trial
 from sadik.sim.laws.nemesis import ACTS, Nemesis
 from sadik.sim.laws.page_sizes import drawn_page_sizes, page_constants

@@ -6,7 +6,7 @@ from typing import cast
 
 from sadik.api.http.openapi.parts import BODY_ERRORS, JSON, Json, get_and_head, problems, reference, responses
 from sadik.api.http.protocol.paths import DATA_ROUTES, Route
-from sadik.features.access.rights import Level
+from sadik.features.access.permissions import Level
 
 
 def paths() -> Json:

@@ -30,7 +30,7 @@ from sadik.api.http.protocol.probes import ProbeConnection, Probes
 from sadik.api.http.protocol.problems import ProblemError, busy, raw_response, render
 from sadik.env.sockets import wait_before_close_ns
 from sadik.env.tracebacks import drop_traceback
-from sadik.node.coordinator.waking import ResumeGuard
+from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.load import LoadMonitor
 
 _READ_BYTES: Final = 64 << 10

@@ -17,7 +17,7 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 from sadik.api.http.protocol.limits import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from sadik.api.http.protocol.problems import ProblemError
 from sadik.errors import InvalidRequest
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _ABSOLUTE: Final = re.compile(rb"https?://[^/?#]*", re.IGNORECASE)

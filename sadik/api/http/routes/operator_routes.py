@@ -21,7 +21,7 @@ from sadik.api.http.protocol.problems import ProblemError
 from sadik.api.http.routes import whole_node
 from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
-from sadik.features.access.rights import Permission, User
+from sadik.features.access.permissions import Permission, User
 from sadik.features.operations.stop_check import UnsafeStop
 
 if TYPE_CHECKING:

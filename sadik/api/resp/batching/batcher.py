@@ -52,7 +52,7 @@ from sadik.kernels import resp
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.readiness import Readiness
-from sadik.node.coordinator.waking import STALL_NS, ResumeGuard
+from sadik.node.coordinator.resume_guard import STALL_NS, ResumeGuard
 from sadik.node.data.store import Store
 from sadik.node.load import LoadMonitor
 

@@ -12,7 +12,7 @@ from sadik.commands.core.command import Command
 from sadik.commands.core.containers import container
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import NOTHING, OK, Reply, Verbatim
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 
 _RECORD_BYTES: Final = 40
 """Memory of a key in the index, for MEMORY USAGE."""

@@ -13,7 +13,7 @@ from sadik.commands.core.command import Command
 from sadik.commands.core.containers import container
 from sadik.commands.core.values import Reply
 from sadik.errors import LimitReached
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.node.buckets.property_documents import decode_changes, properties_document
 
 _DOCUMENT_BYTES_MAX: Final = 1 << 16

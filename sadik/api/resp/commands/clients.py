@@ -20,7 +20,7 @@ from sadik.commands.core.containers import container
 from sadik.commands.core.session import CommandError, Session
 from sadik.commands.core.values import NOTHING, OK, Failure, Reply, Verbatim, unwrapped
 from sadik.errors import Unavailable
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.node.buckets.key_placement import DATABASES
 
 _TYPES: Final = (b"NORMAL", b"MASTER", b"SLAVE", b"REPLICA", b"PUBSUB")

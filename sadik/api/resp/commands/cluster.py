@@ -14,7 +14,7 @@ from sadik.commands.core.command import AwaitedHandler, Command, Handler
 from sadik.commands.core.containers import container
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import OK, Encoded, Reply, Verbatim
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.kernels import digest
 
 _GROUP: Final = "cluster"

@@ -24,7 +24,7 @@ from sadik.commands.core.values import OK, Reply, Status
 from sadik.commands.handlers import transactions
 from sadik.commands.handlers.keyspace.keys import selected_bucket
 from sadik.errors import Overloaded
-from sadik.features.access.rights import OPERATOR, Permission, User, refuse_spare
+from sadik.features.access.permissions import OPERATOR, Permission, User, refuse_spare
 
 _PRINTABLE: Final = bytes(range(0x21, 0x7F))
 

@@ -22,7 +22,7 @@ from sadik.commands.core.replies import encode
 from sadik.commands.core.reply_limit import ReplyLimit
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import Encoded, Reply, Status, Unordered
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 
 Commands = Mapping[bytes, Command]
 

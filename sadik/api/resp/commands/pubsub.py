@@ -20,7 +20,7 @@ from sadik.commands.core.replies import push
 from sadik.commands.core.session import Session
 from sadik.commands.core.values import Encoded, Failure, Reply, unwrapped
 from sadik.commands.execution.commit_order import check_channels, check_message
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.ids import NodeId
 
 

@@ -16,7 +16,7 @@ from sadik.commands.core.error_replies import refusal
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import OK, Failure, Reply, Status
 from sadik.errors import SadikError
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.ids import NodeId
 
 _SYNC_MS: Final = 60_000

@@ -16,7 +16,7 @@ from sadik.commands.core.command import AwaitedHandler, Command, Handler
 from sadik.commands.core.containers import container
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import NO_ARRAY, Reply, Status
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.ids import node_of
 
 _GROUP: Final = "sentinel"

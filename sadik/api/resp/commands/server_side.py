@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sadik.api.resp.pubsub.subscriptions import PubSub
     from sadik.api.resp.pubsub.tracking import TrackingTable
     from sadik.api.resp.sentinel.service import Sentinel
-    from sadik.features.access.rights import User
+    from sadik.features.access.permissions import User
     from sadik.ids import NodeId
 
 

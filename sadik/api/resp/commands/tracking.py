@@ -14,7 +14,7 @@ from sadik.commands.core.command import Command
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import OK, Reply, Unordered
 from sadik.errors import LimitReached
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 
 PREFIXES_MAX: Final = 1024
 PREFIX_BYTES_MAX: Final = 65_536

@@ -19,7 +19,7 @@ from sadik.commands.core.command import Command
 from sadik.commands.core.containers import container
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import Reply
-from sadik.features.access.rights import OPERATOR, Permission
+from sadik.features.access.permissions import OPERATOR, Permission
 from sadik.features.access.users import Account
 
 Commands = Mapping[bytes, Command]

@@ -23,7 +23,7 @@ from sadik.commands.core.session import CommandError, Session
 from sadik.commands.core.values import OK, Encoded, Reply, unwrapped
 from sadik.commands.execution.admission import job_of
 from sadik.commands.handlers.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYPE, parse_cursor
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.kernels import resp
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.node.keyspace.listing import Partitions

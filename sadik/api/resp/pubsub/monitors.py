@@ -32,7 +32,7 @@ from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.ids import NodeId
 from sadik.node.buckets.key_placement import DATABASES
 

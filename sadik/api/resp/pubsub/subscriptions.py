@@ -61,7 +61,7 @@ from sadik.comms.peers import Peers
 from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame, Identity
 from sadik.errors import ProtocolError
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.features.events.endings import EventId
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest

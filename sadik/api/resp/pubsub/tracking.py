@@ -22,7 +22,7 @@ from sadik.commands.core.replies import push
 from sadik.commands.execution.admission import QUEUED
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.features.events.notices import FOLLOW_MS, ChangeNotice, ChangeNotices
 from sadik.features.limit_hits import LimitHits
 from sadik.features.transactions.calls import CallOrigin

@@ -17,7 +17,7 @@ from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.errors import ProtocolError
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.ids import NodeId
 
 log = logging.getLogger("sadik.resp")

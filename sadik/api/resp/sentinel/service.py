@@ -41,7 +41,7 @@ from sadik.config import NodeConfig
 from sadik.env.awaiting import until
 from sadik.env.clock import Clock
 from sadik.errors import InvalidRequest
-from sadik.features.access.rights import User
+from sadik.features.access.permissions import User
 from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
 from sadik.node.buckets.registry import BucketRegistry

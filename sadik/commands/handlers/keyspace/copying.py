@@ -27,7 +27,7 @@ from sadik.commands.handlers.datatypes.whole_collections import Replacement, las
 from sadik.commands.handlers.keyspace.dumps import ADD
 from sadik.commands.handlers.keyspace.keys import selected_bucket
 from sadik.commands.handlers.keyspace.transfers import BOTH_KEYS_MAY_EXIST, TransferEnd
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.node.data.records import Record

@@ -17,7 +17,7 @@ from sadik.commands.core.values import OK, Reply
 from sadik.commands.handlers.lua.script_flags import NO_WRITES, flags_of
 from sadik.commands.handlers.lua.script_run import ScriptRun
 from sadik.commands.monitoring.monitor_text import with_next_script
-from sadik.features.access.rights import Permission
+from sadik.features.access.permissions import Permission
 from sadik.features.transactions.interface import COORDINATOR, LIST_READER
 
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any, Final
 
-from sadik.node.buckets.facts import spare_of
+from sadik.node.buckets.bucket import spare_of
 from sadik.sim.laws.calls import Words
 from sadik.sim.laws.clients import Client, over_http
 from sadik.sim.laws.trial import Trial

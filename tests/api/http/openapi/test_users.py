@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.api.http.openapi import users as openapi_users
 from sadik.api.http.protocol.paths import DATA_ROUTES, Route
-from sadik.features.access.rights import Level
+from sadik.features.access.permissions import Level
 
 
 def test_refusals_are_those_of_rights_and_limits() -> None:

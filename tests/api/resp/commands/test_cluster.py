@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sadik.features.access.rights import User
+from sadik.features.access.permissions import User
 from sadik.kernels import digest
 from tests.api.cluster_port import ClusterClient, slot_cluster
 from tests.api.resp_node import OK

@@ -1,0 +1,101 @@
+"""Key listing for strongly consistent buckets.
+
+The leader of each partition lists its keys, and then has a majority confirm that it is still the leader. This
+extends the core's ``BucketLister`` (``node/keyspace``), which lists eventually consistent buckets.
+
+A partition's route is a ``Term`` if this node leads it, the id of another node to ask, or None if it has no
+leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+import numpy as np
+
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import result_of
+from sadik.errors import ProtocolError, Unavailable
+from sadik.features.consistent.places import PartitionRoute
+from sadik.features.consistent.service import StrongService
+from sadik.features.consistent.term import Term, outcome_of
+from sadik.ids import NodeId
+from sadik.members.view import NO_NODE, View
+from sadik.node.coordinator.batches import Batches
+from sadik.node.data.store import Store
+from sadik.node.keyspace.listing import BucketLister, Found, NodeList
+from sadik.node.keyspace.messages import ListingGaps, ScanRequest
+from sadik.node.quorums.selection import Numbers
+from sadik.node.repair.anti_entropy.messages import pack, unpack
+
+
+class StrongLister(BucketLister):
+    """Lists buckets of both consistency modes."""
+
+    def __init__(
+        self,
+        batches: Batches,
+        store: Store,
+        exact: StrongService,
+        peers: Peers,
+        is_complete: Callable[[], bool],
+        timeout_ms: int,
+    ) -> None:
+        super().__init__(batches, store, peers, is_complete, timeout_ms)
+        self._strong = exact.buckets
+
+    def _listers(self, view: View, bucket: bytes) -> Numbers:
+        """Return the number of the node that lists each partition, or ``NO_NODE``."""
+        if bucket not in self._strong:
+            return super()._listers(view, bucket)
+        # A leader has all acknowledged writes.
+        node_numbers: dict[PartitionRoute, int] = {None: NO_NODE} | {
+            node: number for number, node in enumerate(view.nodes)
+        }
+        routes = self._strong[bucket].places()
+        return np.array([node_numbers.get(route, view.me % (NO_NODE + 1)) for route in routes], np.uint16)
+
+    async def _list_local(self, request: ScanRequest) -> NodeList:
+        """List the confirmed keys of some partitions. A follower passes the request on to its leader."""
+        if (exact := self._strong.get(request.bucket)) is None:
+            return await super()._list_local(request)
+        hard_state, routes = exact.hard_state, exact.places(is_passed=True)
+        first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
+        by_node: dict[NodeId | None, list[int]] = {}
+        terms: dict[Term, None] = {}
+        for partition in unpack(request.partitions, 2) or range(
+            first, hard_state.partition_of(request.stop) + 1
+        ):
+            if partition >= len(routes):
+                raise ProtocolError(f"partitions must be below {len(routes)}")
+            if (route := routes[partition]) is None:
+                raise Unavailable(
+                    f"partition {partition} of the exact bucket has no owner now; nothing was read"
+                )
+            if isinstance(route, Term):
+                terms[route] = None
+            by_node.setdefault(None if isinstance(route, Term) else route, []).append(partition)
+        found: Found = {}
+        ends: list[bytes] = []
+        for node, partitions in by_node.items():
+            part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
+            keys, end, gaps = await (super()._list_local(part) if node is None else self._ask(node, part))
+            # A salvaged partition has no better copy, so its unreadable records are accepted as lost.
+            if gaps and not (gaps == ListingGaps.DAMAGED and all(term.is_salvaged for term in terms)):
+                raise Unavailable("the owner of an exact partition cannot read a record; nothing was read")
+            found |= keys
+            ends += [end] if end else []
+        deadline_ns = self._batches.deadline_ns()
+        try:
+            await asyncio.gather(
+                *(result_of(partial(term.confirm, deadline_ns=deadline_ns)) for term in terms)
+            )
+        except Unavailable as error:
+            raise outcome_of(error, wrote=False) from None
+        last = min(ends, default=request.stop)
+        return NodeList(
+            {digest: found[digest] for digest in sorted(found) if digest <= last}, last if ends else b""
+        )

@@ -1,0 +1,203 @@
+"""Batches the gets and puts of an embedding program, as the Redis server does for its clients.
+
+``coordinator.py`` adds the requests. Those of one turn share a batch if they have the same bucket and
+options.
+
+The fast path may return a request unexecuted (status AGAIN), for example while its coordinator is
+unresponsive. A server would then run a command handler, but the core has none. Instead:
+
+- A get is coordinated on this node, with a quorum read.
+- A put is resubmitted until its deadline.
+- A request for a cold record is resubmitted once the record is in the page cache.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from array import array
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from sadik.env.awaiting import settle
+from sadik.env.tracebacks import drop_traceback
+from sadik.errors import CorruptRecord, InvalidRequest, Misrouted, SadikError, Unavailable
+from sadik.kernels import batch as columns
+from sadik.kernels import digest
+from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.embedded.older_nodes import OlderNodes
+from sadik.node.coordinator.pending_batch import PendingBatch
+from sadik.node.coordinator.readiness import Readiness
+from sadik.node.coordinator.reads.prefetch import Prefetcher
+from sadik.node.coordinator.updates import NewerSets
+from sadik.node.data.store import Store
+from sadik.node.quorums.options import RequestOptions
+from sadik.storage.cold_reads import ColdRead
+
+_BATCH_REQUESTS_MAX: Final = 1024
+_BATCH_BYTES: Final = 1 << 20
+
+
+class _RequestGroup:
+    """A batch with one operation and one future per request. A deadline of 0 is set at submission."""
+
+    def __init__(self, bucket: bytes, options: RequestOptions | None, deadline_ns: int = 0) -> None:
+        self.bucket, self.options, self.deadline_ns = bucket, options, deadline_ns
+        self.batch = columns.Batch()
+        self.futures: list[asyncio.Future[bytes]] = []
+
+    def pick(self, indices: Sequence[int]) -> _RequestGroup:
+        group = _RequestGroup(self.bucket, self.options, self.deadline_ns)
+        group.batch = self.batch.pick(array("i", indices).tobytes())
+        group.futures = [self.futures[index] for index in indices]
+        return group
+
+
+class RequestBatcher:
+    """Collects requests until the end of the turn. ``pending`` holds the futures that are unresolved."""
+
+    def __init__(
+        self, batches: Batches, store: Store, readiness: Readiness, older: OlderNodes, prefetcher: Prefetcher
+    ) -> None:
+        self._prefetcher = prefetcher
+        self._fetches: set[asyncio.Task[None]] = set()
+        self.pending: set[asyncio.Future[bytes]] = set()
+        self._batches, self._store, self._readiness, self._older = batches, store, readiness, older
+        self._loop = asyncio.get_running_loop()
+        self._open: dict[tuple[bytes, RequestOptions | None], _RequestGroup] = {}
+
+    def add(
+        self,
+        kind: int,
+        bucket: bytes,
+        key: bytes,
+        payload: bytes,
+        options: RequestOptions | None,
+        ttl_ms: int | None = None,
+    ) -> asyncio.Future[bytes]:
+        """Add an operation to this turn's batch, and return the future of its encoded result."""
+        name = digest.address_name(self._store.bucket(bucket).name, key)
+        group = self._open.get((bucket, options))
+        if group is None or len(group.futures) == _BATCH_REQUESTS_MAX or group.batch.used > _BATCH_BYTES:
+            group = self._open[bucket, options] = _RequestGroup(bucket, options)
+            self._loop.call_soon(self._submit, group)
+        group.batch.append(kind, name, payload, ttl_ms or -1)
+        future: asyncio.Future[bytes] = self._loop.create_future()
+        group.futures.append(future)
+        self.pending.add(future)
+        return future
+
+    def _submit(self, group: _RequestGroup) -> None:
+        if self._open.get((group.bucket, group.options)) is group:
+            del self._open[group.bucket, group.options]
+        group.deadline_ns = group.deadline_ns or self._batches.deadline_ns(group.options)
+        try:
+            if not self._readiness.is_open:
+                raise Unavailable(f"node {self._batches.node} is not running; nothing was done")
+            if self._store.bucket(group.bucket).is_strong:
+                raise InvalidRequest("the bucket is strongly consistent, so it needs a Redis or HTTP client")
+            stops, done = [*range(1, len(group.futures) + 1)], partial(self._on_answers, group)
+            self._batches.submit(group.batch, stops, done, group.options, group.deadline_ns)
+        except Exception as error:  # noqa: BLE001  The callers get it.
+            for future in group.futures:
+                self._end(future, error)
+
+    def _on_answers(self, group: _RequestGroup, batch: columns.Batch, indices: Sequence[int]) -> None:
+        """Resolve the futures of decided requests, and retry the requests that were not executed."""
+        reads, retries = [], []
+        undone = [index for index in indices if batch.status[index] == columns.AGAIN]
+        if undone and (cold := self._store.cold_reads.find_cold(b"".join(map(batch.digest, undone)))):
+            task = self._loop.create_task(self._fetch(group.pick(undone), cold))
+            self._fetches.add(task)
+            task.add_done_callback(self._fetches.discard)
+            indices = [index for index in indices if batch.status[index] != columns.AGAIN]
+        for index in indices:
+            future, error = group.futures[index], batch.errors.get(index)
+            if batch.status[index] == columns.OK or future.done():
+                self._end(future, batch.value(index))
+            elif self._may_read_here(group, index, error):
+                reads.append(index)
+            elif error is not None and not isinstance(error, Misrouted):
+                self._end(future, error)
+            elif not self._older.forward(
+                batch, index, group.options, group.deadline_ns, partial(self._on_forwarded, group, index)
+            ):
+                retries.append(index)
+        if reads:
+            part = group.pick(reads)
+            self._batches.updates.ask(
+                part.batch, part.deadline_ns, part.options, partial(self._on_read, part)
+            )
+        if retries:
+            self._retry(group, retries)
+
+    async def _fetch(self, group: _RequestGroup, cold: ColdRead) -> None:
+        try:
+            async with asyncio.timeout((group.deadline_ns - self._batches.now_ns()) / 1e9):
+                await self._prefetcher.fetch(self._store.bucket(group.bucket), cold)
+        except TimeoutError:
+            for future in group.futures:
+                self._end(future, Unavailable("the disk read took too long; nothing was done"))
+        else:
+            self._resubmit(group)
+
+    def _may_read_here(self, group: _RequestGroup, index: int, error: SadikError | None) -> bool:
+        """Return True if a get that did not succeed should be repeated as a quorum read from this node."""
+        if group.batch.kinds[index] != columns.CONTEXT_GET or self._store.bucket(group.bucket).stops_reads:
+            return False
+        if isinstance(error, CorruptRecord):
+            return not self._batches.is_alone
+        return group.batch.status[index] == columns.AGAIN
+
+    def _on_read(self, group: _RequestGroup, pending: PendingBatch, newer_sets: NewerSets) -> None:
+        """Resolve gets from the result of their quorum read."""
+        batch, now_ms, unread = group.batch, self._store.clock.wall_ms(), []
+        for index, future in enumerate(group.futures):
+            stored = newer_sets.get(index) or pending.before(index)
+            if batch.status[index] == columns.AGAIN:
+                unread.append(index)
+            elif index in batch.errors or not (
+                result := self._store.run_context(None, batch, now_ms, index, stored)
+            ):
+                self._end(future, batch.errors[index])
+            else:
+                self._end(future, result[0])
+        if unread:
+            self._retry(group, unread)
+
+    def _on_forwarded(self, group: _RequestGroup, index: int, outcome: bytes | Exception) -> None:
+        if isinstance(outcome, Misrouted):
+            self._retry(group, [index])
+        else:
+            self._end(group.futures[index], outcome)
+
+    def _retry(self, group: _RequestGroup, indices: list[int]) -> None:
+        """Resubmit requests until their deadline.
+
+        If they are only a part of their batch, the other requests may have crowded them out, so they are
+        resubmitted at once. Otherwise they wait for one tick.
+        """
+        delay_ms, retry_group = TICK_MS * (len(indices) == len(group.futures)), group.pick(indices)
+        try:
+            buckets = self._store.buckets
+            bucket = (buckets.for_write if retry_group.batch.writes else buckets.get)(group.bucket)
+            if self._batches.now_ns() + delay_ms * 1_000_000 >= group.deadline_ns:
+                cause = (
+                    "the bucket is paused" if bucket.is_paused else "no replica can coordinate the request"
+                )
+                raise Misrouted(f"{cause}; nothing was done")
+            self._loop.call_later(delay_ms / 1000, self._resubmit, retry_group)
+        except SadikError as error:
+            for future in retry_group.futures:
+                self._end(future, error)
+
+    def _resubmit(self, group: _RequestGroup) -> None:
+        """Submit the requests that their callers have not cancelled."""
+        self.pending.difference_update([future for future in group.futures if future.done()])
+        group.batch.link()
+        if waiting := [index for index, future in enumerate(group.futures) if not future.done()]:
+            self._submit(group.pick(waiting))
+
+    def _end(self, future: asyncio.Future[bytes], outcome: bytes | Exception) -> None:
+        self.pending.discard(future)
+        settle(future, drop_traceback(outcome) if isinstance(outcome, SadikError) else outcome)

@@ -1,0 +1,178 @@
+"""The coordinator's state for one batch in flight, and for each of its requests to other nodes.
+
+``batches.py`` creates a ``PendingBatch``, and ``quorum_tracker.py`` updates it as replies arrive. A *run* is
+the consecutive operations that one client or one forwarding node has sent, and a *share* is the part of a
+batch that goes to one node.
+
+This module is compiled (``pending_batch.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.kernels import quorum
+from sadik.node.buckets.registry import Bucket
+from sadik.node.coordinator.routing import Routes
+from sadik.node.data.batch_store import BatchSpan
+from sadik.node.quorums.options import RequestOptions
+from sadik.node.quorums.selection import Share
+from sadik.storage.engine import STORED, ReadBatch
+
+Done = Callable[[columns.Batch, Sequence[int]], None]
+"""A callback that receives a batch, and the numbers of its newly decided runs.
+
+It may be called several times, and receives each run exactly once. ``Batch.errors`` holds the errors of the
+operations with the status FAILED.
+"""
+
+
+class DeferredReads(NamedTuple):
+    """Hedged reads, which go to remote replicas and fallbacks only if near ones are too slow or too few.
+
+    Attributes:
+        due_ns: The monotonic time at which they are sent if some operation is still undecided.
+        nodes: Maps the node numbers in ``shares`` to nodes.
+    """
+
+    due_ns: int
+    nodes: Sequence[NodeId]
+    shares: list[Share]
+
+
+class PendingBatch:
+    """The state of one batch at its coordinator, from routing to the last reply.
+
+    Attributes:
+        stops: The exclusive end index of each run.
+        tally: The kernel that routes the operations and counts their replies.
+        started_ns, deadline_ns: Monotonic times.
+        is_counted: The batch has been recorded in the latency and outcome metrics.
+        options: The quorums and timeout of the request. None uses the buckets' properties.
+        stored: The local version sets before the batch. None until they are read, and again once a batch that
+            only writes has been sent.
+        applied_at: The timestamp at which the local replica applied the batch; 0 if it takes no part.
+        is_fallback: This node is not a primary of the keys, so it stores the writes as hints.
+        is_cross_site: Some quorum needs a replica in another site.
+        is_part: This is a sub-batch. Its results are copied into its parent, and only the parent retries
+            misrouted operations.
+        is_internal: No client receives the results of the reads, so they are not recomputed after a merge.
+        open: The number of outstanding requests to other nodes and to the local disk, plus unfinished
+            sub-batches. The batch is released at 0.
+        size: The estimated memory of the batch, in bytes.
+        deferred: Hedged reads that have not been sent yet.
+        fetched: By index of a direct read, the first version set that a replica sent. None if the batch has
+            no direct reads.
+        merged: By index of a read, its local version set merged with all replies. It has an entry only if the
+            local result may be out of date.
+        shown: For the stale-read metric: by index of a read with a late reply, the version set that its
+            client saw. The entry becomes None once the read has been counted as stale.
+        theirs: By node and index of a read, that node's version set if it differs from the local one, or None
+            if the node cannot read it. Read repair uses this.
+        answered: (node, packed indices) of the primaries that have replied to reads, in order of arrival.
+        reasons: (node, reason) for each node that failed, for the client's error message.
+        are_updates: All operations belong to updates, whatever their kinds, and are routed as such.
+        routes: The routes under which this node coordinates the batch's updates; None if it has none.
+        held_runs: Decided runs whose replies are withheld, because this node was demoted and must first check
+            for conflicts. None if replies are sent at once.
+    """
+
+    def __init__(
+        self,
+        batch: columns.Batch,
+        stops: list[int],
+        done: Done,
+        started_ns: int,
+        deadline_ns: int,
+        options: RequestOptions | None = None,
+    ) -> None:
+        self.batch = batch
+        self.stops = stops
+        self.done = done
+        self.started_ns = started_ns
+        self.is_counted = False
+        self.deadline_ns = deadline_ns
+        self.options = options
+        self.tally = quorum.Tally(batch, stops)
+        self.stored: ReadBatch | None = None
+        self.applied_at = 0
+        self.is_fallback = self.is_cross_site = self.is_part = self.is_internal = self.are_updates = False
+        self.open = self.size = 0
+        self.deferred: DeferredReads | None = None
+        self.fetched: dict[int, bytes] | None = None
+        self.merged: dict[int, bytes] = {}
+        self.shown: dict[int, bytes | None] | None = None
+        self.theirs: dict[NodeId, dict[int, bytes | None]] = {}
+        self.answered: list[tuple[NodeId, bytes]] = []
+        self.reasons: list[tuple[str, str]] = []
+        self.routes: Routes | None = None
+        self.held_runs: list[int] | None = None
+
+    def bucket(self, index: int) -> Bucket:
+        """The bucket of operation ``index``."""
+        spans: list[BatchSpan] = self.batch.spans
+        return next(span.bucket for span in spans if index < span.stop)
+
+    def before(self, index: int) -> bytes:
+        """Return the local version set at an operation's address, as it was before the batch.
+
+        Replicas compare their version sets with this one. It is ``b""`` if it is absent or unreadable.
+        """
+        if self.fetched and index in self.fetched:
+            return self.fetched[index]
+        stored = self.stored
+        if stored is None or index >= stored.taken or stored.status[index] != STORED:
+            return b""
+        offsets = memoryview(stored.offsets).cast("q")
+        return bytes(stored.data[offsets[index] : offsets[index + 1]])
+
+    def after(self, index: int) -> bytes:
+        """Return the local version set at an operation's address, just after that operation."""
+        previous_write = memoryview(self.batch.previous).cast("i")
+        position = index
+        while position >= 0:
+            if written := self.batch.set(position):
+                return written
+            position = previous_write[position]
+        return self.before(index)
+
+    def operations(self, run: int) -> range:
+        """Return the indices of the operations in a run."""
+        return range(self.stops[run - 1] if run else 0, self.stops[run])
+
+
+class ReplicaRequest:
+    """An outstanding request: a share of a batch that has been sent, and has no reply yet.
+
+    Attributes:
+        what: The kind of share, such as ``quorum.WRITE`` or ``quorum.READ``.
+        node: The node that must reply. For an fsync of the local disk it is this node.
+        owner: The primary that ``node`` replaces as a fallback; None if ``node`` is a primary.
+        sets: A bit mask of the replica sets in whose quorums the reply counts (``quorum_rule.py``).
+        index: The indices of the operations, as packed int32.
+        sent_ns: The monotonic time from which the request's latency is measured.
+        relay: The node that relays the share to ``node``; None if it was sent directly.
+    """
+
+    def __init__(
+        self,
+        pending: PendingBatch,
+        what: int,
+        node: NodeId,
+        owner: NodeId | None,
+        sets: int,
+        index: bytes,
+        sent_ns: int,
+        relay: NodeId | None = None,
+    ) -> None:
+        self.pending = pending
+        self.what = what
+        self.node = node
+        self.owner = owner
+        self.sets = sets
+        self.index = index
+        self.sent_ns = sent_ns
+        self.relay = relay

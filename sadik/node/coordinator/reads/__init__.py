@@ -1,0 +1,1 @@
+"""Quorum reads: merging the replies of replicas, read repair and prefetching."""

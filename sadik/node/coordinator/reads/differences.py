@@ -1,0 +1,224 @@
+"""Reconciles reads whose replicas disagree: the client gets the merged value, and read repair follows.
+
+``QuorumTracker`` calls ``DivergentReads`` at three points:
+
+1. ``learn``, for each reply that contains version sets. They are merged into ``PendingBatch.merged``.
+2. ``show``, when a run has its quorum. Its results are recomputed from the merged version sets.
+3. ``repair``, when the batch ends. Stale replicas are sent the merged version sets.
+
+``merged_reads.py`` and ``read_repair.py`` do the work on the version sets.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from itertools import dropwhile, takewhile
+
+import numpy as np
+
+from sadik.comms.messages import BULK, Kind
+from sadik.comms.peers import Peers
+from sadik.env.policy_guard import PolicyGuard
+from sadik.errors import ProtocolError, Unavailable
+from sadik.ids import stamp_at
+from sadik.kernels import batch as columns
+from sadik.kernels import packets, quorum, versions
+from sadik.members.view import View
+from sadik.node.buckets.properties import are_updates_anywhere
+from sadik.node.coordinator import refusals
+from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
+from sadik.node.coordinator.reads import direct_reads
+from sadik.node.coordinator.reads.merged_reads import answer_from_merged, find_deleted_collections
+from sadik.node.coordinator.reads.read_repair import (
+    ReadRepair,
+    find_stale,
+    merge_differences,
+    repair_local_replica,
+)
+from sadik.node.data.items import READ_REPAIR, Item, encode_items
+from sadik.node.data.store import Store
+from sadik.node.instruments import CoordinatorInstruments
+
+log = logging.getLogger("sadik.coordinator")
+
+Decide = Callable[[PendingBatch, list[int]], None]
+"""A callback that answers the decided runs of a batch."""
+
+
+class DivergentReads:
+    """Merges divergent replies to reads, and starts read repair.
+
+    Args:
+        run: ``Batches.run``.
+        keep_hint: Merges a version set into the hints that this node stores as a fallback.
+    Attributes:
+        large_buckets: By bucket, the monotonic time until which direct reads are avoided, because its replies
+            were large (``direct_reads.note_sizes``).
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        peers: Peers,
+        instruments: CoordinatorInstruments,
+        run: Callable[[PendingBatch, int], None],
+        keep_hint: Callable[[Item], None],
+        policy: ReadRepair | None,
+    ) -> None:
+        self._policy = None if policy is None else PolicyGuard(policy)
+        self.large_buckets: dict[bytes, int] = {}
+        self._store = store
+        self._now_ns = store.clock.monotonic_ns
+        self._peers = peers
+        self._instruments = instruments
+        self._run, self._keep_hint = run, keep_hint
+
+    def learn(
+        self, request: ReplicaRequest, payload: bytes, in_flight: Iterable[PendingBatch]
+    ) -> bytes | None:
+        """Merge the version sets in a replica's reply to READS into the pending batch.
+
+        Args:
+            in_flight: All batches in flight, oldest first.
+        Returns:
+            One byte per read, which is 0 if the reply does not count towards its quorum. None if the reply
+            counts for all reads.
+        """
+        pending, count = request.pending, len(request.index) // 4
+        try:
+            differences = packets.decode_differences(payload, count) if payload else []
+        except ProtocolError as error:
+            log.warning("node %s: %s", request.node, error)
+            pending.reasons.append((request.node, "its answer is malformed"))
+            return bytes(count)
+        if pending.fetched is not None:
+            direct_reads.note_sizes(pending, count, len(payload), self.large_buckets)
+            differences = direct_reads.take_first_answers(pending, request.index, differences)
+        if not differences:
+            return None
+        in_flight_since = self._in_flight_before(pending, in_flight)
+        is_counted = merge_differences(
+            pending, request.node, request.index, differences, self._store, self._instruments, in_flight_since
+        )
+        if pending.merged and pending.batch.writes:
+            self._propagate_counter_merges(pending, in_flight)
+        return is_counted
+
+    def _propagate_counter_merges(self, pending: PendingBatch, in_flight: Iterable[PendingBatch]) -> None:
+        """Include counter state that an increment has learned from a replica in all later increments.
+
+        The state is merged into the local replica, and into the later batches in flight. That replica may
+        hold the only copy of a failed increment. A later quorum without it would return the same number
+        again.
+        """
+        batch = pending.batch
+        read_by_digest = {batch.digest(i): i for i in _increment_reads(pending) if i in pending.merged}
+        if not read_by_digest:
+            return
+        repair_local_replica(
+            self._store, [(digest, batch.name(i), pending.merged[i]) for digest, i in read_by_digest.items()]
+        )
+        for later in list(dropwhile(lambda other: other is not pending, in_flight))[1:]:
+            for i in _increment_reads(later):
+                if (source := read_by_digest.get(later.batch.digest(i))) is not None:
+                    known = later.merged.get(i) or later.after(i)
+                    later.merged[i] = versions.merge(known, pending.merged[source])
+
+    def _in_flight_before(self, pending: PendingBatch, in_flight: Iterable[PendingBatch]) -> int:
+        """Return a timestamp below all writes of earlier batches in flight, or 0 if there are none."""
+        earlier = takewhile(lambda other: other is not pending, in_flight)
+        oldest = next((other for other in earlier if other.batch.writes), None)
+        if oldest is None:
+            return 0
+        return stamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1)
+
+    def answer_direct(self, pending: PendingBatch, runs: list[int]) -> None:
+        """Compute the results of the direct reads in these decided runs (``direct_reads.py``)."""
+        direct_reads.answer_direct(pending, runs, self._store)
+
+    def show(self, pending: PendingBatch, runs: list[int], decide: Decide) -> bool:
+        """Recompute the reads of decided runs from the merged version sets of the replies so far.
+
+        Returns:
+            False if the runs cannot be answered yet. They are passed to ``decide`` later.
+        """
+        now_ms = self._store.clock.wall_ms()
+        if deleted := find_deleted_collections(pending, runs, now_ms):
+            self._recreate_collections(pending, runs, deleted, decide)
+        else:
+            answer_from_merged(pending, runs, now_ms, self._store.run_context)
+        return not deleted
+
+    def _recreate_collections(
+        self, pending: PendingBatch, runs: list[int], keys: list[int], decide: Decide
+    ) -> None:
+        """Recreate collections that the local replica took for live, but that other replicas know as deleted.
+
+        The batch has written elements to them, which stay hidden until the collection exists again. So this
+        merges the tombstones locally, repeats each pair of KEY and MAKE, and then answers the runs.
+
+        Args:
+            keys: The indices of the KEY operations.
+        """
+        batch, store = pending.batch, self._store
+        items = {batch.digest(i): (batch.digest(i), batch.name(i), pending.merged[i]) for i in keys}
+
+        def end(*, is_made: bool) -> None:
+            local_sets = dict(zip(items, store.sets(list(items)), strict=True))
+            for i, merged in pending.merged.items():
+                if batch.kinds[i] == columns.KEY:
+                    pending.merged[i] = versions.merge(merged, local_sets.get(batch.digest(i)) or b"")
+            for i in keys:
+                batch.status[i + 1] = columns.OK
+                if not is_made:
+                    text = "the collection was deleted, and could not be made again; may have been applied"
+                    refusals.end(batch, i + 1, Unavailable(text, maybe_applied=True))
+            pending.open -= 1
+            decide(pending, runs)
+
+        def done(answered: columns.Batch, _: Sequence[int]) -> None:
+            end(is_made=not answered.errors)
+
+        pending.open += 1
+        if pending.is_fallback:
+            # At a fallback, only a command handler can create a collection. Once the hints contain the
+            # tombstone, the client's retry reaches the handler.
+            for item in items.values():
+                self._keep_hint(item)
+        if pending.is_fallback or not repair_local_replica(store, list(items.values())):
+            end(is_made=False)
+            return
+        pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())
+        pairs.link()
+        retry = PendingBatch(pairs, [pairs.count], done, self._now_ns(), pending.deadline_ns, pending.options)
+        retry.is_internal = True
+        self._run(retry, quorum.PEER)
+
+    def repair(self, pending: PendingBatch, view: View) -> None:
+        """Read repair: send the merged version sets to the replicas that a batch's reads found stale."""
+        now_ms = self._store.clock.wall_ms()
+        local_repairs, remote_repairs = find_stale(
+            pending, view, self._instruments.repaired, now_ms, self._policy
+        )
+        if local_repairs:
+            repair_local_replica(self._store, local_repairs)
+        for node, items in remote_repairs.items():
+            # No reply is awaited. If the message is lost, the next read or anti-entropy finds the difference.
+            self._peers.send(
+                node, Kind.SETS, self._peers.next_request(), (encode_items(items, READ_REPAIR),), BULK
+            )
+
+
+def _increment_reads(pending: PendingBatch) -> list[int]:
+    """Return the GETs that produce the results of increments which only this node may coordinate."""
+    batch, pair = pending.batch, bytes((columns.ADD, columns.GET))
+    if pending.is_fallback or pair not in batch.kinds:
+        return []
+    return [
+        i
+        for span in batch.spans
+        if not are_updates_anywhere(span.bucket.properties)
+        for i in range(span.first + 1, span.stop)
+        if batch.kinds[i - 1 : i + 1] == pair and batch.places[i] == columns.HERE
+    ]

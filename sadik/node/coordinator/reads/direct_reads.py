@@ -1,0 +1,169 @@
+"""Direct reads: a node that is not a replica of a key coordinates its read instead of forwarding it.
+
+A forwarded batch is split among many coordinators, each of which then queries every other node. Querying the
+replicas directly takes only one message per node. But each replica must then send its whole record instead of
+confirming a fingerprint, so this is done only for small records, and within one site.
+
+``Batches.route`` calls ``choose``, which marks such reads as ``HERE_BLIND``. The first reply to a read
+substitutes for the local copy (``PendingBatch.fetched``), and later replies are merged with it as usual.
+
+This module is compiled (``direct_reads.pxd``).
+"""
+
+from __future__ import annotations
+
+from array import array
+from typing import Final
+
+from sadik.ids import stamp_at
+from sadik.kernels import batch as columns
+from sadik.kernels import packets, replica
+from sadik.node.buckets.bucket import ELEMENTS, Bucket
+from sadik.node.coordinator.fallback import read_batch_of
+from sadik.node.coordinator.pending_batch import PendingBatch
+from sadik.node.coordinator.routing import Routes
+from sadik.node.data.batch_store import BatchSpan
+from sadik.node.data.store import Store
+from sadik.storage.engine import ABSENT, DIGEST_BYTES
+
+_DIRECT_READS_MIN: Final = 8
+"""The fewest reads in a batch for direct reads. Fewer reach few coordinators, so forwarding is as cheap."""
+_MEAN_BYTES_MAX: Final = 2048
+_AVOID_NS: Final = 10_000_000_000
+
+# Module-level copies, which the compiled module reads without an attribute lookup.
+_OTHER: Final = columns.OTHER
+_WRITES: Final = columns.WRITES
+_ABSENT: Final = ABSENT
+_DIGEST_BYTES: Final = DIGEST_BYTES
+
+Differences = list[tuple[int, int, bytes]]
+"""The result of ``packets.decode_differences``: (position in the request, status, version set) each."""
+
+
+def choose(
+    pending: PendingBatch,
+    span: BatchSpan,
+    routes: Routes,
+    store: Store,
+    avoided: dict[bytes, int],
+    is_hop_slow: bool,
+) -> None:
+    """Turn a bucket's reads that were routed to other coordinators into direct reads, where that is safe.
+
+    Args:
+        avoided: By bucket, the monotonic time until which its reads are forwarded (``note_sizes``).
+        is_hop_slow: Forwarding is expensive, so even a single read should skip the hop to its coordinator.
+    """
+    batch = pending.batch
+    if batch.count - batch.writes < (1 if is_hop_slow else _DIRECT_READS_MIN) or pending.stored is None:
+        return
+    is_direct = routes.direct_partitions(span.bucket)
+    if (
+        not is_direct
+        or pending.started_ns < avoided.get(span.bucket.name, 0)
+        or not _has_small_records(store, span.bucket)
+        # A replica answers a message as a whole, so one cold key would delay the reads of all clients.
+        or store.cold_reads.is_active
+    ):
+        return
+    coordination, kinds, digests, local_status = (
+        batch.places,
+        batch.kinds,
+        batch.digests,
+        bytes(pending.stored.status),
+    )
+    shift, first = 16 - routes.view.partition_bits, 0
+    for stop in pending.stops:
+        chosen = []
+        for i in range(max(first, span.first), min(stop, span.stop)):
+            partition = (digests[_DIGEST_BYTES * i] << 8 | digests[_DIGEST_BYTES * i + 1]) >> shift
+            if coordination[i] == _OTHER and is_direct[partition]:
+                chosen.append(i)
+        # Forward the run after all if it has a write, which its reads must not overtake, or if this node has
+        # a leftover copy of a key, which may be stale.
+        for i in range(first, stop if chosen else first):
+            if kinds[i] & _WRITES or (coordination[i] == _OTHER and local_status[i] != _ABSENT):
+                chosen = []
+        if chosen and pending.fetched is None:
+            pending.fetched, pending.applied_at = {}, stamp_at(store.clock.wall_ms())
+        for i in chosen:
+            coordination[i] = columns.HERE_BLIND
+        first = stop
+
+
+def _has_small_records(store: Store, bucket: Bucket) -> bool:
+    """Return True if a bucket's records are small on average, judging by those that this node stores."""
+    engine, keys, elements = store.engine, bucket.space, bucket.space | ELEMENTS
+    size = engine.count_bytes(keys) + engine.count_bytes(elements)
+    return size <= _MEAN_BYTES_MAX * (1 + engine.count(keys) + engine.count(elements))
+
+
+def note_sizes(pending: PendingBatch, reads: int, reply_bytes: int, avoided: dict[bytes, int]) -> None:
+    """Suspend a bucket's direct reads for a while after a large reply.
+
+    This corrects ``_has_small_records``, because the local part of a bucket may be empty or untypical.
+    """
+    if reply_bytes > _MEAN_BYTES_MAX * reads:
+        for span in pending.batch.spans:
+            if span.bucket.stored or len(pending.batch.spans) == 1:
+                avoided[span.bucket.name] = pending.started_ns + _AVOID_NS
+
+
+def take_first_answers(pending: PendingBatch, index: bytes, differences: Differences) -> Differences:
+    """Store the first reply to each direct read as its base version set.
+
+    Returns:
+        The entries that still need a merge: those that differ from the base, and those of other reads.
+    """
+    fetched, coordination = pending.fetched, pending.batch.places
+    assert fetched is not None
+    differing, cursor = [], 0
+    for position, i in enumerate(memoryview(index).cast("i").tolist()):
+        is_listed = cursor < len(differences) and differences[cursor][0] == position
+        answer = differences[cursor] if is_listed else (position, replica.DIFFERENT, b"")
+        cursor += is_listed
+        if coordination[i] != columns.HERE_BLIND:
+            if is_listed:
+                differing.append(answer)
+        elif answer[1] == replica.UNREADABLE or fetched.setdefault(i, answer[2]) != answer[2]:
+            differing.append(answer)
+    return differing
+
+
+def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
+    """Compute the results of the direct reads in decided runs, from the version sets that replicas sent."""
+    batch, fetched, merged = pending.batch, pending.fetched, pending.merged
+    assert fetched is not None
+    chosen = []
+    for run in runs:
+        direct = [i for i in pending.operations(run) if batch.places[i] == columns.HERE_BLIND]
+        if columns.FAILED in [batch.status[i] for i in direct]:
+            _fail(pending, direct)
+        else:
+            chosen += direct
+    if chosen:
+        index = array("i", chosen).tobytes()
+        sub_batch = batch.pick(index)
+        sub_batch.link()
+        store.lay_out(sub_batch)
+        store.apply(sub_batch, read_batch_of([merged.get(i) or fetched[i] for i in chosen]))
+        packets.take_answers(batch, index, packets.encode_answers(sub_batch, 0, sub_batch.count))
+
+
+def _fail(pending: PendingBatch, direct: list[int]) -> None:
+    """Give a run's direct reads the status AGAIN, except for those that failed for lack of replies.
+
+    A read that failed because of an unreadable record is retried on the slow path, because a replica also
+    reports records as unreadable if they are too large for one reply.
+    """
+    status = pending.batch.status
+    unreadable = {
+        i
+        for remote_sets in pending.theirs.values()
+        for i, version_set in remote_sets.items()
+        if version_set is None
+    }
+    for i in direct:
+        if status[i] != columns.FAILED or i in unreadable:
+            status[i] = columns.AGAIN

@@ -1,0 +1,271 @@
+"""Recomputes the results of a batch's reads when other replicas had newer data than the coordinator.
+
+The fast path is optimistic. The coordinator runs the batch on its local version sets, and sends the writes
+together with the reads. Each replica compares the reads before it merges those writes. So the correct input
+of a read is the replicas' version sets, merged with the local version set at that point of the batch.
+``differences.py`` calls this module once a run has its quorum.
+
+Many commands are a write plus a read that produces the reply: ADD then GET for INCR, or LOOK then DELETE for
+DEL. The merge may show that such a write had no effect:
+
+- A delete has missed a value that only other replicas had.
+- An increment went to a counter that other replicas know to be deleted or expired, or to a non-numeric value.
+- An element is older than a delete of its key that only other replicas had.
+
+The command of such a write gets the status AGAIN, so that its handler reruns it, and so do the later commands
+on the same address.
+
+Invariant: a write that took effect never runs twice. None is among those later commands, because a key with
+two kinds of writes on one address gets a quorum read before it is written (``updates.py``).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+from sadik.kernels import batch as columns
+from sadik.kernels import typed, versions
+from sadik.node.buckets.properties import are_updates_anywhere
+from sadik.node.coordinator.pending_batch import PendingBatch
+from sadik.node.data import amounts
+from sadik.node.data.batch_store import RunContext
+from sadik.node.data.items import KEY_DIGEST_BYTES, has_value, key_bytes
+
+_LOOK: Final = struct.Struct("=qq")
+"""The result of a LOOK: the value's expiry time and length."""
+_NOTHING: Final = typed.look(b"", 0, 0)
+
+
+def find_deleted_collections(pending: PendingBatch, runs: Iterable[int], now_ms: int) -> list[int]:
+    """Return the KEY operations that precede writes to a collection which other replicas know as deleted.
+
+    The written elements become visible only once the collection is created again.
+    """
+    batch, decided = pending.batch, [pending.operations(run) for run in runs]
+    return [
+        i
+        for i in sorted(pending.merged)
+        if batch.kinds[i : min(i + 2, batch.count)] == bytes((columns.KEY, columns.MAKE))
+        and batch.status[i : i + 2] == bytes((columns.OK, columns.NOTHING))
+        and any(i in run for run in decided)
+        and not has_value(typed.look(pending.merged[i], pending.bucket(i).floor, now_ms))
+    ]
+
+
+def answer_from_merged(
+    pending: PendingBatch, runs: Iterable[int], now_ms: int, run_context: RunContext
+) -> None:
+    """Recompute the results of the reads in some runs from the merged version sets."""
+    batch = pending.batch
+    keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in pending.merged}
+    for run in runs:
+        # The addresses at which a write has had no effect.
+        ineffective: set[bytes] = set()
+        key, key_at = _NOTHING, -1
+        for i in pending.operations(run):
+            address = batch.digest(i)
+            if address[:KEY_DIGEST_BYTES] not in keys or not _is_answered_read(batch, i):
+                continue
+            if batch.kinds[i] == columns.KEY:
+                key, key_at = typed.look(_visible_set(pending, i), pending.bucket(i).floor, now_ms), i
+                continue
+            if batch.kinds[i] == columns.CONTEXT_GET:
+                result = (
+                    None
+                    if address in ineffective
+                    else run_context(None, batch, now_ms, i, _visible_set(pending, i))
+                )
+                batch.answer(i, columns.OK if result else columns.AGAIN, result[0] if result else b"")
+                continue
+            read = _Read(pending, i, key, key_at, now_ms)
+            if (
+                address in ineffective
+                or (read.kind and batch.digest(key_at) in ineffective)
+                or not read.answer()
+            ):
+                batch.status[i] = columns.AGAIN
+                if read.write >= 0 and not read.is_counted():
+                    ineffective.add(address)
+                    # A delete keeps its status, because its tombstone still hides some values.
+                    if batch.kinds[read.write] != columns.DELETE:
+                        batch.status[read.write] = columns.AGAIN
+
+
+class _Read:
+    """One GET or LOOK on merged data, together with the write of the same command, if there is one.
+
+    Args:
+        key, key_at: The merged state of the key that the latest KEY operation read, and that operation's
+            index. For an element, they determine whether it is hidden.
+
+    Attributes:
+        kind: For an element, the kind of its collection; 0 for a key.
+        write: The index of the ADD before a GET, or of the DELETE or element SET after a LOOK; -1 if none.
+    """
+
+    def __init__(self, pending: PendingBatch, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
+        batch, name = pending.batch, pending.batch.name(i)
+        element = name[key_bytes(name) :]
+        self._pending_batch, self._batch, self._i, self._now_ms = pending, batch, i, now_ms
+        self.kind = element[0] if element else 0
+        self._key, self._may_be_hidden = key, bool(self.kind) and key_at in pending.merged
+        self._hidden_through = key.cleared_at if self.kind else pending.bucket(i).floor
+        self._view = typed.look(_visible_set(pending, i), self._hidden_through, now_ms, bool(self.kind))
+        if batch.kinds[i] == columns.GET:
+            other, kinds = i - 1, [columns.ADD]
+        else:
+            other, kinds = i + 1, [columns.DELETE, columns.SET] if self.kind else [columns.DELETE]
+        is_pair = 0 <= other < batch.count and batch.digest(other) == batch.digest(i)
+        is_done = is_pair and batch.status[other] <= columns.NOTHING
+        self.write = other if is_done and batch.kinds[other] in kinds else -1
+        self._write_kind = batch.kinds[other] if self.write >= 0 else None
+
+    def answer(self) -> bool:
+        """Store the read's result. Returns False if a handler must answer, or if the write had no effect."""
+        batch, view = self._batch, self._view
+        if self.kind not in (0, self._key.kind):
+            if has_value(self._key) or self._write_kind in (columns.SET, columns.ADD):
+                return False
+            view = _NOTHING
+        elif not self._has_effect():
+            return False
+        elif view.kind:
+            # Only a handler can tell whether a collection has any element. After a DELETE it has none.
+            return self._write_kind == columns.DELETE
+        payload = amounts.shown(view)
+        if payload is None or (self._write_kind == columns.SET and self._is_first_write()):
+            batch.answer(self._i, columns.NOTHING)
+            if self._write_kind == columns.DELETE and self._was_already_gone():
+                # Other replicas know that the value was already gone, so the delete reports no removal.
+                batch.status[self.write] = columns.NOTHING
+        elif batch.kinds[self._i] == columns.LOOK:
+            batch.answer(self._i, columns.OK, _LOOK.pack(view.expires_at_ms, len(payload)))
+        else:
+            batch.answer(
+                self._i, columns.OK, payload if self._write_kind is None else payload.partition(b".")[0]
+            )
+        return True
+
+    def is_counted(self) -> bool:
+        """Return True if this read's increment is part of the merged sum, so that it must not be repeated."""
+        if self._write_kind != columns.ADD or self._view.kind:
+            return False
+        is_number = amounts.units_of(amounts.shown(self._view) or b"") is not None
+        return is_number and _series_begins(self._batch.set(self.write)) > self._view.cleared_at
+
+    def _is_first_write(self) -> bool:
+        """Return True if the element's only other writes are concurrent, and are ordered after this one.
+
+        The command then reports the element as new. Two HSETs of a new field can each read the other's write,
+        and one of them must count the field.
+        """
+        pending, i = self._pending_batch, self._i
+        if self.kind != typed.HASH and not are_updates_anywhere(pending.bucket(i).properties):
+            # One node coordinates all such writes, so any other write came first, whatever its timestamp.
+            return False
+        (own,) = versions.decode(self._batch.set(self.write))[1]
+        entries, values = versions.decode(_visible_set(pending, i))
+        earlier = [value for value in values if (value.stamp, value.actor) < (own.stamp, own.actor)]
+        # A later write may have replaced the value that the local replica had.
+        return earlier != values and not any(
+            has_value(typed.look(stored, self._hidden_through, self._now_ms, True))
+            for stored in (versions.encode(entries, earlier), pending.after(i))
+        )
+
+    def _was_already_gone(self) -> bool:
+        """Return True if other replicas know that a delete had nothing to remove.
+
+        Called only if the read has found no value.
+        """
+        if self._i not in self._pending_batch.merged:
+            return self._may_be_hidden
+        seen = _visible_set(self._pending_batch, self._i)
+        if self.kind or self._batch.newest_only[self._i] or typed.is_typed(seen):
+            return True
+        # A newer tombstone hides a concurrent value from GET, but the value is still a sibling.
+        return not versions.siblings(seen, self._hidden_through, self._now_ms)
+
+    def _has_effect(self) -> bool:
+        """Return True if the command's write is effective in the merged version set, or if it has none."""
+        if self._write_kind is None:
+            return True
+        if self._write_kind == columns.ADD:
+            return self.is_counted()
+        written = self._batch.set(self.write)
+        if self._write_kind == columns.SET:
+            return versions.stamp_max(written) > self._hidden_through
+        remaining = versions.merge(
+            self._pending_batch.merged.get(self._i) or self._pending_batch.after(self._i), written
+        )
+        if self._batch.newest_only[self._i]:
+            remaining = versions.keep_newest(remaining)
+        if not typed.is_typed(remaining):
+            return not versions.siblings(remaining, self._hidden_through, self._now_ms)
+        return not has_value(typed.look(remaining, self._hidden_through, self._now_ms, bool(self.kind)))
+
+
+def _is_answered_read(batch: columns.Batch, i: int) -> bool:
+    """True for a read that the local replica has answered."""
+    is_read = not batch.kinds[i] & columns.WRITES
+    return is_read and batch.places[i] == columns.HERE and batch.status[i] <= columns.NOTHING
+
+
+def _series_begins(stored: bytes) -> int:
+    """Return the timestamp at which the newest increment's series began; 0 for a set without values.
+
+    A *series* is one actor's sequence of increments, which is stored as a running total.
+    """
+    newest = max(versions.decode(stored)[1], key=lambda value: value.stamp, default=None)
+    if newest is None:
+        return 0
+    return amounts.series_start(newest) if newest.kind == typed.TOTAL else newest.stamp
+
+
+def _without_later_increments(batch: columns.Batch, i: int, merged: bytes) -> bytes:
+    """Roll this node's running total in a merged counter back to the increment that read ``i`` reports.
+
+    Increments of later batches may reach a replica before the read does. Two clients would then get the same
+    sum.
+    """
+    if not i or batch.kinds[i - 1] != columns.ADD or not (written := batch.set(i - 1)):
+        return merged
+    own = max(versions.decode(written)[1], key=lambda value: value.stamp)
+    entries, values = versions.decode(merged)
+    others = [value for value in values if (value.actor, value.kind) != (own.actor, typed.TOTAL)]
+    if own in values or others == values:
+        return merged
+    return versions.encode(entries, sorted([own, *others]))
+
+
+def _visible_set(pending: PendingBatch, i: int) -> bytes:
+    """Return the version set that read ``i`` must see: the merged set without the batch's later writes.
+
+    A pipeline must never see its own later writes. A replica may have received them before the read, through
+    a relay or a repair. A replica that runs an older Sadik version always merges writes first.
+    """
+    merged, latest = pending.merged.get(i), memoryview(pending.batch.latest).cast("i")[i]
+    if merged is None:
+        return pending.after(i)
+    merged = _without_later_increments(pending.batch, i, merged)
+    if latest < i or not (last := pending.batch.set(latest)) or versions.merge(merged, last) != merged:
+        return merged
+    own = pending.after(i)
+    newest = versions.stamp_max(own)
+    later = {(version.actor, version.stamp) for version in versions.decode(last)[1] if version.stamp > newest}
+    entries, values = versions.decode(merged)
+    if pending.batch.kinds[i] == columns.CONTEXT_GET:
+        # The context must not cover the later writes, which its client does not see.
+        earlier = dict(versions.context(own))
+        clock = dict(entries) | {
+            actor: earlier.get(actor, 0) for actor, timestamp in versions.context(last) if timestamp > newest
+        }
+        values = [value for value in values if value.stamp <= clock[value.actor]]
+        entries = [entry for entry in clock.items() if entry[1]]
+    seen: dict[tuple[int, int], versions.Value] = {}
+    for value in sorted([*versions.decode(own)[1], *values], key=lambda value: value.stamp):
+        if (value.actor, value.stamp) not in later:
+            # Keep only the newest running total of each series of increments.
+            seen[value.actor, 0 if value.kind == typed.TOTAL else value.stamp] = value
+    return versions.encode(entries, sorted(seen.values()))

@@ -1,0 +1,486 @@
+"""Rebalancing (Dynamo 4.9): takes this node through a layout change, while clients read and write.
+
+**Purpose.** After a commit, new replicas must get their partitions, and former replicas must remove theirs.
+Every node runs the same loop, and there is no leader.
+
+**Messages.** Each node gossips a report (``members/rebalancing_reports.py``) with the layout step under which
+it coordinates all requests, identified by ``Layout.mark``, and whether it has completed its own work for that
+step (``is_whole``). The first node that has the necessary reports advances the layout, and gossip spreads it.
+``copying.py`` and ``cleanup.py`` transfer the data.
+
+**States.** The layout takes three steps (``members/layout.py``)::
+
+    step      reads ask     writes need   once the nodes have reported this step
+    COPYING   old replicas  both quorums  fetch the new partitions; advance when all receivers have them
+    SWITCHED  new replicas  both quorums  advance, because no read needs the old replicas any more
+    SETTLED   new replicas  new quorum    (at once) remove the partitions that this node has lost
+
+**Invariants.**
+
+* A node reports COPYING or SWITCHED only after its earlier requests have ended, and the layout is on its
+  disk. Connected nodes are thus at most one step apart, and their quorums intersect.
+* A new replica reports a partition complete only if the old replicas that it has not been compared with
+  cannot form a write quorum, or have all left the cluster.
+* A former replica removes a key only after a current replica has it on disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
+from itertools import product
+from typing import Final
+
+import numpy as np
+
+from sadik.env.awaiting import end, woken
+from sadik.env.clock import Clock
+from sadik.env.listeners import Listeners
+from sadik.ids import NodeId, node_of
+from sadik.members.copies import in_order
+from sadik.members.layout import COPYING, STEP_NAMES, Layout, owners_of
+from sadik.members.membership import Membership
+from sadik.members.rebalancing_reports import CopiesChange, changes_of, incoming, missing_majority, waits_for
+from sadik.members.view import View
+from sadik.node.background import BackgroundWorker, WorkProgress
+from sadik.node.buckets.registry import BucketProperties, BucketRegistry
+from sadik.node.quorums import selection
+from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
+from sadik.node.rebalancing.cleanup import PartitionCleanup
+from sadik.node.rebalancing.copying import PartitionFetcher
+from sadik.node.rebalancing.statistics import RebalancingStatistics
+from sadik.node.throttle import Throttle
+from sadik.node.usage import Usage
+
+CLEANED_UP: Final = "returned"
+"""The name of a stored value: the mark of the last layout whose cleanup this node has completed."""
+
+_POLL_S: Final = 0.2
+"""The interval at which a waiting step checks the reports of other nodes."""
+_RATE_SAMPLES: Final = 10
+"""The reported rate is a moving average over about this many samples."""
+_RETRY_S: Final = 1.0
+"""The pause before cleanup retries the keys that were written meanwhile, or not handed over."""
+_LATE_S: Final = 10.0
+"""Requests that were coordinated by the previous layout may arrive for this long after a step."""
+_REST_S: Final = 60.0
+"""The interval between two searches for keys that arrived after their cleanup, as by a late hint."""
+
+
+class RebalancingService(BackgroundWorker):
+    """Runs this node's part of each rebalancing, and advances the layout when all nodes are ready.
+
+    Args:
+        throttle: Throttles the copying and the cleanup.
+        oldest_view: Returns the number of the oldest view that a request in flight still uses.
+        sync_layout: Returns once the layout is on disk.
+        live_bytes: Returns the size of this node's data.
+        has_late_writes: Returns whether this node may still send other nodes writes from before the last
+            rebalancing. Until that ends, they do not consider the rebalancing finished.
+        blocker: ``BucketProtocol.rebalancing_blocker``.
+        usage, other_work: For the statistics.
+        stored: The last values given to ``store``, by name.
+        store: Persists a small value across restarts.
+    Attributes:
+        waits: A description of what the next step waits for, or empty.
+        on_loss: Called when this node takes over a partition whose old replicas have all left the cluster.
+    """
+
+    def __init__(
+        self,
+        *,
+        members: Membership,
+        buckets: BucketRegistry,
+        fetcher: PartitionFetcher,
+        cleanup: PartitionCleanup,
+        throttle: Throttle,
+        oldest_view: Callable[[], int],
+        sync_layout: Callable[[], Awaitable[None]],
+        live_bytes: Callable[[], int],
+        has_late_writes: Callable[[], bool],
+        blocker: Callable[[], str],
+        usage: Callable[[], Usage],
+        other_work: Callable[[], list[WorkProgress]],
+        clock: Clock,
+        stored: Mapping[str, bytes],
+        store: Callable[[str, bytes], None],
+    ) -> None:
+        super().__init__("moves")
+        self.waits = ""
+        self._has_late_writes, self._blocker = has_late_writes, blocker
+        self._usage, self._other_work = usage, other_work
+        self.on_loss: Listeners[[]] = Listeners()
+        self._members = members
+        self._buckets = buckets
+        self._fetcher = fetcher
+        self._cleanup = cleanup
+        self._throttle = throttle
+        self._oldest_view = oldest_view
+        self._sync_layout = sync_layout
+        self._live_bytes = live_bytes
+        self._clock = clock
+        self._store = store
+        self._cleaned_mark = int.from_bytes(stored.get(CLEANED_UP, b""), "big")
+        # The mark of the present layout, and the number of its first view.
+        self._mark = self._since = -1
+        self._stepped_ns = 0
+        self._fetched_mark = -1
+        # The marks of the layouts for which a second cleanup of all keys is wanted, and is done.
+        self._rescan_mark = self._rescanned_mark = -1
+        # By the mark of a layout, the reason why the copy is incomplete.
+        self._incomplete_reasons: dict[int, str] = {}
+        # The last layout that has changed the N of buckets.
+        self._resizing: Layout | None = None
+        # The keys and bytes received before this version, and the last sample of the rate.
+        self._version = -1
+        self._before = (0, 0)
+        self._measured = (clock.monotonic_ns(), 0)
+        self._bytes_per_second = 0.0
+        self._wake = asyncio.Event()
+        self._fetching: asyncio.Task[None] | None = None
+        buckets.on_resize.subscribe(self._fetch_again)
+
+    def on_view(self, view: View) -> None:
+        """Note a new view, and wake the loop."""
+        if view.layout.mark != self._mark:
+            self._mark, self._since = view.layout.mark, view.number
+            self._stepped_ns = self._clock.monotonic_ns()
+            if view.layout.version != self._version:
+                progress = self._fetcher.progress
+                self._version, self._before = view.layout.version, (progress.keys, progress.bytes)
+            self._wake.set()
+
+    def limit(self, bytes_per_second: int) -> None:
+        """Limit the rate at which this node sends and receives rebalancing data; 0 means no limit."""
+        self._throttle.limit(bytes_per_second)
+
+    async def _run(self) -> None:
+        while True:
+            self._wake.clear()
+            await woken(self._wake, await self._step())
+
+    def _on_error(self, error: Exception) -> float:
+        self.waits = f"node {self._members.me}: {error}"
+        return super()._on_error(error)
+
+    async def _step(self) -> float:
+        """Do this node's work for the layout's present step; returns the seconds until the next call."""
+        layout = self._members.view.layout
+        self._resize(layout)
+        if layout.is_settled:
+            self.waits = ""
+            pause_s = await self._clean_up(layout)
+            self._members.report(
+                layout.mark, is_whole=self._cleaned_mark == layout.mark and not self._has_late_writes()
+            )
+            return pause_s
+        if self._oldest_view() < self._since:
+            self.waits = f"node {self._members.me} still has earlier requests in flight"
+            return _POLL_S
+        if any(bucket.staged.is_prepared for bucket in self._buckets.converted.values()):
+            # The conversion's staged copy is on the old replicas, and may still replace the bucket.
+            self.waits = "a bucket conversion is still undecided; see `sadik doctor`"
+            return _POLL_S
+        # Other nodes rely on the report, so the layout must be on disk first.
+        await self._sync_layout()
+        self._members.report(layout.mark, is_whole=self._fetched_mark == layout.mark)
+        self.waits = waits_for(layout, self._members.reports, self._members.present(), self._changes(layout))
+        if self.waits:
+            return _POLL_S
+        if layout.step == COPYING:
+            if self._fetched_mark != layout.mark:
+                # Show the reason of the last attempt until the next one has ended.
+                self.waits = self._incomplete_reasons.get(layout.mark, "")
+                await self._fetch(layout)
+            if self._fetched_mark != layout.mark:
+                return _POLL_S
+            self._members.report(layout.mark, is_whole=True)
+            self.waits = self._stopped_receiver(layout)
+            if self._incomplete_nodes(layout):
+                return _POLL_S
+        # The resulting view wakes this loop. For a large layout, that view takes a while to compute.
+        self._members.advance(layout)
+        return _POLL_S
+
+    def _resize(self, layout: Layout) -> None:
+        """Apply a layout's changes of N to the buckets, and undo those of a commit that another one beat."""
+        last = self._resizing
+        if last is not None and last.version == layout.version and last.target != layout.target:
+            for resized in last.resized:
+                self._buckets.resize(resized.bucket, resized.before, layout.mark)
+            self._resizing = None
+        if layout.resized:
+            self._resizing = layout
+        for resized in layout.resized:
+            self._buckets.resize(resized.bucket, resized.after, layout.mark)
+
+    def _changes(self, layout: Layout) -> list[CopiesChange]:
+        return changes_of(layout, self._buckets.copies())
+
+    def _incomplete_nodes(self, layout: Layout) -> list[NodeId]:
+        """The nodes that have not fetched all of their new partitions yet."""
+        receivers = {node for change in self._changes(layout) for node in incoming(layout, change)}
+        return [node for node in sorted(receivers) if not self._members.reports.is_whole(node, layout.mark)]
+
+    def _stopped_receiver(self, layout: Layout) -> str:
+        """Describe a node that blocks the rebalancing because it is down; ``""`` if there is none."""
+        down = [node for node in self._incomplete_nodes(layout) if node in self._members.view.down]
+        return f"node {down[0]} is down, and does not have all of its data yet" if down else ""
+
+    def obstacle(self, layout: Layout, given_up: Collection[NodeId] = ()) -> str:
+        """Return why the nodes that are down keep a current or planned rebalancing from finishing, or ``""``.
+
+        Args:
+            given_up: These nodes will cease to be members, so nothing waits for their data.
+        """
+        members, before = self._members, layout.before
+        unlinked = {*layout.everybody} - {members.me, *members.linked()}
+        if before is None or not unlinked:
+            return ""
+        down, changes = members.absent() - {*given_up}, self._changes(layout)
+        if (reason := missing_majority(layout, down, changes)) or layout.step != COPYING:
+            return reason
+        receivers = self._incomplete_nodes(layout)
+        if stopped := sorted(unlinked.intersection(receivers)):
+            return f"data must be copied to nodes that are down: {', '.join(stopped)}"
+        for change, node in product(changes, receivers):
+            old, new = _replicas(layout, change, incoming(layout, change).get(node, ()))
+            for partition, nodes in old.items():
+                unknown = [replica for replica in nodes if replica in unlinked]
+                if (waited := sorted(down.intersection(nodes))) and self._may_miss_write(
+                    layout, change, node, unknown, nodes, new[partition]
+                ):
+                    return f"some writes may be only on nodes that are down: {', '.join(waited)}"
+        return ""
+
+    def _may_miss_write(
+        self,
+        layout: Layout,
+        change: CopiesChange,
+        receiver: NodeId,
+        unknown: list[NodeId],
+        old: list[NodeId],
+        new: list[NodeId],
+    ) -> bool:
+        """Return True if a new replica may lack an acknowledged write of some bucket.
+
+        Args:
+            unknown: The old replicas that ``receiver`` has not synced with.
+            old, new: All replicas of the partition before and after the change.
+        """
+        kinds = [kind for kind in self._buckets.kinds() if kind.n == change.copies] or [BucketProperties()]
+        zones = layout.zones
+        unknown_sites = [zones[node] for node in unknown]
+        old_sites, new_sites = [zones[node] for node in old], [zones[node] for node in new]
+        quorums = [quorum_sizes_of(kind, None, len(old)) for kind in kinds]
+        return any(
+            _may_hold_write_quorum(sizes, zones[receiver], unknown_sites, old_sites, new_sites)
+            for sizes in quorums
+        )
+
+    def is_over(self) -> bool:
+        """Whether the layout is settled, and all other members have completed their cleanup."""
+        layout, reports = self._members.state.layout, self._members.reports
+        return layout.is_settled and all(
+            reports.is_whole(node, layout.mark) for node in self._members.present() - {self._members.me}
+        )
+
+    def is_cleaned_up(self) -> bool:
+        """Whether this node has removed all keys of which it is no replica, including late arrivals.
+
+        The first call for a layout starts another cleanup of all keys.
+        """
+        mark = self._members.state.layout.mark
+        if self._rescan_mark != mark:
+            self._rescan_mark = mark
+            self._wake.set()
+        return self._rescanned_mark == mark
+
+    # Statistics.
+
+    @property
+    def bytes_per_second_max(self) -> int:
+        """The limit on the rate of rebalancing data; 0 means no limit."""
+        return self._throttle.bytes_per_second_max
+
+    def statistics(self) -> RebalancingStatistics:
+        """Return a snapshot of this node's progress in the rebalancing."""
+        layout, progress = self._members.state.layout, self._fetcher.progress
+        cleaned = self._cleanup.progress
+        me = self._members.me
+        total = len(
+            {
+                partition
+                for change in self._changes(layout)
+                for partition in incoming(layout, change).get(me, ())
+            }
+        )
+        done = (
+            total
+            if self._fetched_mark == layout.mark or layout.step > COPYING
+            else min(progress.copied, total)
+        )
+        keys, size = progress.keys - self._before[0], progress.bytes - self._before[1]
+        return RebalancingStatistics(
+            step=STEP_NAMES[layout.step],
+            partitions_total=total,
+            partitions_done=done,
+            keys=keys,
+            bytes=size,
+            bytes_total=size * total // done if done else 0,
+            bytes_per_second=int(self._bytes_per_second),
+            bytes_per_second_max=self.bytes_per_second_max,
+            surplus=cleaned.partitions - cleaned.done,
+            partition_bytes=self._partition_bytes(),
+            error=self.waits or "; ".join(progress.errors[:1]),
+            keys_received_total=progress.keys,
+            bytes_received_total=progress.bytes,
+            bytes_given_back_total=cleaned.bytes,
+            usage=self._usage(),
+            work=tuple(self._other_work()),
+        )
+
+    def _partition_bytes(self) -> int:
+        view = self._members.view
+        held = int((view.targets(BucketProperties().n).primaries == view.me).sum())
+        return self._live_bytes() // held if held else 0
+
+    def _measure(self) -> None:
+        """Update the moving average of the rate at which data arrives."""
+        now_ns, size = self._clock.monotonic_ns(), self._fetcher.progress.bytes
+        then_ns, before = self._measured
+        if now_ns > then_ns:
+            rate = (size - before) * 1e9 / (now_ns - then_ns)
+            self._bytes_per_second += (rate - self._bytes_per_second) / _RATE_SAMPLES
+            self._measured = (now_ns, size)
+
+    # Fetching.
+
+    def _fetch_again(self) -> None:
+        """Fetch again. Buckets are fetched by their N, so one whose N has changed may be missing."""
+        self._fetched_mark = -1
+        if self._fetching is not None:
+            self._fetching.cancel()
+
+    async def _fetch(self, layout: Layout) -> None:
+        """Fetch this node's new partitions, unless the layout changes meanwhile."""
+        work = self._fetching = asyncio.create_task(self._fetch_all(layout), name="copying")
+        try:
+            while not work.done() and self._members.state.layout.mark == layout.mark:
+                self._members.report(layout.mark, is_whole=False)
+                self._measure()
+                await asyncio.wait({work}, timeout=_POLL_S)
+        finally:
+            work.cancel()
+        self._bytes_per_second = 0.0
+        await end(work)
+
+    async def _fetch_all(self, layout: Layout) -> None:
+        """Fetch all new partitions. Sets ``_fetched_mark`` on success, and otherwise notes the reason."""
+        me, present = self._members.me, self._members.present()
+        zones, names = layout.zones, self._members.view.site_names
+        sites = {node: (*names, zone).index(zone) for node, zone in zones.items()}
+        for change in self._changes(layout):
+            if not (partitions := incoming(layout, change).get(me, ())):
+                continue
+            old, new = _replicas(layout, change, partitions)
+            neighbours = selection.first_at_new_site(me, old, new, zones)
+            for node in sorted({*neighbours.values()} & {*self._members.linked()}):
+                if not self._members.reports.is_whole(node, layout.mark):
+                    self._incomplete_reasons = {layout.mark: f"node {node} first copies the data to its site"}
+                    return
+            compared = await self._fetcher.fetch_partitions(
+                layout.mark, change.copies, old, sites, neighbours
+            )
+            for partition, nodes in old.items():
+                # If all old replicas have left the cluster, their data is lost.
+                still_members = [node for node in nodes if node in present]
+                if not still_members:
+                    self.on_loss()
+                unknown = [node for node in nodes if node not in compared.get(partition, ())]
+                if len(nodes) - len(unknown) < len(still_members) and self._may_miss_write(
+                    layout, change, me, unknown, nodes, new[partition]
+                ):
+                    old_names = ", ".join(nodes)
+                    why = f"partition {partition} has not yet been synced with enough of {old_names}"
+                    why += self._advice(layout, still_members)
+                    self._incomplete_reasons = {layout.mark: why}
+                    return
+        if why := self._blocker():
+            # A strongly consistent bucket waits for its new replicas, and the operator needs the cause.
+            self._incomplete_reasons = {layout.mark: self._stopped_receiver(layout) or why}
+            return
+        self._fetched_mark = layout.mark
+
+    def _advice(self, layout: Layout, nodes: Sequence[NodeId]) -> str:
+        """Advice for the operator on old replicas that are down, to append to a message."""
+        view = self._members.view
+        down = [node for node in nodes if not view.up[view.nodes.index(node)]]
+        if not down:
+            return ""
+        if staying := [node for node in down if node_of(node) in layout.names]:
+            return f": start {' and '.join(staying)}, or roll back with `sadik plan --revert`"
+        removals = " and ".join(f"`sadik remove {node_of(node)}`" for node in down)
+        return f": start {' and '.join(down)}, or abandon data that has no other replica with {removals}"
+
+    # Cleanup.
+
+    async def _clean_up(self, layout: Layout) -> float:
+        """Remove the keys of which this node is no replica; returns the seconds until the next call.
+
+        After a change of the layout all keys are checked, because buckets differ in their N. Later calls
+        check only the partitions that this node holds for no bucket.
+        """
+        view, is_done = self._members.view, True
+        copies = sorted(self._buckets.copies(), key=in_order)
+        foreign_by_n = {n: (view.targets(n).primaries != view.me).all(axis=1) for n in copies}
+        everywhere = np.all([*foreign_by_n.values()], axis=0)
+        rescans = self._rescan_mark == layout.mark != self._rescanned_mark
+        scans_all = rescans or self._cleaned_mark != layout.mark
+        for n, is_foreign in foreign_by_n.items():
+            foreign = np.flatnonzero(is_foreign if scans_all else everywhere).tolist()
+            if foreign:
+                owners = partial(view.preference, count=view.effective_n(n), copies=n)
+                is_done &= len(await self._cleanup.clean_up(n, foreign, owners)) == len(foreign)
+        if not is_done or self._members.state.layout.mark != layout.mark:
+            return _RETRY_S
+        if rescans:
+            self._rescanned_mark = layout.mark
+        late_s = _LATE_S - (self._clock.monotonic_ns() - self._stepped_ns) / 1e9
+        if self._cleaned_mark != layout.mark:
+            if late_s > 0:
+                return late_s
+            self._cleaned_mark = layout.mark
+            self._store(CLEANED_UP, layout.mark.to_bytes(8, "big"))
+        return _REST_S
+
+
+def _replicas(
+    layout: Layout, change: CopiesChange, partitions: Sequence[int]
+) -> tuple[dict[int, list[NodeId]], dict[int, list[NodeId]]]:
+    """Return the old and the new replicas of some partitions."""
+    before = layout.before
+    assert before is not None, "data is only fetched from a layout before"
+    replicas, new_replicas = owners_of(before, change.before), owners_of(layout, change.copies)
+    old = {row: [before.names[number] for number in replicas[row].tolist()] for row in partitions}
+    new = {row: [layout.names[number] for number in new_replicas[row].tolist()] for row in partitions}
+    return old, new
+
+
+def _may_hold_write_quorum(
+    sizes: QuorumSizes, own: str, unknown: list[str], old: list[str], new: list[str]
+) -> bool:
+    """Whether the unsynced old replicas may hold a write quorum that matters to a new replica.
+
+    With local write quorums, a site's writes stay with that site's replicas. So another site matters only if
+    it loses replicas, or if the new replica's own site had none.
+
+    Args:
+        own: The site of the new replica.
+        unknown, old, new: The sites of the unsynced replicas, of all old ones, and of all new ones.
+    """
+    if sizes.w >= 0:
+        return len(unknown) >= sizes.write
+    sites = selection.sites_with_quorum(unknown, old)
+    return any(site == own or own not in old or new.count(site) < old.count(site) for site in sites)

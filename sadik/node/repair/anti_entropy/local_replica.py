@@ -1,0 +1,183 @@
+"""The local replica as anti-entropy sees it: Merkle trees, key listings, version sets and merging.
+
+Both sides of an exchange (``comparison.py``, ``responder.py``) access their data through
+``ExchangeStore``. A leaf of a tree holds the sum of the fingerprints of its keys' version sets.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Container, Iterator, Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from sadik.kernels import versions
+from sadik.kernels.buffers import Hasher
+from sadik.members.copies import Copies
+from sadik.node.buckets.registry import Bucket
+from sadik.node.data.items import Item
+from sadik.node.data.trees import Trees, bucket_of
+from sadik.node.ranges import digest_range
+from sadik.node.repair.anti_entropy.messages import PAGE_BYTES_MAX, PAGE_KEYS_MAX, Listing
+from sadik.node.repair.oversized import OversizedSets
+from sadik.storage.engine import DIGEST_BYTES, Engine
+
+WithoutPurgeable = Callable[[bytes, bytes, bool], bytes]
+"""Strips purgeable tombstones. Takes a name, a version set, and whether to purge by age alone."""
+
+
+class LocalKey(NamedTuple):
+    """One replica's present state of a key, for an exchange.
+
+    Attributes:
+        name: Empty when nothing is stored, or nothing that can be read.
+        stored: The version set without collectable garbage, which both sides compare. It is ``b""`` for an
+            absent key, and None if the record is unreadable or may have been in a lost region of the log.
+        whole: The whole version set, which is sent if the sides differ. Its garbage may cover an old value
+            that the other side still has.
+        listed: Fingerprint of all that is stored, as in trees and listings.
+        space: The space of an unreadable record if the engine knows it; else 0.
+        is_moved: The peer's key has changed since it was listed.
+    """
+
+    name: bytes
+    stored: bytes | None
+    listed: int = 0
+    space: int = 0
+    whole: bytes = b""
+    is_moved: bool = False
+
+
+class ExchangeStore:
+    """Reads, lists and merges this node's keys for Merkle comparisons.
+
+    Args:
+        merge: Merges each item into the local replica. Returns a status of ``kernels.replica.merge`` for
+            each, or another status if the item was not stored.
+        without_purgeable: Strips from a version set the tombstones that every node may purge. Otherwise one
+            node's garbage collector would purge a tombstone, and anti-entropy would bring it back, forever.
+        hasher: ``BucketRegistry.hasher``.
+
+    Attributes:
+        bits: Leading bits of a digest that are its leaf's number over all partitions.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        buckets: Callable[[bytes], Bucket],
+        trees: Trees,
+        merge: Callable[[Sequence[Item]], bytes],
+        without_purgeable: WithoutPurgeable,
+        oversized: OversizedSets,
+        hasher: Hasher | None = None,
+    ) -> None:
+        self.oversized = oversized
+        self.hasher = hasher
+        self.engine = engine
+        self.trees = trees
+        self.bits = trees.partition_bits + trees.leaf_bits
+        self.merge = merge
+        self.without_purgeable = without_purgeable
+        self._buckets = buckets
+
+    def look(self, digest: bytes) -> LocalKey:
+        """Read one key. A record from before its bucket's last flush counts as absent."""
+        after, _ = digest_range(int.from_bytes(digest, "big"), 8 * DIGEST_BYTES)
+        for entry in self.engine.scan(after, digest, 1):
+            if entry.value is None:
+                return LocalKey(b"", None, space=entry.space)
+            if bucket_of(entry, self._buckets) is not None:
+                listed = versions.fingerprint(digest, entry.value)
+                without_garbage = self.without_purgeable(entry.name, entry.value, False)
+                return LocalKey(entry.name, without_garbage, listed, whole=bytes(entry.value))
+        return LocalKey(b"", None if self.engine.in_doubt else b"")
+
+    def unreadable_partitions(self) -> Container[int]:
+        """Partitions in which this node may have held more than it can read now."""
+        if self.engine.in_doubt:
+            return range(self.trees.partitions)
+        known = self.trees.unreadable.items()
+        return {self.trees.partition_of(digest) for digest, is_lost in known if not is_lost}
+
+    def is_matched(self, local: LocalKey, theirs: bytes | None) -> bool:
+        """Whether the peer has the same version set, or the same one after garbage collection by age.
+
+        The peer may have collected tombstones that this node must keep while some node is down.
+        """
+        if not local.stored or local.stored == theirs:
+            return local.stored == (theirs or b"")
+        return self.without_purgeable(local.name, local.stored, True) == theirs
+
+    def list_keys(self, n: Copies, leaves: Sequence[int], after: bytes) -> Listing:
+        """A page of the keys of buckets with property ``n`` in some leaves.
+
+        As a side effect, the tree is corrected if the page covers a whole leaf and has another sum for it.
+
+        Args:
+            leaves: Numbers over all partitions, ascending.
+            after: The digest after which the page begins; empty for the first page.
+        """
+        digests: list[bytes] = []
+        fingerprints = array("Q")
+        keys_left, bytes_left = PAGE_KEYS_MAX, PAGE_BYTES_MAX
+        wanted = frozenset(leaves)
+        rest = 8 * DIGEST_BYTES - self.bits
+        for first, stop in self._runs(n, leaves):
+            start, end = digest_range(first, self.bits, stop)
+            if end <= after:
+                continue
+            at = begun = max(start, after)
+            totals: dict[int, int] = {}
+            while at < end and keys_left > 0 and bytes_left > 0:
+                entries = self.engine.scan(at, end, keys_left, bytes_left)
+                keys_left -= len(entries) + 1
+                bytes_left -= sum([len(entry.value or b"") for entry in entries])
+                at = entries[-1].digest if entries else end
+                for entry in entries:
+                    if entry.value is None:
+                        self.trees.note_unreadable(entry.digest)
+                    bucket = bucket_of(entry, self._buckets)
+                    if bucket is None or bucket.properties.n != n or entry.value is None:
+                        continue
+                    fingerprint = versions.fingerprint(entry.digest, entry.value)
+                    leaf = int.from_bytes(entry.digest, "big") >> rest
+                    totals[leaf] = totals.get(leaf, 0) + fingerprint
+                    if fingerprint and leaf in wanted:
+                        digests.append(entry.digest)
+                        fingerprints.append(fingerprint)
+            self._correct(n, begun, at, totals)
+            if at < end:
+                return Listing(b"".join(digests), fingerprints.tobytes(), at)
+        return Listing(b"".join(digests), fingerprints.tobytes(), b"")
+
+    def _runs(self, n: Copies, leaves: Sequence[int]) -> Iterator[tuple[int, int]]:
+        """Group leaves into ranges (first, stop) to scan. No range crosses a partition's border.
+
+        A range includes empty leaves between the wanted ones, because a call of the engine costs more than
+        they do.
+        """
+        width = 1 << self.trees.leaf_bits
+        for partition, group in groupby(leaves, lambda leaf: leaf // width):
+            part = list(group)
+            sums = self.trees.sums(n, partition)
+            first = last = part[0]
+            for leaf in part:
+                if any(sums[last % width + 1 : leaf % width]):
+                    yield first, last + 1
+                    first = leaf
+                last = leaf
+            yield first, last + 1
+
+    def _correct(self, n: Copies, after: bytes, last: bytes, totals: dict[int, int]) -> None:
+        """Correct the leaves that lie wholly in the scanned range (``after``, ``last``] by their totals."""
+        rest = 8 * DIGEST_BYTES - self.bits
+        first = -(-(int.from_bytes(after, "big") + bool(after)) >> rest)
+        stop = (int.from_bytes(last, "big") + 1) >> rest
+        if first < stop and self.trees.are_built:
+            width = 1 << self.trees.leaf_bits
+            sums = self.trees.sums(n, first // width)[first % width :]
+            for leaf, tree_sum in zip(range(first, stop), sums, strict=False):
+                total = totals.get(leaf, 0) % (1 << 64)
+                if tree_sum != total:
+                    self.trees.correct(n, leaf, tree_sum, total)

@@ -1,0 +1,519 @@
+"""The anti-entropy scheduler (Dynamo 4.7), which runs rounds on a timer and on request.
+
+An *exchange* is one Merkle tree comparison with one peer (``comparison.py``). A *round* is a
+sequence of exchanges, nearest site first, followed by the repair of this node's unreadable records. This
+module also receives the peers' exchange requests, and passes them to ``responder.py``.
+
+* In a periodic round the node with the smaller id initiates, so each pair compares once. Between two sites
+  only one replica of each site compares a partition. The others get the differences from the replicas in
+  their own site.
+* A round includes all peers if an operator requests it, if the engine may have lost data, or if hints were
+  lost.
+
+A node can lack data in three ways. Each ends only after an error-free round with all peers:
+
+* It is *empty*: it started without the data that the layout assigns to it.
+* It has a *gap*: it has removed records of a bucket that it should hold.
+* Its engine is ``in_doubt``: a region of the log is unreadable, so any key may be missing or stale.
+
+All messages use the bulk lane. Both sides are throttled before each message, so that clients come first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, fields, replace
+from functools import partial
+from typing import Final
+
+import numpy as np
+
+from sadik.comms.messages import BULK, Kind
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import until, woken
+from sadik.env.clock import Clock
+from sadik.env.entropy import Entropy, random_uint64
+from sadik.env.listeners import Listeners
+from sadik.errors import SadikError, Unavailable
+from sadik.ids import NodeId
+from sadik.members.copies import Copies
+from sadik.members.view import View
+from sadik.node.background import BackgroundWorker, WorkProgress
+from sadik.node.data.items import Item
+from sadik.node.quorums import selection
+from sadik.node.repair.anti_entropy import messages as messages
+from sadik.node.repair.anti_entropy.comparison import (
+    ExchangeProgress,
+    MerkleComparison,
+    PageCopier,
+    wait_for_flushes,
+)
+from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
+from sadik.node.repair.anti_entropy.messages import Begin
+from sadik.node.repair.anti_entropy.responder import ExchangeResponder
+from sadik.node.repair.hints.store import HintStore
+from sadik.node.repair.unreadable_records import UnreadableRecords
+from sadik.node.throttle import Throttle
+
+log = logging.getLogger("sadik.exchange")
+
+PAUSE_MS: Final = 500
+"""The pause before a difference is checked again. A write in flight arrives within milliseconds.
+"""
+CALL_TIMEOUT_MS: Final = 10_000
+ERRORS_KEPT: Final = 8
+_BEGINS_MAX: Final = 3
+_REPEAT_S: Final = 15
+"""``compare_with_live`` starts no further round after this time, so that its caller gets a result."""
+_LOSSES_CHECK_MS: Final = 60_000
+"""The interval between two checks for lost hints, if periodic rounds are switched off."""
+
+_EMPTY_MS: Final = 500
+"""The wait before the first round of a node that has lost its disk. It doubles with each round."""
+_GAP_MS: Final = 10_000
+"""The longest wait between the rounds of a node that lacks some records (``Exchanges.note_gap``)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExchangeStatistics:
+    """A snapshot of one node's anti-entropy rounds."""
+
+    running: bool  # A round is running or requested.
+    peer: str  # The node that is compared with at the moment, or empty.
+    round: ExchangeProgress  # The counts of the current or last round.
+    total: ExchangeProgress  # Since the start.
+    rounds: int  # Finished.
+    exchanges: int  # An exchange is the part of a round with one peer.
+    failures: int  # Exchanges that have failed.
+    errors: tuple[str, ...]  # The first few reasons why this round's exchanges have failed.
+
+
+class Exchanges(BackgroundWorker):
+    """Runs this node's anti-entropy rounds after ``start``, and answers its peers at any time.
+
+    Args:
+        push: Sends a node items to merge, with a reason from ``pushes.REASONS``. Returns a status for each, 0
+            if it is durable there.
+        interval_ms: The mean wait between two rounds. With 0, rounds run only on request and after losses.
+        secure: Returns once all current data is on disk.
+        copies: As in ``UnreadableRecords``.
+        facts: Returns the digest of the bucket metadata. Nodes whose digests differ are not compared.
+        hints: Periodic rounds skip the nodes for which hints are waiting.
+        pause_ms: The pause before a difference is checked again.
+    Attributes:
+        whole_rounds: The count of rounds that have compared everything with every other node.
+        rounds_begun: The number of the last round that has begun.
+        last_complete: The number of the last round that has skipped no key, and no live peer with which this
+            node has to initiate.
+        last_with_live: The number of the last round that has compared everything with every live node.
+        merges_moving: Rounds also merge the keys that clients are writing to.
+        accept_lost_regions: Makes the engine accept the loss of the log regions that it cannot read.
+        refill: Returns the bulk copier for one exchange (``rebalancing/refills.py``), or None if bulk copying
+            is not allowed.
+        on_empty: Called with each new value of ``is_empty``.
+    """
+
+    def __init__(
+        self,
+        local_replica: ExchangeStore,
+        *,
+        me: NodeId,
+        push: Callable[[NodeId, Sequence[Item], str], Awaitable[bytes]],
+        peers: Peers,
+        clock: Clock,
+        entropy: Entropy,
+        interval_ms: int,
+        copies: Callable[[int], Collection[Copies]],
+        secure: Callable[[], Awaitable[None]],
+        facts: Callable[[], bytes],
+        hints: HintStore,
+        throttle: Throttle,
+        refill: Callable[[NodeId, ExchangeProgress, Callable[[], None]], PageCopier | None],
+        accept_lost_regions: Callable[[], Awaitable[None]],
+        pause_ms: int = PAUSE_MS,
+    ) -> None:
+        super().__init__("exchange")
+        self._local_replica = local_replica
+        self._me = me
+        self._push = push
+        self._peers = peers
+        self._clock = clock
+        self._entropy = entropy
+        self._interval_ms = interval_ms
+        self._buckets_digest = facts
+        self._secure = secure
+        self._hints = hints
+        self._throttle = throttle
+        self._pause_s = pause_ms / 1000
+        self._unreadable = UnreadableRecords(local_replica, self._call, copies)
+        self._responder = ExchangeResponder(local_replica, self.begin)
+        self._view: View | None = None
+        self._wanted: list[int | None] = []
+        self._wake = asyncio.Event()
+        self._running = False
+        self._peer = ""
+        self._round = ExchangeProgress()
+        self._total = ExchangeProgress()
+        self._errors: list[str] = []
+        self._rounds = self._exchanges = self._failures = self.whole_rounds = 0
+        self.rounds_begun = self.last_complete = self.last_with_live = self._rounds_when_empty = 0
+        self._is_empty = self.merges_moving = False
+        self.on_empty: Listeners[[bool]] = Listeners()
+        self.refill, self.accept_lost_regions = refill, accept_lost_regions
+        self._losses_repaired = self._gaps = self._gaps_filled = 0
+        self._gap_buckets: set[bytes] = set()
+        self._resumed_ns = 0
+        self._requested_ns: int | None = None
+        self._copies = copies
+        peers.serve(Kind.EXCHANGE, self._answer)
+
+    def on_view(self, view: View) -> None:
+        """Adopt a new view of the cluster. An exchange under an older layout is aborted."""
+        self._view = view
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether this node has started without the data that the layout assigns to it.
+
+        Such a node runs anti-entropy with all peers until one round has fetched everything.
+        """
+        return self._is_empty
+
+    @is_empty.setter
+    def is_empty(self, is_empty: bool) -> None:
+        if is_empty != self._is_empty:
+            self._is_empty, self._rounds_when_empty = is_empty, self._rounds
+            self.on_empty(is_empty)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether this node has no known loss of data. Writes that wait as hints do not count."""
+        return not (self._lacks_data or self._local_replica.engine.in_doubt)
+
+    @property
+    def has_caught_up(self) -> bool:
+        """True if this node is complete, or its latest round has brought all that the live nodes have."""
+        return self.is_complete or 0 < self.last_with_live == self.rounds_begun
+
+    @property
+    def _lacks_data(self) -> bool:
+        return self.is_empty or self._gaps != self._gaps_filled
+
+    def is_complete_in(self, buckets: Iterable[bytes]) -> bool:
+        """Like ``is_complete``, but gaps in other buckets do not count."""
+        return self._gap_buckets.isdisjoint(buckets) and not (
+            self.is_empty or self._local_replica.engine.in_doubt
+        )
+
+    def note_gap(self, bucket: bytes) -> None:
+        """Note that this node has removed records of a bucket that it should hold.
+
+        The node counts as incomplete until a round has fetched them again.
+        """
+        self._gaps += 1
+        self._gap_buckets.add(bucket)
+        self._wake.set()
+
+    @property
+    def hops(self) -> int:
+        """The number of rounds that a write needs to spread from one replica to all others."""
+        view = self._view
+        if view is None or view.has_one_node:
+            return 0
+        # A write goes to the first replica of its site, then to the other site, then to the rest there.
+        return 3 if self._interval_ms and len(set(view.sites)) > 1 else 1
+
+    def repair(self, partition: int | None) -> None:
+        """Compare one partition, or all of this node's, with all replicas now."""
+        if partition not in self._wanted:
+            self._wanted.append(partition)
+        self._wake.set()
+
+    async def compare_with_live(self, timeout_ms: int) -> bool:
+        """Run a whole round now. Returns whether it has compared everything with every node that is up.
+
+        A round is repeated for some seconds if Merkle trees were still being built, or if a step of a
+        rebalancing interrupted it. Both happen just after a bucket's N has changed.
+        """
+        begun, now_s = self.rounds_begun, asyncio.get_running_loop().time
+        end_s = now_s() + _REPEAT_S
+        while True:
+            mark = self._view and self._view.layout.mark
+            self.repair(None)
+            await until(
+                lambda: self.last_with_live > begun or not (self._running or self._wanted), timeout_ms
+            )
+            is_transient = self._round.unbuilt or mark != (self._view and self._view.layout.mark)
+            if self.last_with_live > begun or not is_transient or now_s() > end_s:
+                return self.last_with_live > begun
+            await asyncio.sleep(PAUSE_MS / 1000)
+
+    def repair_record(self, digest: bytes) -> None:
+        """Ask the other replicas for an unreadable record now."""
+        self._local_replica.trees.note_unreadable(digest)
+        self.repair(
+            None if self._local_replica.engine.in_doubt else self._local_replica.trees.partition_of(digest)
+        )
+
+    def statistics(self) -> ExchangeStatistics:
+        return ExchangeStatistics(
+            running=self._running or bool(self._wanted),
+            peer=self._peer,
+            round=replace(self._round),
+            total=_sum(self._total, self._round),
+            rounds=self._rounds,
+            exchanges=self._exchanges,
+            failures=self._failures,
+            errors=tuple(self._errors),
+        )
+
+    def progress(self) -> list[WorkProgress]:
+        """The progress of a refill, or of a repair that an operator has asked for."""
+        view, began_ns = self._view, self._requested_ns
+        if view is None or began_ns is None or not self._running:
+            return []
+        # The refill of an empty node gets nearly all keys from the first replica of each partition.
+        shared = [
+            [
+                partition
+                for node in view.nodes
+                if node != self._me
+                for partition in shared_partitions(view, node, n)
+            ]
+            for n in self._copies(0)
+        ]
+        total = sum(len({*partitions} if self.is_empty else partitions) for partitions in shared)
+        part, taken_ns = self._round.partitions_done / max(1, total), self._clock.monotonic_ns() - began_ns
+        return [WorkProgress.of("refill" if self.is_empty else "repair", part, taken_ns)]
+
+    def begin(self) -> Begin:
+        """Return the message that opens an exchange, with this node's layout and bucket digest."""
+        return Begin(self._view.layout.mark if self._view is not None else -1, self._buckets_digest())
+
+    # Rounds
+
+    async def _run(self) -> None:
+        while True:
+            # Jittered, so that the nodes of a cluster started together do not exchange together.
+            jitter = 0.75 + 0.5 * random_uint64(self._entropy) / (1 << 64)
+            pause_ms = self._interval_ms or _LOSSES_CHECK_MS
+            if self.is_empty:
+                pause_ms = min(pause_ms, _EMPTY_MS << min(self._rounds - self._rounds_when_empty, 16))
+            elif self._lacks_data:
+                pause_ms = min(pause_ms, _GAP_MS)
+            await woken(self._wake, pause_ms / 1000 * jitter)
+            self._wake.clear()
+            lost = self._hints.losses != self._losses_repaired
+            if not self._wanted and (self._interval_ms or lost or self._lacks_data):
+                await self._run_round(None, requested=not self.is_complete, everybody=lost)
+            while self._wanted:
+                self._wake.clear()
+                await self._run_round(self._wanted.pop(0), requested=True)
+
+    async def _run_round(self, partition: int | None, *, requested: bool, everybody: bool = False) -> None:
+        """Run one round: an exchange with each peer in turn, then the repair of unreadable records.
+
+        Args:
+            partition: The only partition to compare, or None for all.
+            requested: Include all peers, even those for which hints are waiting.
+            everybody: Include the peers with smaller ids too, and compare all shared partitions with remote
+                sites.
+        """
+        self._running = True
+        self._total = _sum(self._total, self._round)
+        self._round = ExchangeProgress()
+        self._errors = []
+        self._resumed_ns = self._clock.monotonic_ns()
+        self._requested_ns = self._resumed_ns if requested and partition is None else None
+        everybody |= requested
+        losses, gaps, failures = self._hints.losses, self._gaps, self._failures
+        view = self._view
+        self.rounds_begun += 1
+        has_all = partition is None and view is not None
+        down = () if view is None else view.down
+        try:
+            for node in _nearest_first(view) if view is not None and view.me >= 0 else ():
+                if node == self._me or not (everybody or node > self._me):
+                    continue
+                if requested or node not in self._hints.waiting or node in down:
+                    await self._exchange(node, partition, everybody=everybody)
+                    continue
+                has_all = False
+                if everybody:
+                    self._note_error(node, "is being sent its hints")
+            await self._guard(self._me, self._repair_unreadable(whole=everybody and partition is None))
+            self._rounds += 1
+            if everybody and partition is None and not self._errors and not self._round.unbuilt:
+                self.whole_rounds += 1
+                self.is_empty &= gaps != self._gaps
+                self._losses_repaired, self._gaps_filled = losses, gaps
+                if gaps == self._gaps:
+                    self._gap_buckets.clear()
+            if requested and partition is None and failures == self._failures and not self._round.unbuilt:
+                self.last_with_live = self.rounds_begun
+            if has_all and view is self._view and failures == self._failures and not self._has_skipped_keys():
+                self.last_complete = self.rounds_begun
+        finally:
+            self._running = False
+            self._peer = ""
+
+    def _has_skipped_keys(self) -> bool:
+        progress = self._round
+        is_whole = self.is_complete and all(self._local_replica.trees.unreadable.values())
+        return bool(progress.unbuilt or progress.keys_moving or progress.keys_refused or not is_whole)
+
+    async def _repair_unreadable(self, *, whole: bool) -> None:
+        """Repair this node's unreadable records, or accept their loss.
+
+        An engine that is ``in_doubt`` has lost a region of its log, and does not know which keys were in it.
+        That state ends after a round with all other nodes (``whole``) that has found nothing to repair. It
+        never ends while some bucket has N=1.
+        """
+        view, progress, engine = self._view, self._round, self._local_replica.engine
+        if view is None:
+            return
+        if not engine.in_doubt:
+            await self._unreadable.repair_all(view, progress)
+        elif whole and view.me >= 0 and not view.has_one_node and self._unreadable.may_give_up():
+            left = (
+                progress.unbuilt + progress.keys_repaired + progress.keys_unreadable + progress.keys_refused
+            )
+            if not left and not self._errors:
+                await self.accept_lost_regions()
+                log.warning("what could not be read is given up: all other nodes have been compared with")
+
+    async def _exchange(self, node: NodeId, partition: int | None, *, everybody: bool) -> None:
+        view = self._view
+        if view is None or node not in view.nodes:  # The layout has changed since the round began.
+            return
+        if not view.up[view.nodes.index(node)]:
+            if everybody:
+                self._note_error(node, "is down")
+            return
+        self._peer = node
+        self._exchanges += 1
+        repaired = self._round.keys_repaired
+        comparison = partial(
+            MerkleComparison,
+            self._local_replica,
+            shared=lambda n: [
+                p for p in shared_partitions(view, node, n, whole=everybody) if partition in (None, p)
+            ],
+            progress=self._round,
+            call=partial(self._call, node, layout=view.layout.mark),
+            push=partial(self._push_items, node),
+            pause=self._pause,
+            merge_moving=self.merges_moving,
+            pages=self.refill(node, self._round, partial(self._on_page, view.layout.mark)),
+            descends=self._me > node,
+        )
+        await self._guard(node, self._compare(comparison))
+        if self._round.keys_repaired > repaired:
+            log.info(
+                "anti-entropy with node %s: %d keys repaired", node, self._round.keys_repaired - repaired
+            )
+
+    async def _compare(self, comparison: Callable[..., MerkleComparison]) -> None:
+        """Run a comparison, and retry it while the two nodes have different bucket metadata.
+
+        A bucket flush that gossip is still spreading would otherwise make the whole round fail.
+        """
+        for retries in reversed(range(_BEGINS_MAX)):
+            try:
+                await comparison(begin=self.begin()).run()
+                return
+            except Unavailable as error:
+                if not retries or str(error) != messages.BUCKETS_DIFFER:
+                    raise
+            await self._pause()
+
+    def _check_layout(self, mark: int) -> None:
+        if self._view is None or self._view.layout.mark != mark:
+            raise Unavailable("the layout has changed")
+
+    def _on_page(self, mark: int) -> None:
+        self._check_layout(mark)
+        # The bulk copier throttles itself, so its time does not count as work of the round.
+        self._resumed_ns = self._clock.monotonic_ns()
+
+    async def _call(self, node: NodeId, payload: bytes, layout: int | None = None) -> bytes:
+        await self._rest()
+        if layout is not None:
+            self._check_layout(layout)
+        self._round.bytes_sent += len(payload)
+        reply = await self._peers.call(node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK)
+        self._round.bytes_received += len(reply)
+        self._resumed_ns = self._clock.monotonic_ns()
+        return reply
+
+    async def _push_items(self, node: NodeId, items: Sequence[Item]) -> bytes:
+        await self._rest()
+        statuses = await self._push(node, items, "exchange")
+        self._round.bytes_sent += sum(len(name) + len(stored) for _, name, stored in items)
+        self._resumed_ns = self._clock.monotonic_ns()
+        return statuses
+
+    async def _answer(self, node: NodeId, payload: bytes) -> bytes:
+        await self._throttle.rest()
+        request = messages.decode_exchange_request(payload)
+        if isinstance(request, messages.Roots | messages.Nodes):
+            await wait_for_flushes(self._local_replica.trees)
+        began_ns = self._clock.monotonic_ns()
+        try:
+            reply = self._responder.answer(request)
+        finally:
+            self._throttle.count(self._clock.monotonic_ns() - began_ns)
+        if isinstance(request, messages.Same):
+            # The sender will remove its copy of each equal key, so the local copy must be on disk.
+            await self._secure()
+        return reply
+
+    async def _pause(self) -> None:
+        await asyncio.sleep(self._pause_s)
+        self._resumed_ns = self._clock.monotonic_ns()
+
+    async def _rest(self) -> None:
+        await self._throttle.rest(self._clock.monotonic_ns() - self._resumed_ns)
+
+    async def _guard(self, node: NodeId, work: Awaitable[None]) -> None:
+        """Await an exchange, and record its failure instead of raising it."""
+        try:
+            await work
+        except Exception as error:
+            # Catch everything, because a dead loop would silently end anti-entropy.
+            self._failures += 1
+            self._note_error(node, str(error))
+            bug = None if isinstance(error, SadikError) else error
+            log.warning("anti-entropy with node %s failed: %s", node, error, exc_info=bug)
+
+    def _note_error(self, node: NodeId, reason: str) -> None:
+        if len(self._errors) < ERRORS_KEPT:
+            self._errors.append(f"{node}: {reason}")
+
+
+def shared_partitions(view: View, node: NodeId, n: Copies, *, whole: bool = True) -> list[int]:
+    """Return the partitions that both this node and ``node`` are primaries of for N=``n``, ascending.
+
+    Args:
+        whole: If False and ``node`` is in another site, keep only the partitions in which both nodes are the
+            first replica of their site.
+    """
+    targets, number = view.targets(n), view.nodes.index(node)
+    both = (targets.primaries == view.me).any(axis=1) & (targets.primaries == number).any(axis=1)
+    if view.sites[number] and not whole:
+        both &= selection.is_first_of_site(targets, view.me) & selection.is_first_of_site(targets, number)
+    partitions: list[int] = np.flatnonzero(both).tolist()
+    return partitions
+
+
+def _nearest_first(view: View) -> list[NodeId]:
+    """Order the nodes by site, so that missing data comes from the local site if possible."""
+    return [view.nodes[number] for number in np.argsort(view.sites, kind="stable").tolist()]
+
+
+def _sum(first: ExchangeProgress, second: ExchangeProgress) -> ExchangeProgress:
+    return ExchangeProgress(
+        *[getattr(first, f.name) + getattr(second, f.name) for f in fields(ExchangeProgress)]
+    )

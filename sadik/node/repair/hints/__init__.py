@@ -1,0 +1,1 @@
+"""Hinted handoff (Dynamo 4.6). Start at ``handoff.py``."""

@@ -1,0 +1,132 @@
+"""When a layout may take its next step, and who must get data for it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import combinations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from sadik.errors import ProtocolError
+from sadik.ids import NodeId
+from sadik.members.layout import COPYING, Layout
+from sadik.members.layout_change import LayoutChange
+from sadik.members.rebalancing_reports import (
+    CopiesChange,
+    RebalancingReport,
+    RebalancingReports,
+    changing_partitions,
+    incoming,
+    waits_for,
+)
+from tests.members.layouts import changed, clusters, layout_of, nodes_of
+
+THREE, ONE = [CopiesChange(3, 3)], [CopiesChange(1, 1)]
+N0, N1, N2, N9 = (NodeId(name) for name in ("n000", "n001", "n002", "n009"))
+
+
+def joined() -> Layout:
+    """Three nodes, and a fourth that has just come."""
+    before = layout_of(nodes_of(3))
+    return replace(changed(before, LayoutChange("join", N9)), before=before, step=COPYING)
+
+
+def reports_of(layout: Layout, *nodes: NodeId, unlinked: tuple[NodeId, ...] = ()) -> RebalancingReports:
+    reports = RebalancingReports()
+    for node in nodes:
+        reports.put(RebalancingReport(node, 1, 1, layout.mark, unlinked))
+    return reports
+
+
+def test_step_waits_for_every_node_that_is_there() -> None:
+    layout = joined()
+    assert (
+        waits_for(layout, RebalancingReports(), layout.everybody, THREE)
+        == "no node has applied the layout yet"
+    )
+    assert "n002" in waits_for(layout, reports_of(layout, N0, N1, N9), layout.everybody, THREE)
+    assert waits_for(layout, reports_of(layout, N0, N1, N2, N9), layout.everybody, THREE) == ""
+    assert "no node" in waits_for(
+        layout.advanced(), reports_of(layout, N0, N1, N2, N9), layout.everybody, THREE
+    )
+
+
+def test_step_does_not_wait_for_a_node_without_any_link() -> None:
+    layout = joined()
+    assert waits_for(layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.everybody, THREE) == ""
+    # One that still hears it might be asked together with it.
+    partly = reports_of(layout, N0, N1, unlinked=(N2,))
+    partly.put(RebalancingReport(N9, 1, 1, layout.mark))
+    assert "n002" in waits_for(layout, partly, layout.everybody, THREE)
+
+
+def test_step_does_not_wait_for_nodes_that_hear_each_other_at_most() -> None:
+    """One of two that are down had acted by the step, with links to everybody."""
+    before = layout_of(nodes_of(9), 4)
+    layout = replace(changed(before, LayoutChange("leave", N0)), before=before, step=COPYING)
+    changing = changing_partitions(layout, THREE[0])
+    replicas = {
+        partition: {side.names[i] for side in (before, layout) for i in side.order[partition, :3]}
+        for partition in changing
+    }
+    acted, late = next(
+        pair
+        for pair in combinations(layout.names, 2)
+        if not any({*pair} <= them for them in replicas.values())
+    )
+    reports = reports_of(layout, *({*layout.everybody} - {acted, late}), unlinked=(acted, late))
+    reports.put(RebalancingReport(acted, 1, 1, layout.mark))
+    assert waits_for(layout, reports, layout.everybody, THREE) == ""
+    # Two that might answer requests among themselves.
+    acted, late = next(
+        pair for pair in combinations(layout.names, 2) if any({*pair} <= them for them in replicas.values())
+    )
+    reports = reports_of(layout, *({*layout.everybody} - {acted, late}), unlinked=(acted, late))
+    reports.put(RebalancingReport(acted, 1, 1, layout.mark))
+    assert "most replicas" in waits_for(layout, reports, layout.everybody, THREE)
+
+
+def test_step_waits_where_a_quorum_may_be_among_those_away() -> None:
+    """Two of three replicas could go on by the step before, without anybody here."""
+    layout = joined()
+    assert "most replicas" in waits_for(
+        layout, reports_of(layout, N0, N9, unlinked=(N1, N2)), layout.everybody, THREE
+    )
+    # Of buckets with one copy each node that is away may hold the only one.
+    assert "most replicas" in waits_for(
+        layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.everybody, ONE
+    )
+
+
+@settings(max_examples=100)
+@given(clusters(), clusters(), st.integers(1, 5), st.integers(1, 6), st.integers(1, 6))
+def test_any_read_quorum_of_the_new_replicas_knows_every_write(
+    first: tuple, second: tuple, replicas: int, n: int, n_before: int
+) -> None:
+    """Whoever is in ``incoming`` has all that a quorum of the old replicas had; others have what they had."""
+    before = layout_of(first, 16, replicas)
+    layout = replace(layout_of(second, 16, replicas), version=2, before=before, step=COPYING)
+    whole = incoming(layout, CopiesChange(n, n_before))
+    for partition in range(16):
+        old = [before.names[number] for number in before.order[partition, :n_before]]
+        new = [layout.names[number] for number in layout.order[partition, :n]]
+        for writers in combinations(old, len(old) // 2 + 1):
+            for readers in combinations(new, len(new) // 2 + 1):
+                assert any(node in writers or partition in whole.get(node, ()) for node in readers)
+
+
+def test_reports_come_together_in_any_order() -> None:
+    one, other = RebalancingReports(), RebalancingReports()
+    one.put(RebalancingReport(N0, 1, 1, 8))
+    one.put(RebalancingReport(N0, 1, 2, 9))
+    other.put(RebalancingReport(N0, 2, 1, 8, (N1,)))
+    other.put(RebalancingReport(N1, 1, 1, 8))
+    exported = one.export()
+    assert one.merge(other.export())
+    assert not other.merge(exported)
+    assert one.digest() == other.digest()
+    assert not one.put(RebalancingReport(N0, 1, 3, 10))
+    with pytest.raises(ProtocolError, match="reports"):
+        one.merge(b"\x01")

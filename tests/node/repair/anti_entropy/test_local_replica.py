@@ -1,0 +1,65 @@
+"""What a node holds, as exchanges see it: pages without a gap, and trees that the keys put right."""
+
+from __future__ import annotations
+
+from array import array
+
+import msgspec
+
+from sadik.comms.messages import encode
+from sadik.node.repair.anti_entropy import messages as messages
+from sadik.node.repair.anti_entropy.messages import Keys, decode_exchange_request
+from tests.node.exchange_sides import Side, Talk, address, packed_uint32
+
+
+def test_wrong_trees_are_put_right_by_a_look_at_the_keys() -> None:
+    """Whatever has made them wrong: nothing moves, and it costs once."""
+    left, right = Side(1), Side(2)
+    for side in (left, right):
+        side.fill(range(300))
+    right_roots = left.roots()
+    for key in range(0, 300, 3):
+        right.trees.update(3, 1, address(key), array("Q", [77]), array("Q", [0]))
+    progress = Talk(left, right).run()
+    assert (progress.keys_repaired, progress.keys_compared > 0) == (0, True)
+    assert right.trees.statistics().corrected > 0
+    assert left.roots() == right.roots() == right_roots
+    assert Talk(left, right).run().keys_compared == 0
+
+
+def test_no_more_great_values_are_read_than_a_packet_takes() -> None:
+    first, second = Side(1), Side(2)
+    payload = b"v" * (messages.PAGE_BYTES_MAX // 4)
+    first.fill(range(20), payload)
+    look, read, sums = first.local_replica.look, [0], []
+    first.local_replica.look = lambda key: (read.append(len((held := look(key)).whole)), held)[1]  # type: ignore
+    talk = Talk(first, second)
+
+    def count(reply: bytes) -> bytes:
+        sums.append(sum(read))
+        read.clear()
+        return reply
+
+    talk.distort = count
+    talk.run()
+    assert second.contents() == first.contents()
+    # What is compared, and what was compared before and is pushed.
+    assert max(sums) <= 2.5 * messages.PAGE_BYTES_MAX
+
+
+def test_listing_has_a_limit_and_goes_on_behind_it() -> None:
+    side = Side(1, partition_bits=0)
+    side.fill(range(2000))
+    after, seen = b"", []
+    while True:
+        payload = side.answers.answer(
+            decode_exchange_request(encode(Keys(3, packed_uint32(*range(1024)), after)))
+        )
+        listing = msgspec.msgpack.decode(payload, type=messages.Listing)
+        found = messages.split(listing.digests, 16)
+        assert len(found) <= messages.PAGE_KEYS_MAX
+        seen += found
+        if not listing.last:
+            break
+        after = listing.last
+    assert seen == sorted(side.contents())
