@@ -194,7 +194,7 @@ torture: apps
 # CI runs the first seeds of the last clean campaign, so commit the file that names them.
 campaign: kernels
 	$(BIN)/sadik sim campaign $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEEDS),--seeds $(SEEDS)) \
-	    --jobs $(shell getconf _NPROCESSORS_ONLN) $(if $(filter --only-%,$(ARGS)),,--passed tests/sim/laws/passed.json) $(ARGS)
+	    --jobs $(shell getconf _NPROCESSORS_ONLN) $(if $(filter --only-%,$(ARGS)),,--passed tests/sim/campaign/passed.json) $(ARGS)
 
 mutants: tools
 	$(BIN)/python -m tests.mutants $(ARGS)

@@ -374,7 +374,7 @@ def may_touch_outside(path: Path, module: str) -> bool:
             name_of(path) in ("sim/profiles/run.py", "sim/profiles/sweep.py")
             and module in ("time", "concurrent")
         )
-        or (name_of(path) == "sim/laws/campaign.py" and module == "time")
+        or (name_of(path) == "sim/campaign/campaign.py" and module == "time")
         # Studies spread over processes likewise.
         or (name_of(path) == "study/interface.py" and module == "concurrent")
         # Which keeps both out of the worlds.

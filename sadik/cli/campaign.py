@@ -31,9 +31,9 @@ from sadik.env.entropy import SystemEntropy, random_uint64
 from sadik.plurals import counted
 
 if TYPE_CHECKING:
-    from sadik.sim.laws.campaign import Summary
-    from sadik.sim.laws.plan import TrialPlan
-    from sadik.sim.laws.verdict import Verdict
+    from sadik.sim.campaign.campaign import Summary
+    from sadik.sim.campaign.plan import TrialPlan
+    from sadik.sim.campaign.verdict import Verdict
 
 _MINUTES: Final = 10.0
 _LOG_INTERVAL_NS: Final = 60 * 10**9
@@ -101,8 +101,8 @@ def campaign(
     Each seed generates a cluster, application workloads, faults and operator actions. Exits with 1 if a seed
     violates a law. Violations of law 4 during a network partition are only counted.
     """
-    from sadik.sim.laws.campaign import Summary, verdicts
-    from sadik.sim.laws.drawing import has_absence, is_across_sites
+    from sadik.sim.campaign.campaign import Summary, verdicts
+    from sadik.sim.campaign.drawing import has_absence, is_across_sites
 
     if (only_sites or only_absent) and passed_file is not None:
         flag = "--only-sites" if only_sites else "--only-absent"
@@ -175,8 +175,8 @@ def _document(summary: Summary, first_seed: int) -> dict[str, Any]:
 
 def _pairs(summary: Summary) -> dict[str, dict[str, int]]:
     """How often each fault has hit each protocol step."""
-    from sadik.sim.laws.nemesis import AIMED, pair_name
-    from sadik.sim.laws.steps import STEPS
+    from sadik.sim.campaign.nemesis import AIMED, pair_name
+    from sadik.sim.campaign.steps import STEPS
 
     return {
         step: {fault: summary.counts[pair_name(step, fault)] for fault in AIMED} for step in sorted(STEPS)
@@ -238,8 +238,8 @@ def trial(
 
     The timeline shows client requests, injected faults and node logs.
     """
-    from sadik.sim.laws.campaign import shrink
-    from sadik.sim.laws.simulated import simulate
+    from sadik.sim.campaign.campaign import shrink
+    from sadik.sim.campaign.simulated import simulate
 
     plan = _plan(seed, plan_file)
     if output is not None:
@@ -261,7 +261,7 @@ def trial(
 
 
 def _plan(seed: int | None, plan_file: str | None) -> TrialPlan:
-    from sadik.sim.laws.drawing import decode_trial, draw_trial
+    from sadik.sim.campaign.drawing import decode_trial, draw_trial
 
     if seed is not None and plan_file is None:
         return draw_trial(seed)

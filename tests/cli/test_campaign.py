@@ -10,8 +10,8 @@ from itertools import repeat
 import pytest
 
 from sadik.cli.main import main
-from sadik.sim.laws import campaign, simulated
-from sadik.sim.laws.verdict import Finding, Law, Verdict
+from sadik.sim.campaign import campaign, simulated
+from sadik.sim.campaign.verdict import Finding, Law, Verdict
 from sadik.sim.runtime import seeds
 
 PLAN = {"seed": 1, "nodes": 1, "buckets": [{"name": "app", "workloads": ["locks"]}], "episodes": []}

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from sadik.sim.laws.drawing import decode_trial, draw_trial
-from sadik.sim.laws.simulated import simulate
-from sadik.sim.laws.verdict import Law
+from sadik.sim.campaign.drawing import decode_trial, draw_trial
+from sadik.sim.campaign.simulated import simulate
+from sadik.sim.campaign.verdict import Law
 from tests.mutants import endings, lone_decisions, members, metadata, python_client
 
 SEEDS = range(1, 301)

@@ -11,9 +11,9 @@ from sadik.config import NodeConfig
 from sadik.env.awaiting import until
 from sadik.members.layout import COPYING, SWITCHED
 from sadik.node.buckets import registry
-from sadik.sim.laws.clients import over_http
-from sadik.sim.laws.plan import SECRET, BucketPlan, TrialPlan
-from sadik.sim.laws.trial import Ports, Trial
+from sadik.sim.campaign.clients import over_http
+from sadik.sim.campaign.plan import SECRET, BucketPlan, TrialPlan
+from sadik.sim.campaign.trial import Ports, Trial
 from sadik.sim.nodes.cluster import SimCluster
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.loop import Process

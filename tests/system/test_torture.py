@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
+from sadik.sim.campaign.verdict import Verdict
 from sadik.sim.checkers import judge
 from sadik.sim.history import End, decode_lines
-from sadik.sim.laws.verdict import Verdict
 from sadik.sim.runtime.loop import run as run_simulated
 from sadik.study.histories.accesses import Access
 from tests.system.cluster_harness import Cluster, ClusterNode

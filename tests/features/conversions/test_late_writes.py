@@ -8,8 +8,8 @@ import pytest
 
 from sadik.api.overview.buckets import conversion_findings
 from sadik.node.buckets.properties import BucketProperties
-from sadik.sim.laws.plan import BucketPlan, TrialPlan
-from sadik.sim.laws.simulated import simulate
+from sadik.sim.campaign.plan import BucketPlan, TrialPlan
+from sadik.sim.campaign.simulated import simulate
 from tests.node.cluster import BUCKET, cluster, run
 
 KEYS = [b"key%d" % number for number in range(12)]

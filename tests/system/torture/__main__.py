@@ -12,8 +12,8 @@ from pathlib import Path
 
 import click
 
-from sadik.sim.laws.plan import SPARES
-from sadik.sim.laws.verdict import Verdict
+from sadik.sim.campaign.plan import SPARES
+from sadik.sim.campaign.verdict import Verdict
 from tests.system.torture.campaign import run_clusters
 from tests.system.torture.exact_rounds import ExactRound
 from tests.system.torture.network import ISOLATED, Network, isolation

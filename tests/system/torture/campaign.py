@@ -11,7 +11,7 @@ from itertools import count
 from pathlib import Path
 
 from sadik.cli.campaign import count_lines
-from sadik.sim.laws.verdict import Verdict
+from sadik.sim.campaign.verdict import Verdict
 
 
 def run_clusters(

@@ -14,6 +14,9 @@ from typing import Final
 
 from sadik.kernels import digest
 from sadik.settings import Address
+from sadik.sim.campaign.plan import BucketPlan, TrialPlan
+from sadik.sim.campaign.trial import Trial
+from sadik.sim.campaign.verdict import Finding, Verdict
 from sadik.sim.checkers import Violation, judge
 from sadik.sim.clients.changes import PREFIX
 from sadik.sim.clients.client import OperationJournal, SimClient
@@ -29,9 +32,6 @@ from sadik.sim.history import (
     Setup,
     encode_line,
 )
-from sadik.sim.laws.plan import BucketPlan, TrialPlan
-from sadik.sim.laws.trial import Trial
-from sadik.sim.laws.verdict import Finding, Verdict
 from sadik.sim.profiles.run_plan import Step
 from sadik.sim.profiles.workload import WORKLOADS
 from sadik.sim.records.trace import EventLog

@@ -7,8 +7,8 @@ import random
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from sadik.sim.laws.nemesis import Nemesis
-from sadik.sim.laws.plan import Act
+from sadik.sim.campaign.nemesis import Nemesis
+from sadik.sim.campaign.plan import Act
 from tests.system.cluster_harness import START_TIMEOUT_S
 
 # Each lane starts one of its acts every few seconds, chosen by weight.

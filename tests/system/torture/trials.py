@@ -21,14 +21,14 @@ from sadik.backup.originals import opened
 from sadik.env.files import SystemFiles
 from sadik.node.identity import FROM_BACKUP
 from sadik.settings import Address
-from sadik.sim.laws.buckets import draw_buckets
-from sadik.sim.laws.drawing import episodes_of
-from sadik.sim.laws.nemesis import ACTS
-from sadik.sim.laws.plan import SECRET, SPARES, TrialPlan
-from sadik.sim.laws.running import run_trial
-from sadik.sim.laws.trial import Ports, Trial
-from sadik.sim.laws.verdict import Law, Verdict
-from sadik.sim.laws.workloads import WORKLOADS
+from sadik.sim.campaign.buckets import draw_buckets
+from sadik.sim.campaign.drawing import episodes_of
+from sadik.sim.campaign.nemesis import ACTS
+from sadik.sim.campaign.plan import SECRET, SPARES, TrialPlan
+from sadik.sim.campaign.running import run_trial
+from sadik.sim.campaign.trial import Ports, Trial
+from sadik.sim.campaign.verdict import Law, Verdict
+from sadik.sim.campaign.workloads import WORKLOADS
 from tests.system.cluster_harness import Cluster
 from tests.system.torture import disks, stepped_node
 from tests.system.torture.network import Network
