@@ -29,9 +29,9 @@ from sadik.causality.context import (
     mac,
     to_text,
 )
-from sadik.cli.lines import _bodies
 from sadik.cli.options import from_environment, from_toml, read_secret
 from sadik.cli.remote import RemoteError
+from sadik.cli.transfer.commands import _bodies
 from sadik.client import replies
 from sadik.client.routes import Routes
 from sadik.commands.core.replies import encode as encode_reply

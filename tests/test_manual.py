@@ -17,7 +17,8 @@ import sadik.client
 from docs import generated
 from sadik.api.http.protocol.paths import Route
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.cli import main, node, sim
+from sadik.cli import main, node
+from sadik.cli.sim import commands as sim
 from tests.examples import BLOCK, run_page
 from tests.system.conftest import needs
 

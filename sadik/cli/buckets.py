@@ -9,7 +9,7 @@ from urllib.parse import unquote_to_bytes
 import click
 from rich.text import Text
 
-from sadik.cli import tables
+from sadik.cli.output import tables
 from sadik.cli.remote import bucket_path
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.cli.users import LIMIT_TYPES, NO_LIMIT, OptionalNumber, OrderedGroup

@@ -15,8 +15,9 @@ import click
 from rich.console import RenderableType
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-from sadik.cli import moves, tables, top
+from sadik.cli import moves, top
 from sadik.cli.can_stop import can_stop
+from sadik.cli.output import tables
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.backoff import Backoff
@@ -83,7 +84,7 @@ def doctor(session: CliSession, url: str | None, without_data: bool) -> int:
     """
     if url is not None:
         # The import is late, because it loads the server's command table.
-        from sadik.cli.redis.doctor import check_redis
+        from sadik.cli.transfer.redis.doctor import check_redis
 
         return check_redis(url, as_json=session.as_json, reads_data=not without_data)
     if without_data:

@@ -25,9 +25,10 @@ from typing import Final
 import click
 from rich.text import Text
 
-from sadik.cli import launcher, tables
+from sadik.cli import launcher
 from sadik.cli.node import configure, options_of
 from sadik.cli.options import flag_of
+from sadik.cli.output import tables
 from sadik.cli.remote import Remote, RemoteError
 from sadik.cli.session import PROGRAM, people, with_options
 from sadik.config import SETTINGS

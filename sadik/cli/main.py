@@ -25,9 +25,11 @@ from typing import Any, Final
 import click
 
 import sadik
-from sadik.cli import buckets, campaign, check, cluster, demo, sim, study, users, values
+from sadik.cli import buckets, cluster, demo, users, values
 from sadik.cli.remote import Remote, RemoteError
 from sadik.cli.session import EXIT_CODES, PROGRAM, connection_options, options, with_options
+from sadik.cli.sim import campaign, check, study
+from sadik.cli.sim import commands as sim
 from sadik.cli.termination import interrupting_on_termination
 from sadik.env.standard_streams import drop_output, reopen_closed_streams
 

@@ -13,8 +13,8 @@ import click
 from rich.console import Group
 from rich.live import Live
 
-from sadik.cli import tables
 from sadik.cli.options import parse
+from sadik.cli.output import tables
 from sadik.cli.remote import Document, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.config import SETTINGS

@@ -20,8 +20,8 @@ from click.core import ParameterSource
 from rich.console import Console, RenderableType
 from rich.text import Text
 
-from sadik.cli.fitting import WIDTH_MAX
 from sadik.cli.options import collect, read_secret
+from sadik.cli.output.fitting import WIDTH_MAX
 from sadik.cli.remote import Remote, RemoteError
 from sadik.env.certificates import client_context
 from sadik.errors import InvalidRequest

@@ -18,7 +18,7 @@ from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.text import Text
 
-from sadik.cli import tables
+from sadik.cli.output import tables
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock

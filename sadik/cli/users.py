@@ -10,8 +10,8 @@ from urllib.parse import quote, unquote_to_bytes
 import click
 from rich.text import Text
 
-from sadik.cli import tables
 from sadik.cli.options import parse, read_secret
+from sadik.cli.output import tables
 from sadik.cli.remote import Document
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.errors import InvalidRequest

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from sadik.cli import tables
+from sadik.cli.output import tables
 from sadik.cli.remote import CONTEXT_HEADER, Document, RemoteError, value_path
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.env.clock import SystemClock

@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from sadik.cli.restore_counts import RestoreCounts
+from sadik.cli.backup.restore_counts import RestoreCounts
 from sadik.sim.runtime.loop import in_steps
 from tests.backup.every_kind import client_of, cluster
 from tests.cli.virtual import sadik

@@ -9,7 +9,8 @@ from unittest.mock import patch
 import pytest
 
 from sadik.backup import bucket_keys
-from sadik.cli import key_writer, progress
+from sadik.cli.output import progress
+from sadik.cli.transfer import key_writer
 from sadik.env.clock import SystemClock
 from sadik.sim.runtime.loop import in_steps
 from tests.api.http.exact_nodes import ask, send

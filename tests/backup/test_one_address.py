@@ -7,7 +7,7 @@ import random
 from functools import partial
 from unittest.mock import patch
 
-from sadik.cli.member_access import access_to
+from sadik.cli.backup.member_access import access_to
 from sadik.cli.session import CliSession
 from sadik.comms.messages import Kind
 from sadik.sim.runtime.loop import in_steps

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sadik.cli.redis import doctor
+from sadik.cli.transfer.redis import doctor
 from sadik.config import SETTINGS
 from tests.rdb.samples import VERSIONS, server
 

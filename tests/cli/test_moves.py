@@ -11,7 +11,8 @@ import sys
 
 import pytest
 
-from sadik.cli import moves, tables
+from sadik.cli import moves
+from sadik.cli.output import tables
 from tests.cli.scripted_node import LAYOUT, MOVED, MOVES, Answer, problem, rows
 
 

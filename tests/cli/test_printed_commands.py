@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import sadik as package
+from sadik.cli.backup.restore_counts import RestoreCounts
 from sadik.cli.main import command
-from sadik.cli.restore_counts import RestoreCounts
 from sadik.cli.session import COMMAND_START, RemoteCommand
 from sadik.features.keyspace.scattering import together_command
 from sadik.shell import quoted

@@ -46,7 +46,7 @@ def test_one_bucket_takes_one_database(imported):
 
 
 def test_progress_is_shown_without_a_terminal(imported, monkeypatch):
-    monkeypatch.setattr("sadik.cli.progress.LINE_INTERVAL_NS", 0)
+    monkeypatch.setattr("sadik.cli.output.progress.LINE_INTERVAL_NS", 0)
     assert "importing: 2 keys, 100%" in imported(FILE).err
 
 

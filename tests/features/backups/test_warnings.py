@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
+from sadik.cli.backup.restore import RestoreRun
 from sadik.cli.remote import HttpReply, RemoteError
-from sadik.cli.restore import RestoreRun
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
 from tests.backup.stories import restoring_at

@@ -9,8 +9,8 @@ import pytest
 
 from sadik.api.http.routes.line_export import Lines
 from sadik.api.resp.commands import whole_buckets
-from sadik.cli.line_requests import pages_of
 from sadik.cli.remote import HttpReply, RemoteError
+from sadik.cli.transfer.line_requests import pages_of
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.node.buckets.bucket import ConversionPhase
 from sadik.sim.runtime.files import SimFiles

@@ -9,7 +9,7 @@ from multiprocessing import get_context
 
 import pytest
 
-from sadik.cli.sim import replay_command
+from sadik.cli.sim.commands import replay_command
 from sadik.sim.profiles.catalogue import PROFILES
 from sadik.sim.profiles.sweep import CampaignOptions, CampaignSummary, run_campaign
 

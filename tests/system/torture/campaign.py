@@ -10,7 +10,7 @@ from contextlib import closing
 from itertools import count
 from pathlib import Path
 
-from sadik.cli.campaign import count_lines
+from sadik.cli.sim.campaign import count_lines
 from sadik.sim.campaign.verdict import Verdict
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rich.console import Console
 
-from sadik.cli import tables
+from sadik.cli.output import tables
 from sadik.client.replies import Parser
 from tests.api.http.exact_nodes import ask, fits
 from tests.features.consistent.stories import at_rest, call, exact_cluster, replicas_of, term_of

@@ -1,0 +1,1 @@
+"""``sadik backup``, ``verify`` and ``restore``."""

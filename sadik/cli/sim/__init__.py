@@ -1,0 +1,1 @@
+"""``sadik sim``, ``study`` and ``check``."""

@@ -1,0 +1,1 @@
+"""``sadik export`` and ``import``."""

@@ -1,0 +1,352 @@
+"""``sadik backup`` and ``verify`` beside one scripted node; ``tests/system`` has real clusters."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import shlex
+import subprocess
+from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from sadik.features.backups.checkpoints import DISK_IS_FULL
+from tests.backup.stories import node_directory
+from tests.cli.scripted_node import Answer, Asked, ScriptedNode, problem
+
+SMALL = ("MANIFEST", "FORMAT", "BIRTH")
+MEMBER = {"node": "n1", "state": "alive"}
+
+
+class Source:
+    """The files of a node, as it tells of them.
+
+    Attributes:
+        path: Where it says that they are: elsewhere, so that they are read from the node.
+        cut: So many bytes of each file are all that it gives.
+        held: Checkpoints that were not released.
+    """
+
+    def __init__(self, scripted: ScriptedNode, place: Path, keys: int = 50) -> None:
+        self.place = place
+        self.path = "/elsewhere"
+        self.cut = 1 << 30
+        self.held: set[str] = set()
+        node_directory(place, "n1", range(keys))
+        scripted.on("GET", "/v1/status", {"cluster": "c", "cluster_id": "0" * 32})
+        scripted.on("GET", "/v1/members", {"members": [{**MEMBER, "http": scripted.address}]})
+        scripted.on("GET", "/v1/layout", {"version": 1, "step": "settled", "nodes": [{"node": "n1"}]})
+        scripted.answers["POST", "/v1/checkpoints"] = self._begin
+        scripted.answers["GET", "/v1/checkpoints"] = self._read
+        scripted.answers["DELETE", "/v1/checkpoints"] = self._release
+
+    def _begin(self, asked: Asked) -> Answer:
+        log = asked.json()["of"]
+        small = [
+            name for name in ("BIRTH", *(f"{log}/{one}" for one in SMALL)) if (self.place / name).exists()
+        ]
+        files = sorted((self.place / log).glob("*.segment"))
+        self.held.add(log)
+        return Answer(
+            document={
+                "checkpoint": log,
+                "path": self.path,
+                "contents": {
+                    one: base64.b64encode((self.place / one).read_bytes()).decode() for one in small
+                },
+                "files": [{"name": f"{log}/{one.name}", "bytes": one.stat().st_size} for one in files],
+            }
+        )
+
+    def _read(self, asked: Asked) -> Answer:
+        query = {name: value for name, (value,) in parse_qs(urlsplit(asked.path).query).items()}
+        offset = int(query["offset"])
+        return Answer(body=(self.place / query["file"]).read_bytes()[: self.cut][offset : offset + 1000])
+
+    def _release(self, asked: Asked) -> Answer:
+        self.held.remove(parse_qs(urlsplit(asked.path).query)["checkpoint"][0])
+        return Answer(204)
+
+
+@pytest.fixture
+def source(scripted, tmp_path):
+    return Source(scripted, tmp_path / "source")
+
+
+def content(place):
+    return {path.relative_to(place): path.read_bytes() for path in place.rglob("*.segment")}
+
+
+def test_copy_is_the_nodes_own_files_and_sound(sadik, source, tmp_path):
+    """Hints are held first: what leaves them for another node's data meanwhile is in one of the two."""
+    document = json.loads(sadik("backup", str(tmp_path / "backup"), "--json").out)
+    assert content(tmp_path / "backup" / "n1") == content(source.place)
+    assert (document["nodes"], document["missing"], source.held) == (["n1"], [], set())
+    assert document["bytes"] == document["bytes_copied"] > 0
+    ran = sadik("verify", str(tmp_path / "backup"))
+    assert (ran.code, "nothing is damaged" in ran.out) == (0, True)
+
+
+def test_files_on_the_same_disk_get_another_name(sadik, source, tmp_path):
+    source.path = str(source.place)
+    assert json.loads(sadik("backup", str(tmp_path / "one"), "--json").out)["bytes_copied"] == 0
+    source.path = "/elsewhere"
+    ran = sadik("backup", str(tmp_path / "two"), "--since", str(tmp_path / "one"), "--json")
+    assert json.loads(ran.out)["bytes_copied"] == 0
+    assert content(tmp_path / "two" / "n1") == content(source.place)
+
+
+@pytest.mark.parametrize("refused", ["nothing", "links", "reads"])
+def test_backup_on_the_disk_of_a_node_gets_a_warning(sadik, source, tmp_path, monkeypatch, refused):
+    """Also where the files are copied, because they are another user's."""
+
+    def refuse(*arguments):
+        raise PermissionError(13, "Permission denied")
+
+    source.path = str(source.place)
+    if refused == "links":
+        monkeypatch.setattr("os.link", refuse)
+    if refused == "reads":
+        monkeypatch.setattr("sadik.cli.backup.copier.open", refuse, raising=False)
+    ran = sadik("backup", str(tmp_path / "one"))
+    assert (ran.code, f"on the same disk as the data in {source.place}," in ran.err) == (0, True)
+    assert json.loads(sadik("backup", str(tmp_path / "two"), "--json").out)["same_disk"] == [source.path]
+
+
+def test_backup_of_another_machine_gets_no_warning(sadik, source, tmp_path):
+    """This machine may have another node at the same path, and an earlier backup is no node."""
+    node_directory(tmp_path / "other", "n2", range(5))
+    source.path = str(tmp_path / "other")
+    assert sadik("backup", str(tmp_path / "one")).err == ""
+    assert sadik("backup", str(tmp_path / "two"), "--since", str(tmp_path / "one")).err == ""
+
+
+def test_backup_that_breaks_off_leaves_nothing(sadik, source, tmp_path):
+    """Half of one would be taken for a whole one some day; and the node gets its room back."""
+    source.cut = 1500
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, "ends after 1500 of" in ran.err) == (1, True)
+    assert (source.held, (tmp_path / "backup").exists()) == (set(), False)
+
+
+def test_node_that_is_away_is_missed_on_demand_alone(sadik, scripted, source, tmp_path):
+    layout = {"version": 1, "step": "settled", "nodes": [{"node": "n1"}, {"node": "n2"}]}
+    scripted.on("GET", "/v1/layout", layout)
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, "n2 cannot be reached: --partial" in ran.err) == (1, True)
+    ran = sadik("backup", str(tmp_path / "backup"), "--partial")
+    assert (ran.code, "lacks data that only n2 may have" in ran.err) == (0, True)
+
+
+def test_node_that_has_just_died_is_missed_like_any_other(sadik, scripted, source, tmp_path):
+    """For half a minute the others only suspect that it is dead."""
+    dead = ScriptedNode()
+    dead.close()
+    members = [{**MEMBER, "http": scripted.address}, {"node": "n2", "state": "suspect", "http": dead.address}]
+    scripted.on("GET", "/v1/members", {"members": members})
+    layout = {"version": 1, "step": "settled", "nodes": [{"node": "n1"}, {"node": "n2"}]}
+    scripted.on("GET", "/v1/layout", layout)
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, "n2 cannot be reached: --partial" in ran.err) == (1, True)
+    ran = sadik("backup", str(tmp_path / "backup"), "--partial")
+    assert (ran.code, "lacks data that only n2 may have" in ran.err) == (0, True)
+
+
+def test_layout_that_changes_meanwhile_begins_it_anew(sadik, scripted, source, tmp_path):
+    """A key may have been in neither of two checkpoints."""
+    nodes = [{"node": "n1"}]
+    steps = [{"version": 1, "step": step, "nodes": nodes} for step in ("copying", "copying", "settled")]
+    scripted.on("GET", "/v1/layout", *steps)
+    assert sadik("backup", str(tmp_path / "backup")).code == 0
+    assert len([one for one in scripted.asked if one.method == "POST"]) == 4
+    assert source.held == set()
+
+
+def test_directory_with_anything_in_it_is_refused(sadik, source, tmp_path):
+    ran = sadik("backup", str(source.place))
+    assert (ran.code, "is not empty" in ran.err) == (2, True)
+
+
+def test_damage_is_named_and_is_code_1(sadik, source, tmp_path):
+    sadik("backup", str(tmp_path / "backup"))
+    path = min((tmp_path / "backup" / "n1" / "log").glob("*.segment"))
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+    ran = sadik("verify", str(tmp_path / "backup"), "--json")
+    document = json.loads(ran.out)
+    assert (ran.code, document["sound"]) == (1, False)
+    assert any(path.name in damage["path"] for damage in document["damages"])
+
+
+def flip(path, at):
+    data = bytearray(path.read_bytes())
+    data[at] ^= 1
+    path.write_bytes(data)
+
+
+FLAWS = {
+    "record": lambda backup, segment: flip(segment, 1000),
+    "second header": lambda backup, segment: flip(segment, 70),
+    "footer": lambda backup, segment: flip(segment, -3),
+    "truncated": lambda backup, segment: segment.write_bytes(segment.read_bytes()[:900]),
+    "missing file": lambda backup, segment: segment.unlink(),
+    "manifest": lambda backup, segment: (segment.parent / "MANIFEST").write_bytes(b"x"),
+    "incomplete": lambda backup, segment: (backup / "BACKUP").unlink(),
+    "record of the backup": lambda backup, segment: (backup / "BACKUP").write_text("{"),
+    "another cluster": lambda backup, segment: (backup / "BACKUP").write_text(
+        (backup / "BACKUP").read_text().replace("0" * 32, "1" * 32)
+    ),
+}
+
+
+@pytest.mark.parametrize("flaw", FLAWS)
+def test_a_backup_is_sound_whatever_it_builds_on(sadik, source, tmp_path, flaw):
+    old, new = tmp_path / "old", tmp_path / "new"
+    sadik("backup", str(old))
+    FLAWS[flaw](old, min((old / "n1" / "log").glob("*.segment")))
+    before = content(old)
+    ran = sadik("backup", str(new), "--since", str(old))
+    assert (ran.code, sadik("verify", str(new)).code) == (0, 0)
+    assert (content(new / "n1"), content(old)) == (content(source.place), before)
+    assert ("has 1 damaged file" in ran.err) == (flaw in ("record", "second header", "footer"))
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_the_backup_of_a_damaged_node_is_kept_but_fails(sadik, source, tmp_path, is_linked):
+    source.path = str(source.place) if is_linked else source.path
+    flip(segment := min((source.place / "log").glob("*.segment")), 1000)
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, segment.name in ran.err, "fails verification" in ran.err) == (1, True, True)
+    assert ((tmp_path / "backup" / "BACKUP").exists(), source.held) == (True, set())
+
+
+def test_an_archive_is_to_be_unpacked_first(sadik, tmp_path):
+    archive = tmp_path / "monday.tar.gz"
+    archive.touch()
+    for command in (["verify"], ["restore"], ["backup", str(tmp_path / "new"), "--since"]):
+        ran = sadik(*command, str(archive))
+        assert (ran.code, "is a file, and a backup is a directory: unpack" in ran.err) == (2, True)
+
+
+def test_hard_links_get_a_warning_with_a_command_for_an_independent_copy(sadik, source, tmp_path):
+    source.path = str(source.place)
+    ran = sadik("backup", str(tmp_path / "my backup"))
+    assert "chown or chmod of the backup" in ran.err
+    subprocess.run(shlex.split(ran.err.split("`")[1]), check=True)
+    copy = tmp_path / "my backup-copy"
+    assert {path.stat().st_nlink for path in copy.rglob("*.segment")} == {1}
+    assert sadik("verify", str(copy)).code == 0
+    document = json.loads(sadik("backup", str(tmp_path / "two"), "--json").out)
+    assert document["bytes_shared"] == document["bytes"]
+
+
+@pytest.mark.parametrize(
+    ("failure", "code"), [(OSError(28, "No space left on device"), 1), (KeyboardInterrupt(), 130)]
+)
+def test_a_complete_copy_is_kept_if_its_verification_fails_to_run(
+    sadik, source, tmp_path, monkeypatch, failure, code
+):
+    def fail(*arguments):
+        raise failure
+
+    with monkeypatch.context() as patched:
+        patched.setattr("os.symlink", fail)
+        ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, source.held) == (code, set())
+    assert code == 130 or ("complete and kept" in ran.err and "set TMPDIR" in ran.err)
+    assert sadik("verify", str(tmp_path / "backup")).code == 0
+
+
+def fail_requests(scripted, method, fails):
+    """Let ``fails`` answer checkpoint requests, given their number. None leaves a request to the node."""
+    usual, seen = scripted.answers[method, "/v1/checkpoints"], []
+
+    def answer(asked):
+        seen.append(asked)
+        return fails(len(seen), asked) or usual(asked)
+
+    scripted.answers[method, "/v1/checkpoints"] = answer
+    return seen
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_dropped_connections_and_proxy_errors_are_retried(sadik, scripted, source, tmp_path, method):
+    """Four failures in a row are more than an ordinary read survives."""
+    truncated = Answer(raw=b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\nhalf")
+    failures = {2: Answer(cut=True), 3: Answer(502), 4: truncated, 5: Answer(504)}
+    fail_requests(scripted, method, lambda number, asked: failures.get(number))
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, ran.err) == (0, "")
+    assert content(tmp_path / "backup" / "n1") == content(source.place)
+
+
+def lost_checkpoint(reason):
+    return problem(503, "UNAVAILABLE", f"the checkpoint cannot be copied any more: {reason}")
+
+
+def test_a_lost_checkpoint_costs_only_the_unfinished_file(sadik, scripted, tmp_path, monkeypatch):
+    monkeypatch.setattr("sadik.cli.remote.RETRY_S", 0)
+    source = Source(scripted, tmp_path / "source", keys=300)
+    first, second, *_ = sorted((source.place / "log").glob("*.segment"))
+    failures = [lost_checkpoint("it is not known here")]
+
+    def fails(number, asked):
+        return failures.pop() if failures and f"{second.name}&offset=1000" in asked.path else None
+
+    seen = fail_requests(scripted, "GET", fails)
+    ran = sadik("backup", str(backup := tmp_path / "backup"))
+    assert (ran.code, "continuing with new checkpoints" in ran.err, source.held) == (0, True, set())
+    starts = [sum(f"log%2F{path.name}&offset=0" in one.path for one in seen) for path in (first, second)]
+    assert starts == [1, 2]
+    assert (sorted(os.listdir(backup)), content(backup / "n1")) == (["BACKUP", "n1"], content(source.place))
+    assert sadik("verify", str(backup)).code == 0
+
+
+@pytest.mark.parametrize(("reason", "attempts"), [("it is not known here", 3), (DISK_IS_FULL, 1)])
+def test_a_backup_begins_again_only_a_few_times(
+    sadik, scripted, source, tmp_path, monkeypatch, reason, attempts
+):
+    monkeypatch.setattr("sadik.cli.remote.RETRY_S", 0)
+    fail_requests(scripted, "GET", lambda number, asked: lost_checkpoint(reason))
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, reason in ran.err, source.held) == (1, True, set())
+    assert sum(one.method == "POST" for one in scripted.asked) == 2 * attempts
+    assert not (tmp_path / "backup").exists()
+
+
+def inflate(path):
+    os.truncate(path, 5 << 30)
+
+
+def replace_by_pipe(path):
+    path.unlink()
+    os.mkfifo(path)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "reason"),
+    [(inflate, "5,368,709,120 bytes, and the limit is"), (replace_by_pipe, "regular file")],
+)
+@pytest.mark.parametrize("pattern", ["BACKUP", "n1/log/MANIFEST", "n1/log/FORMAT", "n1/log/*.segment"])
+def test_a_file_beyond_its_limit_is_refused_by_name(
+    sadik, scripted, source, tmp_path, pattern, spoil, reason
+):
+    scripted.on("GET", "/v1/buckets", {"buckets": []})
+    sadik("backup", str(old := tmp_path / "old"))
+    spoil(path := min(old.glob(pattern)))
+    for command in ("verify", "restore", "import"):
+        ran = sadik(command, str(old))
+        text = " ".join((ran.out + ran.err).split())
+        assert (ran.code, path.name in text, reason in text) == (1, True, True), text
+    assert sadik("backup", str(tmp_path / "new"), "--since", str(old)).code == 0
+
+
+@pytest.mark.parametrize("name", ["BIRTH", "PROCESSES"])
+def test_an_inflated_record_of_a_data_directory_is_refused_by_name(sadik, source, name):
+    (source.place / name).touch()
+    inflate(source.place / name)
+    ran = sadik("verify", str(source.place))
+    assert (ran.code, f"{name} has 5,368,709,120 bytes" in ran.err) == (1, True)
