@@ -43,11 +43,11 @@ _EXIT_SIGNAL_BASE: Final = 128
 
 
 _MODULES: Final = {
-    "backup": "backup",
-    "verify": "backup",
-    "restore": "restore",
-    "export": "lines",
-    "import": "lines",
+    "backup": "backup.commands",
+    "verify": "backup.commands",
+    "restore": "backup.restore",
+    "export": "transfer.commands",
+    "import": "transfer.commands",
     "record": "record",
 }
 """The modules of the commands that import server code. They are loaded only on demand."""

@@ -33,7 +33,8 @@ PROTOCOLS = {
     ),
     "failback": Protocol(
         "node/keyspace/failback.py node/takeover/stand_ins.py "
-        "node/takeover/service.py::enable_stand_ins,_on_stand_in,ready_to_return,finish_failback,_follow_marks "
+        "node/takeover/service.py::enable_stand_ins,_on_stand_in,ready_to_return,"
+        "finish_failback,_follow_marks "
         "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing.py::skipped "
         "node/quorums/selection.py::joint_quorums,serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "
@@ -48,7 +49,8 @@ PROTOCOLS = {
         "slow_links/test_failback*.py node/takeover/test_decisions.py",
     ),
     "contexts": Protocol(
-        "node/coordinator/context*.py node/coordinator/embedded/request_batcher.py commands/execution/context_batches.py",
+        "node/coordinator/context*.py node/coordinator/embedded/request_batcher.py "
+        "commands/execution/context_batches.py",
         "node/coordinator/test_context*.py node/coordinator/embedded/test_request_batcher.py "
         "node/coordinator/test_get_and_put.py commands/handlers/test_sadik_commands.py",
         "node/test_contexts_and_times.py node/test_cold_reads.py api/http/test_application.py",
@@ -96,15 +98,19 @@ PROTOCOLS = {
         "node/test_old_copies.py slow_links/test_purged_keys.py",
     ),
     "admission": Protocol(
-        "commands/execution/admission.py commands/execution/admission_control.py commands/execution/request_queue.py node/load.py node/throttle.py",
-        "commands/execution/test_admission.py commands/execution/test_admission_control.py commands/execution/test_request_queue.py "
+        "commands/execution/admission.py commands/execution/admission_control.py "
+        "commands/execution/request_queue.py node/load.py node/throttle.py",
+        "commands/execution/test_admission.py commands/execution/test_admission_control.py "
+        "commands/execution/test_request_queue.py "
         "node/test_workers.py node/test_load.py commands/test_connection_state.py",
         "api/test_overload.py api/test_rights.py api/resp/batching/test_metering.py",
     ),
     "commit-order": Protocol(
-        "commands/execution/commit_order.py commands/execution/ordering.py commands/execution/loop.py::_commit_or_note_refusal,_leave_order",
+        "commands/execution/commit_order.py commands/execution/ordering.py "
+        "commands/execution/loop.py::_commit_or_note_refusal,_leave_order",
         "commands/test_message_order.py features/consistent/test_order.py",
-        "node/test_refused_commits.py commands/execution/test_memory_limit.py api/resp/sentinel/test_service.py",
+        "node/test_refused_commits.py commands/execution/test_memory_limit.py "
+        "api/resp/sentinel/test_service.py",
     ),
     "sites": Protocol(
         "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
@@ -116,8 +122,8 @@ PROTOCOLS = {
         "features/operations/test_node_down.py slow_links/test_failback.py",
     ),
     "quorum": Protocol(
-        "node/coordinator/*.py node/quorums/*.py node/replica/*.py",
-        "node/quorums/test_*.py node/replica/test_*.py node/coordinator/test_*.py",
+        "node/coordinator/**/*.py node/quorums/*.py node/replica/*.py",
+        "node/quorums/test_*.py node/replica/test_*.py node/coordinator/**/test_*.py",
         "node/test_wiring.py node/test_replica_turns.py node/test_refused_commits.py "
         "node/test_cluster_rea*.py node/test_answers_that_count.py node/test_contexts_and_times.py "
         "node/test_sick_node.py node/test_*_behind.py node/test_cluster_limits.py "
@@ -132,11 +138,13 @@ PROTOCOLS = {
     ),
     "store": Protocol(
         "node/data/*.py",
-        "node/data/test_*.py features/collections/test_field_expiry.py node/repair/anti_entropy/test_local_replica.py "
+        "node/data/test_*.py features/collections/test_field_expiry.py "
+        "node/repair/anti_entropy/test_local_replica.py "
         "node/repair/test_unreadable_records.py node/garbage_collection/test_pruning_rules.py "
         "node/garbage_collection/test_collector.py features/transactions/test_transaction.py "
         "commands/handlers/datatypes/test_counters.py",
-        "commands/test_endings.py commands/handlers/datatypes/test_hash_expiry.py commands/execution/test_memory_limit.py "
+        "commands/test_endings.py commands/handlers/datatypes/test_hash_expiry.py "
+        "commands/execution/test_memory_limit.py "
         "node/buckets/test_resolving.py node/test_*_behind.py node/test_cluster_limits.py "
         "commands/test_concurrent_writes.py features/collections/test_endings.py types/test_model.py",
     ),
@@ -153,8 +161,8 @@ PROTOCOLS = {
         "node/test_tags.py features/keyspace/test_flushing.py features/operations/test_bucket_changes.py",
     ),
     "repair": Protocol(
-        "node/repair/*.py",
-        "node/repair/test_*.py node/rebalancing/test_refill*.py",
+        "node/repair/**/*.py",
+        "node/repair/**/test_*.py node/rebalancing/test_refill*.py",
         "node/test_moves_hints.py node/coordinator/test_fallback.py node/rebalancing/test_c*.py "
         "node/test_cluster_hints.py node/purging/test_partial.py",
     ),

@@ -335,9 +335,10 @@ class Application:
                 body, content_type = await whole_node.metrics(self._administration, self._registry, accepted)
                 return web.Response(body=body, headers={"Content-Type": content_type})
             case Route.OPENAPI:
-                from sadik.api.http import openapi  # Late, because it stays in the memory of a node.
+                # Imported on demand, because it stays in the node's memory.
+                from sadik.api.http.openapi.document import encoded
 
-                return web.Response(body=openapi.encoded(self._limits), headers={"Content-Type": _JSON})
+                return web.Response(body=encoded(self._limits), headers={"Content-Type": _JSON})
             case Route.INDEX if _is_browser(request):
                 return _file(request, page.PAGE)
             case Route.INDEX:

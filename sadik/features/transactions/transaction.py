@@ -264,7 +264,7 @@ class Transaction(RecordOwner):
             raise Unread(failure)
 
     def timestamp_above(self, timestamp: int) -> int:
-        """Issue a new timestamp above ``timestamp`` (``DotSource``). A run reads the clock for its first one."""
+        """Issue a timestamp above ``timestamp`` (``DotSource``). Only the first of a run reads the clock."""
         if self._timestamp < self._timestamp_limit and timestamp < self._timestamp_limit:
             self._timestamp = max(self._timestamp, timestamp) + 1
         else:

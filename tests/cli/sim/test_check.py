@@ -12,7 +12,7 @@ from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History, Operation, Seen, Setup
 from sadik.sim.records.recording import encode_run
 
-EXAMPLE = Path(__file__).resolve().parents[2] / "docs/studies/stale-read.edn"
+EXAMPLE = Path(__file__).resolve().parents[3] / "docs/studies/stale-read.edn"
 
 
 @pytest.fixture

@@ -30,4 +30,4 @@ def test_a_checkout_names_its_commit_and_its_changes(tmp_path):
 
 
 def test_the_citation_has_this_version():
-    assert f"\nversion: {sadik.__version__}\n" in (Path(__file__).parents[2] / "CITATION.cff").read_text()
+    assert f"\nversion: {sadik.__version__}\n" in (Path(__file__).parents[3] / "CITATION.cff").read_text()

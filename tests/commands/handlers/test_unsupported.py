@@ -47,7 +47,7 @@ def test_no_command_is_both_there_and_refused() -> None:
 
 def reasons_in_the_manual() -> dict[str, str]:
     """By the name that COMMAND LIST has for a command, the reason in docs/redis.md."""
-    page = (Path(__file__).parents[2] / "docs" / "redis.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "redis.md").read_text()
     section = page.partition("\n## Commands that are refused\n")[2].partition("\n#")[0]
     return {
         f"{command}|{subcommand}".strip("|").lower(): reason

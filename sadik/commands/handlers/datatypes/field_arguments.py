@@ -34,7 +34,7 @@ class FieldPositions:
         return FieldPositions(self.at(count), self.count - count, self.step) if count < self.count else None
 
 
-FieldArguments: TypeAlias = "tuple[FieldPlaces, bytes, int | None]"
+FieldArguments: TypeAlias = "tuple[FieldPositions, bytes, int | None]"
 """The parsed arguments of one command: the fields, a condition, and an expiry.
 
 The condition is NX, XX, GT, LT, FNX or FXX, or empty. The expiry is in Unix milliseconds, or -1 for none.
