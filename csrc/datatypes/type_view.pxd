@@ -20,7 +20,7 @@ cdef extern from *:
     """
     typedef __int128 int128;
     /* Ten days in stamps: a series of increments is extended for no longer than that after its last one. */
-    #define QUIET_STAMPS (((uint64_t)864000000) << 16)
+    #define QUIET_TIMESTAMPS (((uint64_t)864000000) << 16)
     #define UNIT ((int128)100000000000000000ll)     /* units of a total in one */
     """
     ctypedef long long int128

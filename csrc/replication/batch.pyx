@@ -34,7 +34,7 @@ cdef enum:
     BYTES_MIN = 256             # Python's own allocator serves up to 512 bytes
     SLOTS_ON_STACK = 4096       # 16 KiB
     BYTES_HINT_MAX = 0x100000   # caps `bytes_hint`, so one huge value does not inflate later batches
-    SPARE_BYTES_MAX = 64        # the longest column of ROOM_MIN operations
+    SPARE_BYTES_MAX = 64        # the longest column of CAPACITY_MIN operations
     SPARES_MAX = 31             # of each length
 
 # A new batch starts with the capacity that the last ones needed, because growing copies the columns.

@@ -122,14 +122,14 @@ def test_good_password_is_hashed_once() -> None:
     async def story() -> None:
         known = logins(SECRET)
         hashed = 0
-        slow = known._slow
+        slow = known._scrypt
 
         async def counted(password: bytes, salt: bytes, passes: int) -> bytes:
             nonlocal hashed
             hashed += 1
             return await slow(password, salt, passes)
 
-        known._slow = counted  # type: ignore[method-assign]
+        known._scrypt = counted  # type: ignore[method-assign]
         await known.store(Account("ann", 0, await known.hash_password(PASSWORD)))
         found = await asyncio.gather(*(known.log_in(b"ann", PASSWORD, f"h{n}:1") for n in range(2000)))
         assert {user.name for user in found if user} == {"ann"}
@@ -154,15 +154,15 @@ def test_password_hash_of_one_pass_stays_valid() -> None:
 
     async def story() -> None:
         new, salt = logins(SECRET), bytes(range(16))
-        kept = {"old": salt + await new._slow(PASSWORD, salt, 1), "new": await new.hash_password(PASSWORD)}
+        kept = {"old": salt + await new._scrypt(PASSWORD, salt, 1), "new": await new.hash_password(PASSWORD)}
         passes: list[int] = []
-        slow = new._slow
+        slow = new._scrypt
 
         async def counted(password: bytes, salt: bytes, count: int) -> bytes:
             passes.append(count)
             return await slow(password, salt, count)
 
-        new._slow = counted  # type: ignore[method-assign]
+        new._scrypt = counted  # type: ignore[method-assign]
         for name, found in (("old", [1, 4]), ("new", [5]), ("nobody", [5])):
             if name in kept:
                 await new.store(Account(name, 0, kept[name]))

@@ -47,9 +47,9 @@ def test_closed_streams_give_their_numbers_to_nobody() -> None:
     """Else the next connection would be standard error, and get what is written there."""
     code = (
         "import os, sys\n"
-        "from sadik.env.standard_streams import mend_closed_streams\n"
+        "from sadik.env.standard_streams import reopen_closed_streams\n"
         "os.closerange(0, 3); sys.stdout = sys.stderr = None\n"
-        "mend_closed_streams()\n"
+        "reopen_closed_streams()\n"
         "print('lost', file=sys.stderr, flush=True)\n"
         "os._exit(os.open('/dev/null', os.O_RDONLY))\n"
     )

@@ -97,7 +97,7 @@ def batch_of(twin: Any, operations: list[dict[str, Any]], floors: tuple[int, ...
 def applied(
     twin: Any, operations: list[dict[str, Any]], held: list[tuple[int, bytes]], *clock: int, actor: int = 1
 ) -> Any:
-    """The batch after ``apply`` with (stamp_first, stamp_limit, now_ms)."""
+    """The batch after ``apply`` with (timestamp_first, timestamp_limit, now_ms)."""
     batch = batch_of(twin, operations)
     twin.apply(batch, read_for([operation["key"] for operation in operations], held), actor, *clock)
     return batch

@@ -44,7 +44,7 @@ PROTOCOLS = {
     "stand-in": Protocol(
         "node/keyspace/stand_in_repair.py node/takeover/stand_ins.py::note_routes "
         "node/takeover/service.py::needs_anti_entropy,note_anti_entropy,_routes_of "
-        "node/quorums/selection.py::is_stand_in,all_voters",
+        "node/quorums/selection.py::is_fallback_quorum,all_voters",
         "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py slow_links/test_stand_ins.py",
         "slow_links/test_failback*.py node/takeover/test_decisions.py",
     ),

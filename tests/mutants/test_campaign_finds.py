@@ -13,7 +13,7 @@ from sadik.sim.campaign.verdict import Law
 from tests.mutants import endings, lone_decisions, members, metadata, python_client
 
 SEEDS = range(1, 301)
-REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
+REGRESSIONS = Path(__file__).parents[1] / "sim" / "campaign" / "regressions"
 
 
 @pytest.mark.torture

@@ -101,9 +101,9 @@ def test_exports_have_the_fields_of_the_document() -> None:
     assert f"(an array: {fields(layout._StoredLayout)}; in format 2" in CONTROL
     assert (
         fields(layout._StoredMovingLayout)
-        == f"{fields(layout._StoredLayout)}, step, before, resized, takes_back"
+        == f"{fields(layout._StoredLayout)}, step, before, resized, is_revert"
     )
-    assert "while its data moves, also: step, before, resized, takes_back)" in CONTROL
+    assert "while its data moves, also: step, before, resized, is_revert)" in CONTROL
     assert f"| moves | an array of reports: {fields(rebalancing_reports.RebalancingReport)} |" in CONTROL
     assert f"(arrays: {fields(staging.LayoutChange)})" in CONTROL
     assert f"| buckets | an array of: {fields(facts.GossipedBucket)} (" in CONTROL

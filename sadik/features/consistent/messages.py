@@ -3,7 +3,7 @@
 Ask -> Copies           candidate to replica: pre-vote, or a request for a promise
 Join, Round -> Confirm  leader to follower: invitation, then replication and acknowledgement
 Compare -> Differences  candidate or follower to the source of a state transfer
-NoOwner                 replica to non-replica: route requests via another replica
+NoLeader                replica to non-replica: route requests via another replica
 End                     either side: close or reject a session
 
 All have the frame kind ``EXACT``, so a node handles them in the order in which they were sent. A message's

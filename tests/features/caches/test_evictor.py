@@ -114,7 +114,7 @@ def test_a_cache_holds_shrinks_and_grows_with_the_memory_of_its_node():
 
 
 def test_a_cache_without_a_limit_evicts_when_memory_is_short(monkeypatch):
-    monkeypatch.setattr("sadik.features.caches.evictor._ROOM_BYTES_MIN", LIMIT // 10)
+    monkeypatch.setattr("sadik.features.caches.evictor._MEMORY_CAP_MIN", LIMIT // 10)
 
     async def story():
         async with cache_on(1) as cache:

@@ -63,7 +63,7 @@ def test_question_that_is_none_changes_nothing() -> None:
         async with cluster(1) as one:
             overview = one.node("n1").administration._overview
             for payload in (b"", b"\x91\xa1x", encode(RebalancingRequest(5))[:1]):
-                with pytest.raises(ProtocolError, match="a MovesRequest cannot be read"):
+                with pytest.raises(ProtocolError, match="a RebalancingRequest cannot be read"):
                     overview._endpoint._serve(N2, payload)
             assert one.node("n1").moves.statistics().bytes_per_second_max == 0
 
