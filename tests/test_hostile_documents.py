@@ -31,7 +31,7 @@ from sadik.causality.context import (
 )
 from sadik.cli.options import from_environment, from_toml, read_secret
 from sadik.cli.remote import RemoteError
-from sadik.cli.transfer.commands import _bodies
+from sadik.cli.transfer.json_lines import bodies_of
 from sadik.client import replies
 from sadik.client.routes import Routes
 from sadik.commands.core.replies import encode as encode_reply
@@ -304,7 +304,7 @@ PARSERS = {
         lambda: [
             b'{"bucket":"b","key":"k","value":"v"}\n{"encoding":"base64","bucket":"YQ==","key":"aw==","set":["YQ=="]}\n'
         ],
-        lambda data: list(_bodies(data.splitlines(keepends=True), None)),
+        lambda data: [list(body.lines) for body in bodies_of(data.splitlines(keepends=True), None)],
         (RemoteError,),
     ),
     "plan of a simulation": Parser(

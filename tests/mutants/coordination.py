@@ -35,9 +35,9 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
             if not sent or self.view.alone:
                 give_up(asked, reason, sent=sent)
                 return
-            part = self._sub_batch(asked.pending_batch, asked.index)
+            part = self._sub_batch(asked.pending, asked.index)
             part.deadline_ns = self.deadline_ns()
-            asked.pending_batch.open -= 1
+            asked.pending.open -= 1
             self.run(part, quorum.CLIENT)
 
         unanswered.give_up = repeat

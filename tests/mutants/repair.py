@@ -77,7 +77,7 @@ def a_corrupt_hint_is_tried_for_ever() -> Iterator[None]:
 def a_corrupt_hint_goes_without_an_account() -> Iterator[None]:
     """Scylla#31602. The flag that says "corrupt" is overwritten. So unreadable hints vanish uncounted, and
     nobody compares the replicas that they were for."""
-    end = HintStore._finish_lots
+    end = HintStore._end
 
     def forget(self: Any, owner: Any, places: Sequence[bytes], ending: Any) -> int:
         dropped = self._ended["dropped"]

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from sadik.node.rebalancing import copy_source
-from sadik.node.repair import local_replica
+from sadik.node.repair.anti_entropy import local_replica
 from sadik.node.repair.anti_entropy import messages as exchange_messages
 from sadik.sim.campaign.drawing import decode_trial, draw_trial
 from sadik.sim.campaign.nemesis import ACTS, Nemesis

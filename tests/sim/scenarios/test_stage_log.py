@@ -28,8 +28,8 @@ def test_each_shipped_scenario_has_a_page_with_only_its_own_names(path):
     history = recorded(path.read_text())
     known = {*history.setup.nodes, *history.setup.clients}
     assert {name for one in history.messages for name in (one.sender, one.receiver)} <= known
-    assert {one.node for one in [*history.operations, *history.local_replica]} <= known
-    assert not [one.text for one in [*history.messages, *history.local_replica] if "?:" in one.text]
+    assert {one.node for one in [*history.operations, *history.holdings]} <= known
+    assert not [one.text for one in [*history.messages, *history.holdings] if "?:" in one.text]
     assert data_of(history)["title"] in " ".join(path.read_text().replace("#", "").split())
     assert not judge(of_run(history))[0].broken
 
@@ -72,7 +72,7 @@ def test_faults_have_their_times_and_a_wiped_node_holds_nothing():
     assert [round(one.end_ms - one.start_ms) for one in history.faults[:3]] == [10, 20, 20]
     assert [one.end_ms < 0 for one in history.faults[3:]] == [False, False, True, True]
     assert [one.outcome for one in history.operations] == ["done", "refused"]
-    assert [one.values for one in history.local_replica if one.node == "C"][:2] == [(b"v",), ()]
+    assert [one.values for one in history.holdings if one.node == "C"][:2] == [(b"v",), ()]
 
 
 def test_the_first_node_is_at_the_first_site_whatever_the_order_of_the_nodes():

@@ -26,7 +26,7 @@ class Process(TypedDict):
     Attributes:
         shared_resp: Only for a further process: the node's address for Redis clients.
         shared_http: Only for a further process: the node's address for HTTP.
-        demoted: Only while the member is up and other replicas coordinate its keys: the reason.
+        passed_over: Only while the member is up and other replicas coordinate its keys: the reason.
     """
 
     node: str
