@@ -21,8 +21,8 @@ import zstandard
 from sadik.backup.directory import FILE_NAME, BackupRecord, NodeCopy, read_record
 from sadik.causality import VectorClock
 from sadik.causality.context import (
+    decode_cleared_at,
     decode_context,
-    decode_floor,
     decode_hint,
     encode_context,
     from_text,
@@ -113,7 +113,7 @@ def read_context(data: bytes) -> None:
     text = to_text(data + mac(data, DIGEST, KEY))
     decode_hint(text)
     entries = decode_context(text, DIGEST, KEY)
-    decode_floor(text)
+    decode_cleared_at(text)
     versions.event(b"", entries, 1, 1 << 63, payload=b"x")
 
 
@@ -266,7 +266,7 @@ PARSERS = {
         (ProtocolError,),
     ),
     "layout": Parser(lambda: [layout()], read_layout, (ProtocolError,)),
-    "context": Parser(lambda: [context(), context(hint=5, floor=6)], read_context, (InvalidRequest,)),
+    "context": Parser(lambda: [context(), context(hint=5, flushed_at=6)], read_context, (InvalidRequest,)),
     "version sets": Parser(sets, read_set, (SadikError,)),
     "vector clock": Parser(
         lambda: [VectorClock({"a": 1, "b": 1 << 40}).encode()],

@@ -33,7 +33,7 @@ b3_path = b3_path_best()
 
 
 @cython.overflowcheck(False)
-cpdef bytes encode(entries, bytes digest, bytes key, hint, uint64_t floor):
+cpdef bytes encode(entries, bytes digest, bytes key, hint, uint64_t cleared_at):
     cdef uint8_t raw[BUFFER_BYTES]
     cdef uint32_t mac[8]
     cdef Py_ssize_t i, at, end = BODY + 2
@@ -41,12 +41,12 @@ cpdef bytes encode(entries, bytes digest, bytes key, hint, uint64_t floor):
     if len(pairs) > LIMIT_ENTRIES or len(digest) != 16 or len(key) != 32:
         raise ValueError("a context has up to 64 entries, a digest of 16 bytes and a key of 32")
     memcpy(raw, <const char*>digest, BODY)
-    raw[BODY], raw[BODY + 1] = 1, <int>(hint is not None) + 2 * (floor != 0)
+    raw[BODY], raw[BODY + 1] = 1, <int>(hint is not None) + 2 * (cleared_at != 0)
     if hint is not None:
         store64(raw + end, hint)
         end += 8
-    if floor:
-        store64(raw + end, floor)
+    if cleared_at:
+        store64(raw + end, cleared_at)
         end += 8
     for actor, timestamp in pairs:
         store64(raw + end, actor)
@@ -87,16 +87,16 @@ cpdef tuple decode(bytes text, bytes digest, bytes key):
         return None
     if not 0 <= end - first <= 16 * LIMIT_ENTRIES or (end - first) % 16:
         return None
-    cdef uint64_t flushed_at = load64(raw + first - 8) if flags & 2 else 0
+    cdef uint64_t cleared_at = load64(raw + first - 8) if flags & 2 else 0
     memcpy(raw, <const char*>digest, BODY)
     b3_keyed(key, raw, end, mac)
-    if memcmp(raw + end, mac, MAC_BYTES) or (not flushed_at and (flags & 2 or first == end)):
+    if memcmp(raw + end, mac, MAC_BYTES) or (not cleared_at and (flags & 2 or first == end)):
         return None
     for at in range(first, end, 16):
         if not load64(raw + at + 8) or (at > first and load64(raw + at) <= load64(raw + at - 16)):
             return None
         entries.append((load64(raw + at), load64(raw + at + 8)))
-    return entries, flushed_at
+    return entries, cleared_at
 
 
 cpdef tuple decode_put(bytes payload):

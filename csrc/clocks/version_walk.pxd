@@ -39,19 +39,19 @@ cdef inline bint has_types(const Set* source) noexcept nogil:
 
 
 cdef inline const uint8_t* newest_head(
-    const Set* source, uint64_t floor, Py_ssize_t* body_start
+    const Set* source, uint64_t visible_after, Py_ssize_t* body_start
 ) noexcept nogil:
-    """The head of the newest untyped value above `floor` by (timestamp, actor), or NULL.
+    """The head of the newest untyped value above `visible_after` by (timestamp, actor), or NULL.
 
     Its body begins at `bodies + body_start`.
     """
     cdef Py_ssize_t i, offset = 0
-    cdef uint64_t best = floor
+    cdef uint64_t best = visible_after
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* winner = NULL
     for i in range(source.value_count):
         # Values are sorted by actor, so of equal timestamps the later value wins.
-        if timestamp_of(head) > floor and timestamp_of(head) >= best and not is_typed(head):
+        if timestamp_of(head) > visible_after and timestamp_of(head) >= best and not is_typed(head):
             best = timestamp_of(head)
             winner = head
             body_start[0] = offset

@@ -338,8 +338,8 @@ cpdef uint64_t stamp_max(data) except? 0:
         PyBuffer_Release(&view)
 
 
-def siblings(data, floor, now_ms):
-    cdef uint64_t above = as_uint64(floor, "floor")
+def siblings(data, visible_after, now_ms):
+    cdef uint64_t above = as_uint64(visible_after, "visible_after")
     cdef int64_t now = as_time(now_ms, "now_ms")
     cdef Py_buffer view
     cdef Set source
@@ -364,8 +364,8 @@ def siblings(data, floor, now_ms):
     return live
 
 
-def newest(data, floor, now_ms):
-    cdef uint64_t above = as_uint64(floor, "floor")
+def newest(data, visible_after, now_ms):
+    cdef uint64_t above = as_uint64(visible_after, "visible_after")
     cdef int64_t now = as_time(now_ms, "now_ms")
     cdef Py_buffer view
     cdef Set source
@@ -408,10 +408,10 @@ cpdef int64_t next_expiry(data, int64_t after_ms) except? -2:
         PyBuffer_Release(&view)
 
 
-def is_lasting_value(data, floor):
+def is_lasting_value(data, visible_after):
     cdef Py_buffer view
     cdef Set source
-    cdef uint64_t hidden = as_uint64(floor, "floor")
+    cdef uint64_t hidden = as_uint64(visible_after, "visible_after")
     acquire(data, &view, 0, "data")
     try:
         open_set(&view, &source)

@@ -114,7 +114,7 @@ cdef inline bint is_within(const Order* ranking, const Element* element, const L
 @cython.final
 @cython.no_gc
 cdef class CollectionIndex:
-    def __cinit__(self, bytes key not None, int kind, uint64_t floor, add_up, hasher=None):
+    def __cinit__(self, bytes key not None, int kind, uint64_t cleared_at, add_up, hasher=None):
         if not SET <= kind <= STREAM:
             raise ValueError(f"{kind} is no kind of collection")
         self.key = key
@@ -122,7 +122,7 @@ cdef class CollectionIndex:
         self.has_order = kind >= SORTED
         self.has_scores = kind == SORTED
         self.has_expiries = kind == HASH
-        self.floor = floor
+        self.cleared_at = cleared_at
         self.add_up = add_up
         self.hasher = hasher
         self.bits = BITS_MIN
@@ -232,7 +232,7 @@ cdef class CollectionIndex:
         if (
             stored is None
             or open_checked(<const uint8_t*>PyBytes_AS_STRING(stored), PyBytes_GET_SIZE(stored), &source) != FAULT_NONE
-            or not look_at(&source, one.low, self.floor, self.expired_at_ms, &shown)
+            or not look_at(&source, one.low, self.cleared_at, self.expired_at_ms, &shown)
             or shown.print != one.print
             or shown.view.value == NULL
             or payload_bytes(shown.view.value) != one.value_length
@@ -440,7 +440,7 @@ cdef class CollectionIndex:
         self.changes += 1
         if source.value_count > 1 and has_times(source):
             self.must_reload_to_clear = True
-        if not look_at(source, low, self.floor, self.expired_at_ms, &shown):
+        if not look_at(source, low, self.cleared_at, self.expired_at_ms, &shown):
             if element != NULL:
                 self.drop(link)
             return 0
@@ -655,22 +655,22 @@ cdef class CollectionIndex:
         self.drop(link)
         return True
 
-    cpdef raise_floor(self, uint64_t floor):
+    cpdef advance_cleared_at(self, uint64_t cleared_at):
         cdef Py_ssize_t i, count = self.count, gone = 0
         cdef Element* element
-        if self.must_reload_to_clear and floor > self.floor:
+        if self.must_reload_to_clear and cleared_at > self.cleared_at:
             return False
         for i in range(count):
-            if self.all[i].oldest <= floor < self.all[i].newest:
+            if self.all[i].oldest <= cleared_at < self.all[i].newest:
                 return False
-            gone += self.all[i].newest <= floor
-        self.floor = max(self.floor, floor)
+            gone += self.all[i].newest <= cleared_at
+        self.cleared_at = max(self.cleared_at, cleared_at)
         if gone * 2 > count:
             # Few elements survive the clear (none after DEL), so empty the index and reinsert those.
             self.clear()
             for i in range(count):
                 element = self.all[i]
-                if element.newest > floor:
+                if element.newest > cleared_at:
                     self.reinsert(element)
                 else:
                     self.account(element, -1)
@@ -680,7 +680,7 @@ cdef class CollectionIndex:
         # The loop runs backwards, because a removal moves the last element into the free slot.
         while i:
             i -= 1
-            if self.all[i].newest <= floor:
+            if self.all[i].newest <= cleared_at:
                 self.drop(self.find(self.all[i].low))
         return True
 
@@ -689,7 +689,7 @@ cdef class CollectionIndex:
         cdef Element* element
         cdef Py_ssize_t i, every = 0, count = self.count, gone = 0
         cdef int passes = 0
-        cdef uint64_t floor = latest, below, highest = self.floor
+        cdef uint64_t cleared_at = latest, below, highest = self.cleared_at
         self.check_sorted()
         first = max(<Py_ssize_t>0, first)
         stop = max(first, min(stop, count))
@@ -697,28 +697,28 @@ cdef class CollectionIndex:
         try:
             for i in range(count):
                 if not first <= i < stop:
-                    floor = min(floor, ranked[i].oldest - 1)
-            below = ~floor
+                    cleared_at = min(cleared_at, ranked[i].oldest - 1)
+            below = ~cleared_at
             # A clear between an element's oldest and newest timestamp would hide only a part of it.
-            while below != floor and passes < PASSES_MAX:
-                below = floor
+            while below != cleared_at and passes < PASSES_MAX:
+                below = cleared_at
                 passes += 1
                 for i in range(first, stop):
                     element = ranked[i]
                     if element.oldest <= below < element.newest:
-                        floor = min(floor, element.oldest - 1)
-            if below != floor:
-                return self.floor, 0
+                        cleared_at = min(cleared_at, element.oldest - 1)
+            if below != cleared_at:
+                return self.cleared_at, 0
             for i in range(first, stop):
-                if ranked[i].newest <= floor:
+                if ranked[i].newest <= cleared_at:
                     gone += 1
                     highest = max(highest, ranked[i].newest)
         finally:
             free(ranked)
         return highest, gone
 
-    def above(self, uint64_t floor, bint in_memory=False):
-        cdef CollectionIndex made = CollectionIndex(self.key, self.kind, max(self.floor, floor), self.add_up, self.hasher)
+    def above(self, uint64_t cleared_at, bint in_memory=False):
+        cdef CollectionIndex made = CollectionIndex(self.key, self.kind, max(self.cleared_at, cleared_at), self.add_up, self.hasher)
         cdef Element* element
         cdef Element* copy
         cdef Py_ssize_t i
@@ -727,7 +727,7 @@ cdef class CollectionIndex:
         made.use_disk(self.read, self.long_bytes, self.spare_bytes_max, self.read_bytes_max)
         for i in range(self.count):
             element = self.all[i]
-            if element.newest > floor:
+            if element.newest > cleared_at:
                 _copies = self.load_from_disk(
                     &element, 1, ON_DISK
                 ) if in_memory and element.flags & ON_DISK else None

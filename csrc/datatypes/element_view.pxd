@@ -33,12 +33,12 @@ cdef struct Shown:
     uint64_t print      # fingerprint
 
 
-cdef inline bint look_at(const Set* source, uint64_t low, uint64_t floor, int64_t now_ms, Shown* out) noexcept nogil:
-    """Read an element's version set above the clear timestamp `floor`. False if nothing is visible."""
+cdef inline bint look_at(const Set* source, uint64_t low, uint64_t visible_after, int64_t now_ms, Shown* out) noexcept nogil:
+    """Read an element's version set above the clear timestamp `visible_after`. False if nothing is visible."""
     cdef Py_ssize_t i, offset = 0
     cdef uint64_t since
     cdef const uint8_t* head = source.heads
-    view_set(source, floor, now_ms, True, &out.view)
+    view_set(source, visible_after, now_ms, True, &out.view)
     if out.view.value == NULL and not out.view.counts:
         return False
     out.newest = out.oldest = out.view.written if out.view.value != NULL else 0

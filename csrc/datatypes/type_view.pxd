@@ -34,7 +34,7 @@ cdef enum:
     TOTAL_BYTES = 24        # since 8, total 16
     FIRST_INCREMENT_BYTES = 78         # bytes that a first increment adds: an entry, a head, a total, and the header of an empty set
     HEAD_PAYLOAD = 17       # clear timestamp 8, created 8, kind 1
-    FIELD_METADATA = 17     # field head: `floor` 8, reach 8, has a value 1; a dead head adds its expiry, 8
+    FIELD_METADATA = 17     # field head: `visible_after` 8, reach 8, has a value 1; a dead head adds its expiry, 8
     TIMESTAMP_SHIFT = 16        # the bits of a timestamp above these are Unix milliseconds
     SERIES_GAP = 128        # timestamps that stay free below a backdated series
     FOLD = 0                # the actor of the total that sums up all ended series
@@ -206,7 +206,7 @@ cdef inline bint take_expiry(const uint8_t* head, const uint8_t* body, uint64_t 
     return True
 
 
-cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, View* out) noexcept nogil:
+cdef inline void view_field(const Set* source, uint64_t visible_after, int64_t now_ms, View* out) noexcept nogil:
     """Find the value, the expiry and `cleared_at` of an element whose set has an expiry or a head."""
     cdef Py_ssize_t i
     cdef uint64_t deleted = 0, began = 0, written
@@ -214,7 +214,7 @@ cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, V
     cdef const uint8_t* body = source.bodies
     cdef const uint8_t* counter_head = NULL
     cdef const uint8_t* bare_body = NULL
-    out.cleared_at, out.value = floor, NULL
+    out.cleared_at, out.value = visible_after, NULL
     for i in range(source.value_count):
         if is_total(head):
             began = max(began, since_of(head, body))
@@ -237,7 +237,7 @@ cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, V
                 counter_head, bare_body = head, body
         elif load64(body + 8) >= deleted:
             written = load64(body)
-        if written > floor and (
+        if written > visible_after and (
             out.value == NULL or written > out.written or (
                 written == out.written and timestamp_of(head) >= timestamp_of(out.value)
             )
@@ -252,10 +252,10 @@ cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, V
 
 
 @cython.overflowcheck(False)
-cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bint element, View* out) noexcept nogil:
-    """Compute the visible state of a key or an element above `floor`, like `typed.look`."""
+cdef inline void view_set(const Set* source, uint64_t visible_after, int64_t now_ms, bint element, View* out) noexcept nogil:
+    """Compute the visible state of a key or an element above `visible_after`, like `typed.look`."""
     cdef Py_ssize_t i, offset = 0
-    cdef uint64_t reset = floor, newest = 0, expiry_set_at = 0, folded = 0
+    cdef uint64_t reset = visible_after, newest = 0, expiry_set_at = 0, folded = 0
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body
     cdef const uint8_t* expiring = NULL
@@ -267,7 +267,7 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
     out.counts = False
     out.total = 0
     for i in range(source.value_count):
-        if timestamp_of(head) > floor:
+        if timestamp_of(head) > visible_after:
             if is_head(head):
                 reset = max(reset, load64(source.bodies + offset + metadata_bytes(head)))
             elif is_total(head):
@@ -287,7 +287,7 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
         head += HEAD_BYTES
     out.written = newest
     if element and has_times(source):
-        view_field(source, floor, now_ms, out)
+        view_field(source, visible_after, now_ms, out)
     elif element:
         out.cleared_at = reset
     else:

@@ -44,14 +44,14 @@ def is_typed(data):
         PyBuffer_Release(&view)
 
 
-def look(data, uint64_t floor, int64_t now_ms, bint element=False):
+def look(data, uint64_t visible_after, int64_t now_ms, bint element=False):
     cdef Py_buffer view
     cdef Set source
     cdef SetView found
     acquire(data, &view, 0, "data")
     try:
         open_set(&view, &source)
-        view_set(&source, floor, now_ms, element, &found)
+        view_set(&source, visible_after, now_ms, element, &found)
         named = new_named(VIEW, 5)
         put_field(named, 0, found.kind)
         put_field(named, 1, found.expires)
@@ -64,7 +64,7 @@ def look(data, uint64_t floor, int64_t now_ms, bint element=False):
 
 
 cpdef (int, int64_t, uint64_t, Py_ssize_t, Py_ssize_t, Py_ssize_t, bint) glance(
-    bytes data, uint64_t floor, int64_t now_ms, bint element
+    bytes data, uint64_t visible_after, int64_t now_ms, bint element
 ) except *:
     cdef Py_buffer view
     cdef Set source
@@ -72,16 +72,16 @@ cpdef (int, int64_t, uint64_t, Py_ssize_t, Py_ssize_t, Py_ssize_t, bint) glance(
     cdef Py_ssize_t start = 0, middle = 0, stop = 0
     view.len, view.buf = len(data), PyBytes_AS_STRING(data)
     open_set(&view, &source)
-    view_set(&source, floor, now_ms, element, &found)
+    view_set(&source, visible_after, now_ms, element, &found)
     if found.value != NULL:
         start = source.bodies - source.base + found.body_start
         middle, stop = start + metadata_bytes(found.value), start + body_bytes(found.value)
     return found.kind, found.expires, found.cleared_at, start, middle, stop, found.counts
 
 
-cpdef bytes head_payload(uint64_t floor, uint64_t created, unsigned char kind):
+cpdef bytes head_payload(uint64_t visible_after, uint64_t created, unsigned char kind):
     cdef uint8_t payload[HEAD_PAYLOAD]
-    store64(payload, floor)
+    store64(payload, visible_after)
     store64(payload + 8, created)
     payload[16] = kind
     return PyBytes_FromStringAndSize(<const char*>payload, HEAD_PAYLOAD)

@@ -100,7 +100,7 @@ cdef class Batch:
             <PyObject*>self.kinds, <PyObject*>self.digests, <PyObject*>self.name_starts, <PyObject*>self.name_lengths,
             <PyObject*>self.payload_starts, <PyObject*>self.payload_lengths, <PyObject*>self.ttl_ms, <PyObject*>self.commands,
             <PyObject*>self.previous, <PyObject*>self.latest, <PyObject*>self.places, <PyObject*>self.spaces,
-            <PyObject*>self.floors, <PyObject*>self.newest_only, <PyObject*>self.flags, <PyObject*>self.status,
+            <PyObject*>self.flushed_at, <PyObject*>self.newest_only, <PyObject*>self.flags, <PyObject*>self.status,
             <PyObject*>self.value_starts, <PyObject*>self.value_lengths, <PyObject*>self.set_offsets,
             <PyObject*>self.before, <PyObject*>self.after, <PyObject*>self.due, <PyObject*>self.values,
         ]
@@ -283,7 +283,7 @@ cdef class Batch:
         self.latest = column(4 * count)
         self.places = zeros(count)
         self.spaces = zeros(4 * count)
-        self.floors = zeros(8 * count)
+        self.flushed_at = zeros(8 * count)
         self.newest_only = zeros(count)
         self.flags = zeros(count)
         self.status = zeros(count)
@@ -352,28 +352,28 @@ cdef class Batch:
         return found
 
     cpdef set_bucket(
-        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t floor, bint newest_only=False, int64_t ttl_ms=-1
+        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t flushed_at, bint newest_only=False, int64_t ttl_ms=-1
     ):
         cdef Py_ssize_t i, length = len(self.data)
         cdef uint32_t* spaces
         cdef const uint8_t* text = self.text()
         cdef const int64_t* starts
         cdef const int64_t* lengths
-        cdef uint64_t* floors
+        cdef uint64_t* flushed_column
         cdef int64_t* times
         cdef const uint8_t* kinds
         self.check()
         if not 0 <= first <= stop <= self.count:
             raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
         spaces = <uint32_t*>PyByteArray_AS_STRING(self.spaces)
-        floors = <uint64_t*>PyByteArray_AS_STRING(self.floors)
+        flushed_column = <uint64_t*>PyByteArray_AS_STRING(self.flushed_at)
         starts = <const int64_t*>PyByteArray_AS_STRING(self.name_starts)
         lengths = <const int64_t*>PyByteArray_AS_STRING(self.name_lengths)
         for i in range(first, stop):
             if starts[i] < 0 or not 0 < lengths[i] <= length or starts[i] > length - lengths[i]:
                 raise ValueError("a name lies outside of data")
             spaces[i] = space | is_element(text + starts[i], lengths[i]) << 31
-            floors[i] = floor
+            flushed_column[i] = flushed_at
         memset(PyByteArray_AS_STRING(self.newest_only) + first, newest_only, stop - first)
         if ttl_ms >= 0:
             times = <int64_t*>PyByteArray_AS_STRING(self.ttl_ms)
@@ -501,7 +501,7 @@ cdef class Batch:
             or PyByteArray_GET_SIZE(self.latest) < 4 * count
             or PyByteArray_GET_SIZE(self.places) < count
             or PyByteArray_GET_SIZE(self.spaces) < 4 * count
-            or PyByteArray_GET_SIZE(self.floors) < 8 * count
+            or PyByteArray_GET_SIZE(self.flushed_at) < 8 * count
             or PyByteArray_GET_SIZE(self.newest_only) < count
             or PyByteArray_GET_SIZE(self.flags) < count
             or PyByteArray_GET_SIZE(self.status) < count

@@ -132,7 +132,7 @@ cdef class Stored:
         work.payload_starts = <const int64_t*>PyByteArray_AS_STRING(batch.payload_starts)
         work.payload_lengths = <const int64_t*>PyByteArray_AS_STRING(batch.payload_lengths)
         work.ttl_ms = <const int64_t*>PyByteArray_AS_STRING(batch.ttl_ms)
-        work.floors = <const uint64_t*>PyByteArray_AS_STRING(batch.floors)
+        work.flushed_at = <const uint64_t*>PyByteArray_AS_STRING(batch.flushed_at)
         work.spaces = <const uint32_t*>PyByteArray_AS_STRING(batch.spaces)
         work.name_starts = <const int64_t*>PyByteArray_AS_STRING(batch.name_starts)
         work.name_lengths = <const int64_t*>PyByteArray_AS_STRING(batch.name_lengths)
@@ -427,7 +427,7 @@ cpdef tuple merge(Batch batch, stored, timestamp_limit, int64_t now_ms=0):
             if timestamp > limit:
                 # A key whose set or flush timestamp is already ahead of the clock accepts timestamps a little
                 # beyond its own.
-                known = max(greatest_timestamp(base.entries, base.entry_count), work.floors[i])
+                known = max(greatest_timestamp(base.entries, base.entry_count), work.flushed_at[i])
                 if known <= limit or (timestamp > known and timestamp - known > AHEAD_STEP):
                     work.status[i] = 4
                     continue

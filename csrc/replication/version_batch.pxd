@@ -91,7 +91,7 @@ cdef struct Work:
     const int64_t* payload_starts
     const int64_t* payload_lengths
     const int64_t* ttl_ms
-    const uint64_t* floors
+    const uint64_t* flushed_at
     const uint32_t* spaces
     const int64_t* name_starts
     const int64_t* name_lengths
@@ -259,7 +259,7 @@ cdef inline uint64_t timestamp_for(Work* work, Py_ssize_t i, uint64_t known) noe
     return timestamp
 
 
-cdef inline uint64_t backdated(const Work* work, const Set* source, const View* view, uint64_t floor) noexcept nogil:
+cdef inline uint64_t backdated(const Work* work, const Set* source, const View* view, uint64_t visible_after) noexcept nogil:
     """The smallest timestamp that a backdated update of a key may have.
 
     An expiry counts only if it has ended a counter or collection.
@@ -267,9 +267,9 @@ cdef inline uint64_t backdated(const Work* work, const Set* source, const View* 
     cdef Py_ssize_t at
     for at in range(source.value_count):
         if kind_of(source.heads + at * HEAD_BYTES):
-            floor = view.cleared_at
+            visible_after = view.cleared_at
     return max(
-        max(greatest_timestamp(source.entries, source.entry_count), floor) + 1, work.timestamp_earliest
+        max(greatest_timestamp(source.entries, source.entry_count), visible_after) + 1, work.timestamp_earliest
     )
 
 
@@ -304,7 +304,7 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
     if timestamp == 0:
         return CLOCK_STATUS
     if work.timestamp_earliest and work.kinds[i] & UPDATE_BIT:
-        timestamp = min(timestamp, backdated(work, source, view, work.floors[i]))
+        timestamp = min(timestamp, backdated(work, source, view, work.flushed_at[i]))
     cursor = 0
     entry_count = source.entry_count + (seen_by(source.entries, source.entry_count, &cursor, actor) == 0)
     if HEADER_BYTES + entry_count * ENTRY_BYTES + HEAD_BYTES + length > work.slots[i].bytes_max:
@@ -504,14 +504,14 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
         ):
             return AGAIN_STATUS
         if work.key_status == NOTHING_STATUS:
-            view.value, view.counts, view.cleared_at = NULL, False, work.floors[i]
+            view.value, view.counts, view.cleared_at = NULL, False, work.flushed_at[i]
             # The command's handler creates the collection.
             return AGAIN_STATUS if work.kinds[i] in (SET_KIND, ADD_KIND, SCORE_KIND) else OK_STATUS
         if work.kinds[i] == DELETE_KIND and work.key.expires != -1:
             # A collection loses its expiry with its last element. Only the handler can tell whether this is the last
             # one.
             return AGAIN_STATUS
-        view_set(source, max(work.floors[i], work.key.cleared_at), work.now_ms, True, view)
+        view_set(source, max(work.flushed_at[i], work.key.cleared_at), work.now_ms, True, view)
         if work.kinds[i] in (SET_KIND, ADD_KIND, SCORE_KIND) and is_timestamped_after(
             work, i, source, view, work.key.expires
         ):
@@ -522,12 +522,12 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
             return AGAIN_STATUS
         return AGAIN_STATUS if kind == KIND_SORTED and (view.counts or work.kinds[i] == ADD_KIND) else OK_STATUS
     if has_types(source) or work.kinds[i] >= ADD_KIND:
-        view_set(source, work.floors[i], work.now_ms, False, view)
+        view_set(source, work.flushed_at[i], work.now_ms, False, view)
         if work.kinds[i] == ADD_KIND and (view.expires >= 0 or has_types(source)) and meets_expiry(work, i, source, view):
             return AGAIN_STATUS
         return AGAIN_STATUS if view.kind and work.kinds[i] not in (KEY_KIND, MAKE_KIND) else OK_STATUS
-    view.kind, view.counts, view.cleared_at, view.expires = 0, False, work.floors[i], -1
-    view.value = newest_head(source, work.floors[i], &view.body_start)
+    view.kind, view.counts, view.cleared_at, view.expires = 0, False, work.flushed_at[i], -1
+    view.value = newest_head(source, work.flushed_at[i], &view.body_start)
     if view.value != NULL:
         view.expires = expires_of(view.value)
         if not is_live(view.value, work.now_ms):

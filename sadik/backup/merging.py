@@ -71,9 +71,9 @@ class Merged:
         }
         # The flush timestamp of each bucket. A node may still hold older records.
         self._flush_timestamps = {
-            bucket.prefix: bucket.floor
+            bucket.prefix: bucket.flushed_at
             for name in self.buckets.names()
-            if (bucket := self.buckets.get(name)).floor
+            if (bucket := self.buckets.get(name)).flushed_at
         }
 
     @property

@@ -43,7 +43,7 @@ from sadik.kernels import contexts, versions
 
 VERSION: Final = 1
 FLAG_HINT: Final = 1
-FLAG_FLOOR: Final = 2
+FLAG_CLEARED_AT: Final = 2
 MAC_BYTES: Final = 8
 KEY_BYTES: Final = 32
 HEADER_BYTES: Final = 2
@@ -64,9 +64,9 @@ TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 
 
-def is_flush(floor: int) -> bool:
+def is_flush(cleared_at: int) -> bool:
     """Whether the floor of a context stands for a flush, and not for purged tombstones."""
-    return bool((floor + 1) % (1 << STAMP_LOGIC_BITS))
+    return bool((cleared_at + 1) % (1 << STAMP_LOGIC_BITS))
 
 
 def context_key(cluster_id: str) -> bytes:
@@ -78,17 +78,17 @@ class Form(NamedTuple):
     """The decoded header of a context.
 
     Attributes:
-        hint, floor: None and 0 if the context lacks them.
+        hint, cleared_at: None and 0 if the context lacks them.
         first: The offset of the first entry.
     """
 
     hint: int | None
-    floor: int
+    cleared_at: int
     first: int
 
 
 def encode_context(
-    entries: versions.Entries, digest: bytes, key: bytes, *, hint: int | None = None, floor: int = 0
+    entries: versions.Entries, digest: bytes, key: bytes, *, hint: int | None = None, cleared_at: int = 0
 ) -> bytes:
     """Encode a context as text; ``b""`` if there are no entries and no floor.
 
@@ -100,21 +100,21 @@ def encode_context(
         digest: The digest of bucket and key, 16 bytes.
         key: From ``context_key``.
         hint: The replica that coordinated the read, 0 <= hint < 2**64.
-        floor: The bucket's flush timestamp, uint64.
+        cleared_at: The bucket's flush timestamp, uint64.
     """
-    if not (entries or floor):
+    if not (entries or cleared_at):
         several(entries, "entries")
-    return seal_context(entries, bytes(digest), bytes(key), hint, floor)
+    return seal_context(entries, bytes(digest), bytes(key), hint, cleared_at)
 
 
-def seal_context(entries: versions.Entries, digest: bytes, key: bytes, hint: int | None, floor: int) -> bytes:
+def seal_context(entries: versions.Entries, digest: bytes, key: bytes, hint: int | None, cleared_at: int) -> bytes:
     """``encode_context``, for compiled callers."""
-    if not (entries or floor):
+    if not (entries or cleared_at):
         return b""
     if len(entries) > ENTRIES_MAX:
         newest = sorted(entries, key=itemgetter(1))[-ENTRIES_MAX:]
         entries = sorted(newest)
-    return contexts.encode(entries, digest, key, hint, floor)
+    return contexts.encode(entries, digest, key, hint, cleared_at)
 
 
 def decode_context(context: str | bytes, digest: bytes, key: bytes) -> list[tuple[int, int]]:
@@ -150,7 +150,7 @@ def _refuse(text: bytes, digest: bytes, key: bytes) -> NoReturn:
     if check != mac(body, digest, key):
         raise InvalidContext("the context is damaged, or was made for another key or cluster")
     form = form_of(body)
-    if form is None or not (form.floor or len(body) > form.first):
+    if form is None or not (form.cleared_at or len(body) > form.first):
         raise InvalidContext("the context has a form this node does not know")
     raise InvalidContext(
         "the context does not hold a history: it needs up to 64 sorted actors, with stamps from 1"
@@ -183,13 +183,13 @@ def form_of(body: bytes) -> Form | None:
     """Decode the header of a context without its MAC. Returns None for an unknown format."""
     flags = body[1]
     first = HEADER_BYTES + NUMBER_BYTES * flags.bit_count()
-    if body[0] != VERSION or flags & ~(FLAG_HINT | FLAG_FLOOR) or len(body) < first:
+    if body[0] != VERSION or flags & ~(FLAG_HINT | FLAG_CLEARED_AT) or len(body) < first:
         return None
     hint = _NUMBER.unpack_from(body, HEADER_BYTES)[0] if flags & FLAG_HINT else None
-    floor = _NUMBER.unpack_from(body, first - NUMBER_BYTES)[0] if flags & FLAG_FLOOR else 0
-    if (len(body) - first) % ENTRY.size or (flags & FLAG_FLOOR and not floor):
+    cleared_at = _NUMBER.unpack_from(body, first - NUMBER_BYTES)[0] if flags & FLAG_CLEARED_AT else 0
+    if (len(body) - first) % ENTRY.size or (flags & FLAG_CLEARED_AT and not cleared_at):
         return None
-    return Form(hint, floor, first)
+    return Form(hint, cleared_at, first)
 
 
 def decode_hint(context: str | bytes) -> int | None:
@@ -201,10 +201,10 @@ def decode_hint(context: str | bytes) -> int | None:
     return None if form is None else form.hint
 
 
-def decode_floor(context: str | bytes) -> int:
+def decode_cleared_at(context: str | bytes) -> int:
     """The floor of a context that ``decode_context`` has accepted; 0 if it has none."""
     form = _form_in(context)
-    return 0 if form is None else form.floor
+    return 0 if form is None else form.cleared_at
 
 
 def _form_in(context: str | bytes) -> Form | None:

@@ -8,9 +8,9 @@ other format without a check. ``session.py`` calls it after every read and write
 A read may lack entries without being stale, in these cases:
 
 - **Flushes and purges.** Flushing a bucket removes all writes up to its flush timestamp, which contexts carry
-  as ``floor``. A read may lack those writes, but a read that does not know of the flush is stale. ``floor``
+  as ``cleared_at``. A read may lack those writes, but a read that does not know of the flush is stale. ``cleared_at``
   also rises when the cluster purges tombstones (``node/data/purges.py``), and a read need not know of that.
-- **Expiry.** Nodes remove an expired record within seconds, long before ``floor`` reaches it. So for a key
+- **Expiry.** Nodes remove an expired record within seconds, long before ``cleared_at`` reaches it. So for a key
   with a TTL, the session also compares values. A read may lack entries once all values that they cover have
   expired, unless it returns a value that the session has seen replaced, deleted or expired. Replies carry no
   dots, so a value is identified by its write time in milliseconds, and matched to the entries by that time.
@@ -57,13 +57,13 @@ class Seen(NamedTuple):
 
     Attributes:
         entries: The vector clock: the latest timestamp of each actor. Never mutated.
-        floor: The context's flush or purge timestamp, or 0.
+        cleared_at: The context's flush or purge timestamp, or 0.
         values: The live values that the entries cover.
         has_ttl: Whether the key has had a TTL.
     """
 
     entries: Mapping[int, int]
-    floor: int = 0
+    cleared_at: int = 0
     values: tuple[SeenValue, ...] = ()
     has_ttl: bool = False
 
@@ -122,7 +122,7 @@ class Contexts:
             for value in known.values
             if value.written_ms <= _last_missing_ms(written, Seen(value.entries))
         )
-        self._keep(key, context, _merged(Seen(known.entries, known.floor, values, known.has_ttl), written))
+        self._keep(key, context, _merged(Seen(known.entries, known.cleared_at, values, known.has_ttl), written))
 
     def replace(self, key: bytes, seen: Seen, context: bytes) -> None:
         """Replace all that the session has seen of ``key``."""
@@ -197,13 +197,13 @@ def _missing(observed: Seen, seen: Seen) -> dict[int, int]:
     return {
         actor: timestamp
         for actor, timestamp in seen.entries.items()
-        if timestamp > max(entries.get(actor, 0), observed.floor)
+        if timestamp > max(entries.get(actor, 0), observed.cleared_at)
         and (actor in entries or timestamp >= oldest)
     }
 
 
 def _lacks_flush(observed: Seen, seen: Seen) -> bool:
-    return observed.floor < seen.floor and format_.is_flush(seen.floor)
+    return observed.cleared_at < seen.cleared_at and format_.is_flush(seen.cleared_at)
 
 
 def _shows_removed_value(observed: Seen, seen: Seen) -> bool:
@@ -233,7 +233,7 @@ def _merged(before: Seen, new: Seen) -> Seen:
     if len(entries) > format_.ENTRIES_MAX:
         entries = dict(sorted(entries.items(), key=lambda entry: entry[1])[-format_.ENTRIES_MAX :])
     values = (*before.values, *new.values)[-versions.SIBLINGS_MAX :]
-    return Seen(entries, max(before.floor, new.floor), values, before.has_ttl or new.has_ttl)
+    return Seen(entries, max(before.cleared_at, new.cleared_at), values, before.has_ttl or new.has_ttl)
 
 
 def seen_in(reply: Reply) -> Seen:
@@ -262,7 +262,7 @@ def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
 
 def _with_values(seen: Seen, values: list[SeenValue]) -> Seen:
     has_ttl = any(value.expires_ms < math.inf for value in values) or any(map(_is_ephemeral, seen.entries))
-    return Seen(seen.entries, seen.floor, tuple(values), has_ttl)
+    return Seen(seen.entries, seen.cleared_at, tuple(values), has_ttl)
 
 
 def _is_ephemeral(actor: int) -> bool:
@@ -291,4 +291,4 @@ def _parse(context: bytes) -> Seen | None:
         return None
     body = raw[: -format_.MAC_BYTES]
     form = format_.form_of(body)
-    return None if form is None else Seen(dict(format_.ENTRY.iter_unpack(body[form.first :])), form.floor)
+    return None if form is None else Seen(dict(format_.ENTRY.iter_unpack(body[form.first :])), form.cleared_at)

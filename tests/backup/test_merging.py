@@ -78,7 +78,7 @@ def test_what_a_flush_has_hidden_does_not_come() -> None:
     put(engines[0], 3, versions.merge(before, versions.event(b"", None, 2, 300, payload=b"after")))
     registry = BucketRegistry(engines[0])
     registry.newest = lambda: 400
-    registry.raise_floor(BUCKET, 200)
+    registry.advance_flushed_at(BUCKET, 200)
     found = {place: versions.decode(stored)[1] for place, stored in merged_sets(Merged(engines)).items()}
     assert {place: [value.payload for value in values] for place, values in found.items()} == {
         digest_and_name(2)[0]: [b"after"],
@@ -110,7 +110,7 @@ def test_hints_bring_nothing_back_that_a_flush_has_hidden() -> None:
     put(data, 1, versions.event(b"", None, 1, 100, payload=b"before"))
     registry = BucketRegistry(data)
     registry.newest = lambda: 400
-    registry.raise_floor(BUCKET, 200)
+    registry.advance_flushed_at(BUCKET, 200)
     hints = HintStore(kept, SystemClock(), bytes_max=1 << 20, age_ms=1 << 40)
     for number, timestamp in ((1, 100), (2, 300)):
         stored = versions.event(b"", None, 1, timestamp, payload=b"for n9")
@@ -120,11 +120,11 @@ def test_hints_bring_nothing_back_that_a_flush_has_hidden() -> None:
     assert (count, batch.digest(0)) == (1, digest_and_name(2)[0])
 
 
-@pytest.mark.parametrize("floor", [0, 99, 150, 250])
+@pytest.mark.parametrize("flushed_at", [0, 99, 150, 250])
 @pytest.mark.parametrize(
     "field", [typed.increment(b"", 0, 1, 100, 5), versions.event(b"", None, 1, 100, 0, payload=b"short")]
 )
-def test_a_field_with_a_new_expiry_reads_the_same_without_its_floor(field, floor):
+def test_a_field_with_a_new_expiry_reads_the_same_without_its_floor(field, flushed_at):
     stored = with_expiry(field, typed.look(field, 0, 0, True), 2, 200, 9000, 0)
-    before, after = typed.look(stored, floor, 0, True), typed.look(above(stored, floor), 0, 0, True)
+    before, after = typed.look(stored, flushed_at, 0, True), typed.look(above(stored, flushed_at), 0, 0, True)
     assert after._replace(cleared_at=0) == before._replace(cleared_at=0)

@@ -70,7 +70,7 @@ def test_empty_context_covers_nothing_that_was_seen():
 def test_flushed_events_are_missed_by_nobody():
     """What was seen is gone for good; what came later is not."""
     for known in ((), ((1, 9),)):
-        context = context_of(KEY, *known, floor=7)
+        context = context_of(KEY, *known, cleared_at=7)
         assert seen_by(context) == Seen(dict(known), 7)
         assert covers(context, Seen({1: 5, 2: 7})) is True
         assert covers(context, Seen({2: 8})) is False
@@ -79,7 +79,7 @@ def test_flushed_events_are_missed_by_nobody():
 def test_who_has_not_heard_of_a_flush_is_behind():
     """What it still shows is what others have seen gone."""
     contexts = Contexts(10)
-    read(contexts, KEY, context_of(KEY, floor=7))
+    read(contexts, KEY, context_of(KEY, cleared_at=7))
     assert covers(context_of(KEY, (1, 5)), contexts.seen(KEY)) is False
     write(contexts, KEY, context_of(KEY, (1, 9)))
     assert contexts.seen(KEY) == Seen({1: 9}, 7)
@@ -113,7 +113,7 @@ def test_older_answer_does_not_take_anything_back():
 
 def test_an_overtaken_read_does_not_take_a_flush_back():
     contexts = Contexts(10)
-    read(contexts, KEY, flushed := context_of(KEY, floor=7))
+    read(contexts, KEY, flushed := context_of(KEY, cleared_at=7))
     read(contexts, KEY, made({1: 5}))
     assert contexts.context(KEY) == flushed
 
@@ -153,9 +153,9 @@ def test_what_was_seen_of_one_key_is_bounded():
 A, B, REGULAR = versions.ephemeral(1), versions.ephemeral(2), 3
 
 
-def reply(seen_ms: dict[int, int], *values: tuple[int, int | None], floor: int = 0) -> Reply:
+def reply(seen_ms: dict[int, int], *values: tuple[int, int | None], cleared_at: int = 0) -> Reply:
     """A read with entries in milliseconds, and the times at which its values were written and expire."""
-    context = context_of(KEY, *sorted((actor, stamp_at(ms)) for actor, ms in seen_ms.items()), floor=floor)
+    context = context_of(KEY, *sorted((actor, stamp_at(ms)) for actor, ms in seen_ms.items()), cleared_at=cleared_at)
     return Reply(tuple(Sibling(b"v", *times) for times in values), context)
 
 
@@ -179,7 +179,7 @@ def reply(seen_ms: dict[int, int], *values: tuple[int, int | None], floor: int =
         pytest.param(reply({A: 5, REGULAR: 10}, (10, None)), reply({}), inf, id="permanent value"),
         pytest.param(reply({REGULAR: 10}), reply({}), inf, id="tombstone of a permanent value"),
         pytest.param(reply({REGULAR: 10}, (10, 90)), reply({}), 90, id="counter"),
-        pytest.param(reply({A: 10}, floor=7), reply({}), inf, id="flush"),
+        pytest.param(reply({A: 10}, cleared_at=7), reply({}), inf, id="flush"),
     ],
 )
 def test_expiry_explains_only_the_absence_of_expired_values(earlier, later, until_ms):

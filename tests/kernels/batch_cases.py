@@ -27,7 +27,7 @@ LINKED = {
     "latest": "i",
     "places": "B",
     "spaces": "I",
-    "floors": "Q",
+    "flushed_at": "Q",
     "newest_only": "B",
     "flags": "B",
     "status": "B",

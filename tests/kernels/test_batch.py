@@ -129,11 +129,11 @@ def test_a_column_that_is_looked_at_does_not_grow() -> None:
     assert len(batch.digests) == 16 * len(batch.kinds)
 
 
-@pytest.mark.parametrize("name", [*FILLED, "previous", "floors", "set_offsets"])
+@pytest.mark.parametrize("name", [*FILLED, "previous", "flushed_at", "set_offsets"])
 def test_a_column_that_was_made_shorter_is_refused(name: str) -> None:
     """An assignment to a slice may do it by mistake, and the loops follow pointers."""
     batch = filled(native, [Operation(b"a"), Operation(b"b", b"1")])
-    del getattr(batch, name)[-1 if name in ("previous", "floors", "set_offsets") else 0 :]
+    del getattr(batch, name)[-1 if name in ("previous", "flushed_at", "set_offsets") else 0 :]
     for use in (batch.buckets, batch.drop_sets, lambda: batch.pick(b""), lambda: batch.answer(0, 0)):
         with pytest.raises(ValueError, match="shorter"):
             use()
@@ -228,7 +228,7 @@ def test_a_bucket_tells_its_operations_what_holds_there(twin: Any) -> None:
     batch.set_bucket(0, 3, 7, 2**64 - 1, True, 100)
     batch.set_bucket(3, 4, 8, 1)
     found = shown(batch)
-    assert (found["spaces"], found["floors"]) == ([7, 7, 7, 8], [2**64 - 1] * 3 + [1])
+    assert (found["spaces"], found["flushed_at"]) == ([7, 7, 7, 8], [2**64 - 1] * 3 + [1])
     assert (found["newest_only"], found["ttl_ms"]) == ([1, 1, 1, 0], [-1, 100, 5, -1])
     batch.set_bucket(0, 3, 7, 0)
     assert shown(batch)["newest_only"] == [0] * 4

@@ -103,11 +103,11 @@ def test_twins_agree_and_are_what_was_written(kind, steps):
     for made in twins:
         made.record = written(1, b"head")
     known: dict[bytes, tuple[int, bytes]] = {}
-    floor = 0
+    cleared_at = 0
     for timestamp, (step, *what) in enumerate(steps, 1):
         if step == "floor":
-            floor = max(floor, what[0])
-            assert [made.raise_floor(what[0]) for made in twins] == [True, True]
+            cleared_at = max(cleared_at, what[0])
+            assert [made.advance_cleared_at(what[0]) for made in twins] == [True, True]
         elif step == "remove":
             known.pop(what[0], None)
             assert len({made.remove(address(kind, what[0])[0]) for made in twins}) == 1
@@ -119,18 +119,18 @@ def test_twins_agree_and_are_what_was_written(kind, steps):
             flags = versions.TOMBSTONE if step == "delete" else 0
             stored = versions.event(b"", None, 7, timestamp, flags, payload=payload)
             assert [made.put(*address(kind, what[0]), stored) for made in twins] == [True, True]
-    left = {name: payload for name, (timestamp, payload) in known.items() if timestamp > floor}
+    left = {name: payload for name, (timestamp, payload) in known.items() if timestamp > cleared_at}
     if kind == native.SORTED:
         assert {name: struct.pack("<d", score) for name, score in twins[0].range(0, 99)} == left
     else:
         assert dict(twins[0].items()) == left
     assert picture(twins[0]) == picture(twins[1])
-    for floor in (0, 10, 40):
-        copies = [made.above(floor) for made in twins]
+    for cleared_at in (0, 10, 40):
+        copies = [made.above(cleared_at) for made in twins]
         assert picture(copies[0]) == picture(copies[1])
-        assert twins[0].raise_floor(floor)
-        assert twins[1].raise_floor(floor)
-        seen = [(sorted(made.items()), made.fingerprint, made.floor) for made in (copies[0], twins[0])]
+        assert twins[0].advance_cleared_at(cleared_at)
+        assert twins[1].advance_cleared_at(cleared_at)
+        seen = [(sorted(made.items()), made.fingerprint, made.cleared_at) for made in (copies[0], twins[0])]
         assert seen[0] == seen[1]
     for name in (b"1", b"n" * 600, b"absent"):
         assert (name in twins[0], twins[0].get(name)) == (name in twins[1], twins[1].get(name))
@@ -149,10 +149,10 @@ def test_clearance_removes_elements_of_its_ranks_alone(stamps, first, length, la
         for made in twins:
             made.put(*address(native.SORTED, b"%d" % score), written(timestamp, payload_of(3, float(score))))
     ranks = range(max(0, first), max(0, min(first + length, len(stamps))))
-    floor, gone = native.CollectionIndex.clearance(twins[0], first, first + length, latest)
-    assert (floor, gone) == twins[1].clearance(first, first + length, latest)
-    assert gone == sum(stamps[rank] <= floor for rank in ranks)
-    assert all(timestamp > floor for rank, timestamp in enumerate(stamps) if rank not in ranks)
+    cleared_at, gone = native.CollectionIndex.clearance(twins[0], first, first + length, latest)
+    assert (cleared_at, gone) == twins[1].clearance(first, first + length, latest)
+    assert gone == sum(stamps[rank] <= cleared_at for rank in ranks)
+    assert all(timestamp > cleared_at for rank, timestamp in enumerate(stamps) if rank not in ranks)
     others = [timestamp for rank, timestamp in enumerate(stamps) if rank not in ranks]
     assert gone == sum(stamps[rank] < min([latest + 1, *others]) for rank in ranks)
 
@@ -198,11 +198,11 @@ def test_totals_are_added_up_and_end_with_the_floor_below_them(twin):
     made.put(*place, typed.increment(counted, 5, 1, 9, 10))
     assert made.get(b"a") == b"23"
     # The plain value is hidden by it and the total is not: the record says what is left.
-    assert not made.raise_floor(6)
+    assert not made.advance_cleared_at(6)
     assert made.get(b"a") == b"23"
-    assert made.raise_floor(4)
-    assert made.raise_floor(7)
-    assert (len(made), made.floor) == (0, 7)
+    assert made.advance_cleared_at(4)
+    assert made.advance_cleared_at(7)
+    assert (len(made), made.cleared_at) == (0, 7)
 
 
 @TWINS
@@ -441,8 +441,8 @@ def test_tables_grow_and_shrink_with_their_elements(kind):
                 one.put(*address(kind, name), stored)
             if timestamp % 40 == 0:
                 assert picture(made) == picture(twin)
-    assert made.raise_floor(timestamp - 20)
-    assert twin.raise_floor(timestamp - 20)
+    assert made.advance_cleared_at(timestamp - 20)
+    assert twin.advance_cleared_at(timestamp - 20)
     assert picture(made) == picture(twin)
     assert len(made) == 20
 

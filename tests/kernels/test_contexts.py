@@ -19,11 +19,11 @@ DIGEST, KEY = bytes(range(16)), bytes(range(32))
 def test_contexts_of_every_length_round_trip():
     for count in range(1, 65):
         entries = [(actor, 2**64 - 1 - actor) for actor in range(count)]
-        for hint, floor in [(None, 0), (0, 0), (None, 7), (2**64 - 1, 2**64 - 1)]:
-            text = native.encode(entries, DIGEST, KEY, hint, floor)
-            assert text == reference.encode(entries, DIGEST, KEY, hint, floor)
+        for hint, flushed_at in [(None, 0), (0, 0), (None, 7), (2**64 - 1, 2**64 - 1)]:
+            text = native.encode(entries, DIGEST, KEY, hint, flushed_at)
+            assert text == reference.encode(entries, DIGEST, KEY, hint, flushed_at)
             for twin in native, reference:
-                assert twin.decode(text, DIGEST, KEY) == (entries, floor)
+                assert twin.decode(text, DIGEST, KEY) == (entries, flushed_at)
                 for damaged in text[:-1], text + b"A", text + b"=", text[:-1] + bytes([text[-1] + 1]):
                     assert twin.decode(damaged, DIGEST, KEY) is None
 

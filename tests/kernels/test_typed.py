@@ -24,8 +24,8 @@ TWINS = pytest.mark.parametrize("twin", [native, reference], ids=["native", "ref
 
 
 @given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(timestamp), st.booleans())
-def test_twins_read_alike(data: bytes, floor: int, element: bool) -> None:
-    assert native.look(data, floor, NOW, element) == reference.look(data, floor, NOW, element)
+def test_twins_read_alike(data: bytes, flushed_at: int, element: bool) -> None:
+    assert native.look(data, flushed_at, NOW, element) == reference.look(data, flushed_at, NOW, element)
     assert native.is_typed(data) == reference.is_typed(data)
 
 
@@ -196,9 +196,9 @@ def test_a_set_is_ahead_by_writes_of_one_actor(twin: Any) -> None:
 
 @TWINS
 @given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(timestamp), st.booleans())
-def test_a_glance_sees_what_a_look_sees(twin: Any, data: bytes, floor: int, element: bool) -> None:
-    view = twin.look(data, floor, NOW, element)
-    *numbers, start, middle, stop, has_total = twin.glance(data, floor, NOW, element)
+def test_a_glance_sees_what_a_look_sees(twin: Any, data: bytes, flushed_at: int, element: bool) -> None:
+    view = twin.look(data, flushed_at, NOW, element)
+    *numbers, start, middle, stop, has_total = twin.glance(data, flushed_at, NOW, element)
     assert (*numbers, has_total) == (*view[:3], view.total is not None)
     shown = (data[start:middle], data[middle:stop]) if stop else None
     assert shown == (view.value and (view.value.metadata, view.value.payload))
@@ -206,8 +206,8 @@ def test_a_glance_sees_what_a_look_sees(twin: Any, data: bytes, floor: int, elem
 
 @TWINS
 @given(st.integers(0, 2**64 - 1), st.integers(0, 2**64 - 1), st.integers(0, 255))
-def test_a_head_has_floor_creation_and_kind(twin: Any, floor: int, created: int, kind: int) -> None:
-    assert twin.head_payload(floor, created, kind) == struct.pack("<QQB", floor, created, kind)
+def test_a_head_has_floor_creation_and_kind(twin: Any, flushed_at: int, created: int, kind: int) -> None:
+    assert twin.head_payload(flushed_at, created, kind) == struct.pack("<QQB", flushed_at, created, kind)
 
 
 @TWINS
@@ -223,15 +223,15 @@ def test_twins_read_fields_alike_and_time_only_ends_them(data: bytes, rng: rando
     entries, values = versions.decode(data)
     for at, value in enumerate(values):
         if value.kind in (1, native.HEAD, 4):
-            floor, reach = timestamp(rng.randint(-4, 1)), timestamp(rng.randint(-3, 3))
+            flushed_at, reach = timestamp(rng.randint(-4, 1)), timestamp(rng.randint(-3, 3))
             ended = struct.pack("<Q", NOW + rng.randint(-3, 3)) * value.flags
-            metadata = struct.pack("<QQB", floor, reach, rng.randint(0, 1)) + ended
+            metadata = struct.pack("<QQB", flushed_at, reach, rng.randint(0, 1)) + ended
             values[at] = value._replace(kind=native.HEAD, metadata=metadata)
     data = versions.encode(entries, values)
     assert native.may_lapse(data) == reference.may_lapse(data)
-    for floor in (0, timestamp(-1)):
-        first = native.look(data, floor, 0, True)
+    for flushed_at in (0, timestamp(-1)):
+        first = native.look(data, flushed_at, 0, True)
         for now_ms in range(NOW - 2, NOW + 6):
-            view = native.look(data, floor, now_ms, True)
-            assert view == reference.look(data, floor, now_ms, True)
+            view = native.look(data, flushed_at, now_ms, True)
+            assert view == reference.look(data, flushed_at, now_ms, True)
             assert view[3:] == ((None, None) if 0 <= first.expires_at_ms <= now_ms else first[3:])

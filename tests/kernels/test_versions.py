@@ -143,10 +143,10 @@ def test_twins_agree_on_any_bytes(noise: bytes, entries: int, values: int) -> No
 
 
 @given(sets, floors, times)
-def test_twins_agree_on_views(data: bytes, floor: int, now_ms: int) -> None:
+def test_twins_agree_on_views(data: bytes, flushed_at: int, now_ms: int) -> None:
     """Views are where a wrong value would be served."""
-    live = same("siblings", data, floor, now_ms)
-    shown = same("newest", data, floor, now_ms)
+    live = same("siblings", data, flushed_at, now_ms)
+    shown = same("newest", data, flushed_at, now_ms)
     assert shown is None or shown == live[0]
     assert [value[1::-1] for value in live] == sorted((value[1::-1] for value in live), reverse=True)
     same("context", data)
@@ -154,7 +154,7 @@ def test_twins_agree_on_views(data: bytes, floor: int, now_ms: int) -> None:
     same("is_dead", data)
     same("all_gone_at", data)
     same("next_expiry", data, now_ms)
-    same("is_lasting_value", data, floor)
+    same("is_lasting_value", data, flushed_at)
 
 
 @given(sets, sets, times)
@@ -199,7 +199,7 @@ def test_value_lives_until_the_millisecond_it_expires(twin: Any) -> None:
 def test_floor_hides_what_is_not_above_it(twin: Any) -> None:
     """FLUSHDB: a stamp at the floor is gone, the next one is not."""
     data = twin.event(twin.event(b"", None, 1, 10, payload=b"old"), (), 1, 11, payload=b"new")
-    assert [len(twin.siblings(data, floor, 0)) for floor in (9, 10, 11)] == [2, 1, 0]
+    assert [len(twin.siblings(data, flushed_at, 0)) for flushed_at in (9, 10, 11)] == [2, 1, 0]
     assert twin.newest(data, 10, 0).payload == b"new"
     assert twin.newest(data, 11, 0) is None
 

@@ -32,8 +32,8 @@ def typed_sets(draw: Any) -> bytes:
             payload = struct.pack("<Q", min(at, draw(times))) + total.to_bytes(16, "little", signed=True)
         elif kind == native.HEAD:
             # A head is newer than what it has covered.
-            floor, created = min(at - 1, draw(times)), min(at, draw(times))
-            payload = struct.pack("<QQB", floor, created, draw(st.integers(0, 3)))
+            flushed_at, created = min(at - 1, draw(times)), min(at, draw(times))
+            payload = struct.pack("<QQB", flushed_at, created, draw(st.integers(0, 3)))
         expires = draw(st.sampled_from([-1, NOW - 1, NOW, NOW + 1, NOW + 5]))
         values[actor, at] = Value(actor, at, flags, kind, expires, b"", b"" if flags else payload)
     entries = dict(sorted(values))

@@ -33,7 +33,7 @@ def a_restore_takes_a_counted_element_for_a_removed_one() -> Iterator[None]:
 @mutant("T5", claims=("test_keys_from_before_a_flush_are_not_counted",))
 def a_restore_stores_flushed_records() -> Iterator[None]:
     """No read shows a record from before a flush, but the restore and DBSIZE count it."""
-    with replaced(restoring, "_is_flushed", lambda stored, floor: False):
+    with replaced(restoring, "_is_flushed", lambda stored, flushed_at: False):
         yield
 
 

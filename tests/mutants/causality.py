@@ -181,8 +181,8 @@ def expiry_is_not_looked_at() -> Iterator[None]:
     """Reads show an expired value until a background job has removed it."""
     siblings = versions.siblings
 
-    def immortal(stored: bytes, floor: int, now_ms: int) -> Any:
-        return siblings(stored, floor, 0)
+    def immortal(stored: bytes, flushed_at: int, now_ms: int) -> Any:
+        return siblings(stored, flushed_at, 0)
 
     with replaced(context_operations, "versions", Shim(versions, siblings=immortal)):
         yield
@@ -203,7 +203,7 @@ def an_update_is_made_from_a_stale_value() -> Iterator[None]:
         call.job.answers = call.job.answers or {}
         before = call.job.answers.setdefault(record.digest, record.base)
         if record.readable and before and not record.changed and record.exists:
-            own = versions.newest(before, record.floor, record.now_ms)
+            own = versions.newest(before, record.flushed_at, record.now_ms)
             record._view = record.view._replace(value=own or record.view.value)
             record._payload = record._view.value and record._view.value.payload
         try:

@@ -45,7 +45,7 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
             elif stored.status[index] == STORED:
                 places = memoryview(stored.offsets).cast("q")
                 one = bytes(stored.data[places[index] : places[index + 1]])
-                value = versions.newest(one, batch.spans[-1].bucket.floor, now_ms)
+                value = versions.newest(one, batch.spans[-1].bucket.flushed_at, now_ms)
                 if value is not None and value.expires_at_ms > now_ms:
                     times[index] = value.expires_at_ms - now_ms
         del times, links
@@ -66,23 +66,23 @@ def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
     flush. Their own clocks are behind that stamp, so they hide new writes as well."""
 
     def unaware(batch: columns.Batch, *arguments: Any) -> int:
-        floors = bytes(batch.floors)
+        flushed_at = bytes(batch.flushed_at)
         for index in range(batch.count):
             if batch.kinds[index] == columns.SET:
-                batch.floors[8 * index : 8 * index + 8] = bytes(8)
+                batch.flushed_at[8 * index : 8 * index + 8] = bytes(8)
         last = replica.apply(batch, *arguments)
-        batch.floors[:] = floors
+        batch.flushed_at[:] = flushed_at
         return last
 
     def write_unaware(handler: Handler, call: Call) -> Any:
         blind = call.records if call.transaction.is_blind else []
         for record in blind:
-            record.floor = 0
+            record.flushed_at = 0
         try:
             return handler(call)
         finally:
             for record in blind:
-                record.floor = call.transaction.bucket.floor
+                record.flushed_at = call.transaction.bucket.flushed_at
 
     with (
         replaced(HybridClock, "observe", lambda self, timestamp: None),
@@ -123,7 +123,7 @@ def collection_uncovers_an_older_sibling() -> Iterator[None]:
         entries: versions.Entries,
         values: Sequence[versions.Value],
         *,
-        floor: int,
+        flushed_at: int,
         now_ms: int,
         tombstone_horizon: int,
         entry_horizon: int,
@@ -132,7 +132,7 @@ def collection_uncovers_an_older_sibling() -> Iterator[None]:
         kept = [
             value
             for value in values
-            if value.stamp > floor
+            if value.stamp > flushed_at
             and not 0 <= value.expires_at_ms <= now_ms
             and not (value.flags & versions.TOMBSTONE and value.stamp < tombstone_horizon)
         ]

@@ -216,7 +216,7 @@ def a_node_that_was_away_never_hears_of_a_flush() -> Iterator[None]:
     merge = BucketRegistry._merge_entry
 
     def forgetful(self: BucketRegistry, entry: Any) -> bool:
-        return merge(self, msgspec.structs.replace(entry, floor=0))
+        return merge(self, msgspec.structs.replace(entry, flushed_at=0))
 
     with replaced(BucketRegistry, "_merge_entry", forgetful):
         yield

@@ -40,7 +40,7 @@ def an_element_outlives_the_delete_of_its_key() -> Iterator[None]:
 
     def bottomless(handler: Handler, call: Call) -> Any:
         if call.record.readable and call.record.kind == call.elements[0].element_kind:
-            call.record.cleared_at = call.record.floor
+            call.record.cleared_at = call.record.flushed_at
         try:
             return handler(call)
         finally:
@@ -58,7 +58,7 @@ def a_delete_of_which_others_tell_hides_no_element() -> Iterator[None]:
     begin = merged_reads._Read.__init__
 
     def by_type(self: Any, pending: Any, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
-        own = typed.look(pending.after(key_at), pending.bucket(i).floor, now_ms) if key_at >= 0 else key
+        own = typed.look(pending.after(key_at), pending.bucket(i).flushed_at, now_ms) if key_at >= 0 else key
         begin(self, pending, i, own if own.kind == key.kind else key, key_at, now_ms)
 
     with replaced(merged_reads._Read, "__init__", by_type):

@@ -636,7 +636,7 @@ class Cluster:
                 replication.ask(transaction, options, deadline_ns, ended.set_result)
                 await ended
             elif isinstance(result, Unloaded):
-                members = await coordinator.collection_reader.indexed(result.key, result.kind, result.floor)
+                members = await coordinator.collection_reader.indexed(result.key, result.kind, result.flushed_at)
                 loaded[result.key.digest] = members
             elif isinstance(result, SadikError):
                 raise result
@@ -808,7 +808,7 @@ class Cluster:
                 found[entry.digest] = b"?"
                 continue
             bucket = buckets.get(entry.name[1 : 1 + entry.name[0]])
-            if entry.space == bucket.space and versions.stamp_max(entry.value) > bucket.floor:
+            if entry.space == bucket.space and versions.stamp_max(entry.value) > bucket.flushed_at:
                 found[entry.digest] = bytes(entry.value)
         return found
 

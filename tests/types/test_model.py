@@ -27,7 +27,7 @@ ELEMENTS = "abcdefgh"
 class Key:
     """What a node holds of the key. ``heard`` is no part of it: it tells the laws who knew of what."""
 
-    floor: int = 0  # The stamp of the newest SET or DEL.
+    flushed_at: int = 0  # The stamp of the newest SET or DEL.
     expiry: tuple = (0, 0)  # The stamp of the newest EXPIRE, and the time it set; 0 is never.
     kind: tuple = (0, "")  # The newest creation of a collection, and its type.
     lasting: bool = False  # Some part of it had no expiry, or a later one: it is remembered to the horizon.
@@ -39,7 +39,7 @@ class Key:
     def cleared_at(self, now):
         """What began at or below it is gone."""
         called, at = self.expiry
-        return max(self.floor, max(at, called) if called >= self.floor and 0 < at <= now else 0)
+        return max(self.flushed_at, max(at, called) if called >= self.flushed_at and 0 < at <= now else 0)
 
     def count(self, now):
         cleared_at = self.cleared_at(now)
@@ -62,7 +62,7 @@ class Key:
     def stamp_max(self):
         dots = [timestamp for _, dots in self.elements.values() for _, timestamp in dots]
         return max(
-            [self.floor, self.expiry[0], self.kind[0], *(last for last, _ in self.series.values()), *dots]
+            [self.flushed_at, self.expiry[0], self.kind[0], *(last for last, _ in self.series.values()), *dots]
         )
 
 
@@ -78,25 +78,25 @@ def merged_element(left, right, bug):
 
 
 def merged(left, right, bug=""):
-    floor, fold = max(left.floor, right.floor), max(left.fold, right.fold)
+    flushed_at, fold = max(left.flushed_at, right.flushed_at), max(left.fold, right.fold)
     series, elements = {}, {}
     for name in left.series | right.series:
         last = max(left.series.get(name, (0, ())), right.series.get(name, (0, ())))
-        if name[1] > floor and (last[0] > fold[0] or bug == "a fold does not hide what it contains"):
+        if name[1] > flushed_at and (last[0] > fold[0] or bug == "a fold does not hide what it contains"):
             series[name] = last
     for name in left.elements | right.elements:
         seen, dots = merged_element(
             left.elements.get(name, ({}, {})), right.elements.get(name, ({}, {})), bug
         )
-        dots = {dot: add for dot, add in dots.items() if dot[1] > floor}
+        dots = {dot: add for dot, add in dots.items() if dot[1] > flushed_at}
         if dots:
             elements[name] = seen, dots
     return Key(
-        floor=floor,
+        flushed_at=flushed_at,
         expiry=max(left.expiry, right.expiry),
         kind=max(left.kind, right.kind),
         lasting=left.lasting or right.lasting,
-        fold=fold if fold[0] > floor else (0, ()),
+        fold=fold if fold[0] > flushed_at else (0, ()),
         series=series,
         elements=elements,
         heard=left.heard | right.heard,
@@ -190,7 +190,7 @@ class Cluster:
             elif what == "reset":
                 lasts = key.lasting or (bool(key.stamp_max()) and not 0 < key.expiry[1] <= (detail or 0))
                 expiry = event.stamp, detail or 0
-                self.take(node, Key(floor=event.stamp, expiry=expiry, lasting=lasts or not detail))
+                self.take(node, Key(flushed_at=event.stamp, expiry=expiry, lasting=lasts or not detail))
             elif what == "expire":
                 if not (key.count(first) or key.members(first)):
                     del self.events[number]
@@ -212,7 +212,7 @@ class Cluster:
             if is_set or not is_blind or first > key.cleared_at(event.stamp):
                 break
             # Dead on arrival: what has expired becomes a floor, so that nothing can revive this attempt.
-            self.take(node, Key(floor=key.cleared_at(event.stamp)))
+            self.take(node, Key(flushed_at=key.cleared_at(event.stamp)))
             self.events[-number] = Event("floor", event.stamp, frozenset())
         else:
             return
@@ -278,7 +278,7 @@ class Cluster:
             for name, (seen, dots) in key.elements.items()
             if any(dots.values()) or max(seen.values()) >= horizon
         }
-        self.keys[node] = replace(key, elements=elements, floor=key.floor if key.floor >= horizon else 0)
+        self.keys[node] = replace(key, elements=elements, flushed_at=key.flushed_at if key.flushed_at >= horizon else 0)
         is_lasting = key.lasting and self.bug != "what has expired is forgotten with what it replaced"
         if not is_lasting and 0 < key.expiry[1] < self.now - SKEW:
             self.keys[node] = Key(heard=key.heard)
@@ -447,4 +447,4 @@ def test_two_types_of_a_split_resolve_the_same_way():
     sides = [Key(kind=(10, "set")), Key(kind=(14, "hash")), Key(kind=(12, "zset"))]
     for order in itertools.permutations(sides):
         assert view(functools.reduce(merged, order), 20)[2] == (14, "hash")
-        assert view(functools.reduce(merged, order, Key(floor=15)), 20)[2] is None
+        assert view(functools.reduce(merged, order, Key(flushed_at=15)), 20)[2] is None

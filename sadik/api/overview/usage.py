@@ -78,7 +78,7 @@ def longest_queues(node: FullNode) -> list[QueueLength]:
         bucket, key = node.buckets.of(queue.key), queue.key[3 + queue.key[0] :]
         (record,) = node.store.records([(bucket, key)]).values()
         # A deleted collection stays in the cache until its next use.
-        if record.readable and record.view.kind == queue.kind and record.view.cleared_at <= queue.floor:
+        if record.readable and record.view.kind == queue.kind and record.view.cleared_at <= queue.cleared_at:
             names = _display_name(bucket.name), _display_name(key)
             if queue.kind == typed.LIST:
                 lengths.append(QueueLength(*names, "list", len(queue), []))

@@ -549,7 +549,7 @@ async def _wait_for_disk(
 
 
 async def _load(server: Services, job: Job, wanted: Unloaded) -> None:
-    collection = await server.node.collection_reader.indexed(wanted.key, wanted.kind, wanted.floor)
+    collection = await server.node.collection_reader.indexed(wanted.key, wanted.kind, wanted.cleared_at)
     job.loaded = {**(job.loaded or {}), wanted.key.digest: collection}
 
 

@@ -160,7 +160,7 @@ class RestoreService:
 
     def _after_flush(self, batch: columns.Batch, name: bytes, indexes: list[int]) -> list[int]:
         """Return the indexes of those records of a bucket that its last flush does not hide."""
-        flushed_at = self._store.buckets.get(name).floor
+        flushed_at = self._store.buckets.get(name).flushed_at
         return (
             [i for i in indexes if not _is_flushed(batch.payload(i), flushed_at)] if flushed_at else indexes
         )

@@ -114,7 +114,7 @@ class ClockHand:
         stored = engine.count_bytes(bucket.space) + element_bytes
         count = _SAMPLES * (1 + wanted_bytes * engine.count(bucket.space) // max(stored, 1))
         page = self._next_page(min(max(count, self._scanned, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
-        dead_bytes, flushed_at, needs_ttl = 0, bucket.floor, evicts_only_volatile(bucket.properties)
+        dead_bytes, flushed_at, needs_ttl = 0, bucket.flushed_at, evicts_only_volatile(bucket.properties)
         scanned = len(page)
         if needs_ttl:
             is_lasting = versions.is_lasting_value
@@ -155,7 +155,7 @@ class ClockHand:
         """Add a page's keys with a TTL. Returns the sample once it is large enough or covers the bucket."""
         bucket = self._bucket
         with_ttl = {
-            entry.digest: entry for entry in live if is_volatile(entry.value or b"", bucket.floor, now_ms)
+            entry.digest: entry for entry in live if is_volatile(entry.value or b"", bucket.flushed_at, now_ms)
         }
         self._sample |= dict.fromkeys(with_ttl)
         self._scanned += scanned
@@ -172,7 +172,7 @@ class ClockHand:
 
     def _coldest(self, live: list[Entry], count: int) -> list[Entry]:
         """Return the ``count`` keys that come first in the eviction order of the bucket's policy."""
-        policy, flushed_at = policy_of(self._bucket.properties), self._bucket.floor
+        policy, flushed_at = policy_of(self._bucket.properties), self._bucket.flushed_at
         digests = b"".join([entry.digest for entry in live])
         timestamps = np.array([versions.stamp_max(entry.value or b"") for entry in live], np.uint64)
         # ``np.lexsort`` sorts by the last array first, so the write timestamp only breaks ties.

@@ -52,7 +52,7 @@ async def confirmed_tombstones(
         unconfirmed = {*transaction.unasked, *transaction.uncompared.values()}
         try:
             if not unconfirmed or copies.asks == _READS_MAX:
-                now = core.store.timestamp_above(bucket.floor)
+                now = core.store.timestamp_above(bucket.flushed_at)
                 return [_delete(record, now) for record in records if record not in unconfirmed]
             copies.asks += 1
             answered.clear()
@@ -89,7 +89,7 @@ def _evictable(
             if replication.route(bucket, key, ONE_NODE, DEFAULT, False) is not None:
                 continue
             record = transaction.key(key)
-            if not (record.stored and is_volatile(record.stored, record.floor, record.now_ms)):
+            if not (record.stored and is_volatile(record.stored, record.flushed_at, record.now_ms)):
                 continue
             # The elements of a key without a value may have arrived before the collection's head record.
             # Leave them to garbage collection.
@@ -106,4 +106,4 @@ def _delete(record: Record, now: int) -> Item:
     they lose to any concurrent write.
     """
     timestamp_min = now if record.kind else 0
-    return record.digest, record.name, tombstone_of(record.stored, timestamp_min, record.floor, record.now_ms)
+    return record.digest, record.name, tombstone_of(record.stored, timestamp_min, record.flushed_at, record.now_ms)

@@ -308,7 +308,7 @@ class Evictor(BackgroundWorker):
         view, bucket, is_rebalanced = self._core.batches.view, cache.bucket, self._core.moves.is_over()
         properties = bucket.properties
         if cache.share_inputs == (
-            share_inputs := (view.number, properties, is_rebalanced, bucket.floor, cache.room)
+            share_inputs := (view.number, properties, is_rebalanced, bucket.flushed_at, cache.room)
         ):
             return
         targets = view.targets(properties.n, bucket.name)

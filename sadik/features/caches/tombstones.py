@@ -70,7 +70,7 @@ class EvictionTombstones:
 
     def make(self, bucket: Bucket, choice: EvictionChoice) -> list[Item]:
         """Return a tombstone for each cold key under an ``allkeys`` policy. Raises ``ClockError``."""
-        now, now_ms = self._store.timestamp_above(bucket.floor), self._store.clock.wall_ms()
+        now, now_ms = self._store.timestamp_above(bucket.flushed_at), self._store.clock.wall_ms()
         backdated = now - stamp_at(_BACKDATE_MS)
         items = []
         for digest, _, _, name, value in choice.cold:
@@ -78,7 +78,7 @@ class EvictionTombstones:
             # A backdated tombstone would spare the newest elements or increments, which only other replicas
             # may have.
             timestamp_min = now if digest in choice.with_elements or _may_be_crdt(stored) else backdated
-            items.append((digest, name, tombstone_of(stored, timestamp_min, bucket.floor, now_ms)))
+            items.append((digest, name, tombstone_of(stored, timestamp_min, bucket.flushed_at, now_ms)))
         return items
 
     def count_evicted(self, bucket: Bucket, keys: int) -> None:

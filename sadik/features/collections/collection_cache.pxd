@@ -57,10 +57,10 @@ cdef class CollectionCache(WriteObserver):
     @cython.locals(cached=CacheEntry, collection=CollectionIndex)
     cpdef CacheEntry current(self, key, int kind, now_ms)
     @cython.locals(cached=CacheEntry)
-    cpdef CacheEntry find(self, bytes name, bytes digest, int kind, uint64_t floor)
+    cpdef CacheEntry find(self, bytes name, bytes digest, int kind, uint64_t cleared_at)
     @cython.locals(reading=CollectionLoad, existing=CollectionIndex)
     cpdef CollectionIndex read_small(self, bytes name, bytes digest, kind, cleared_at, bint first_page_only=*)
-    cdef bint _raise_floor(self, CollectionIndex collection, uint64_t cleared_at) except -1
+    cdef bint _advance_cleared_at(self, CollectionIndex collection, uint64_t cleared_at) except -1
     cdef CollectionLoad _begin(self, bytes name, bytes digest, kind, cleared_at)
     @cython.locals(collection=CollectionIndex)
     cdef bint _read_page(self, CollectionLoad reading, count) except -1

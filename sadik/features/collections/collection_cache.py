@@ -8,7 +8,7 @@ so only ``--memory-max`` limits it. Small collections, and *spare* bytes (long n
 reread from disk), have their own limit, which second-chance eviction enforces.
 
 An element's digest consists of the first ``half`` of its key's digest, and a ``low`` half of its own.
-Elements up to a collection's clear timestamp (``floor``) are hidden.
+Elements up to a collection's clear timestamp (``cleared_at``) are hidden.
 
 This module is compiled (``collection_cache.pxd``).
 """
@@ -243,9 +243,9 @@ class CollectionCache(WriteObserver):
         if cached is None or (cached.collection.key, cached.collection.kind) != (record.name, view.kind):
             return None
         collection = cached.collection
-        if collection.floor < view.cleared_at:
-            collection.raise_floor(view.cleared_at)
-        if collection.floor != view.cleared_at or collection.expired_at_ms > record.now_ms:
+        if collection.cleared_at < view.cleared_at:
+            collection.advance_cleared_at(view.cleared_at)
+        if collection.cleared_at != view.cleared_at or collection.expired_at_ms > record.now_ms:
             return None
         return len(collection) > collection.count_expired(record.now_ms)
 
@@ -319,18 +319,18 @@ class CollectionCache(WriteObserver):
             return None
         if collection.record is None and not self._read_record(key, collection):
             return None
-        view = cached.view(key.bucket.floor, now_ms)
-        if view.kind != kind or not self._raise_floor(collection, view.cleared_at):
+        view = cached.view(key.bucket.flushed_at, now_ms)
+        if view.kind != kind or not self._advance_cleared_at(collection, view.cleared_at):
             return None
         self._touch(key.digest, cached)
         return cached
 
-    def find(self, name: bytes, digest: bytes, kind: int, floor: int) -> CacheEntry | None:
+    def find(self, name: bytes, digest: bytes, kind: int, cleared_at: int) -> CacheEntry | None:
         """Return a cached collection as of a clear timestamp; None if it must be loaded."""
         cached = self.get(digest)
         if cached is None or cached.collection.kind != kind or cached.collection.key != name:
             return None
-        if not self._raise_floor(cached.collection, floor):
+        if not self._advance_cleared_at(cached.collection, cleared_at):
             return None
         self._touch(digest, cached)
         return cached
@@ -355,14 +355,14 @@ class CollectionCache(WriteObserver):
         self._forget(digest)
         return None
 
-    def _raise_floor(self, collection: kernel.CollectionIndex, cleared_at: int) -> bool:
-        is_raised = cleared_at == collection.floor or (
-            cleared_at > collection.floor and collection.raise_floor(cleared_at)
+    def _advance_cleared_at(self, collection: kernel.CollectionIndex, cleared_at: int) -> bool:
+        is_raised = cleared_at == collection.cleared_at or (
+            cleared_at > collection.cleared_at and collection.advance_cleared_at(cleared_at)
         )
         return is_raised and not collection.is_outdated
 
     def read(
-        self, key: HashedKey, kind: int, floor: int
+        self, key: HashedKey, kind: int, cleared_at: int
     ) -> Iterator[tuple[kernel.CollectionIndex, ColdRead | bool]]:
         """Load a collection page by page, and yield the elements so far with a state.
 
@@ -370,7 +370,7 @@ class CollectionCache(WriteObserver):
         must fetch. The result is not ``is_whole`` if some record is unreadable, or another reader has
         replaced it. Raises ``LimitReached`` if the node has no memory for its order.
         """
-        reading, is_first = self._begin(key.name, key.digest, kind, floor), True
+        reading, is_first = self._begin(key.name, key.digest, kind, cleared_at), True
         while True:
             state: ColdRead | bool
             try:

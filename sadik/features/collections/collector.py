@@ -122,14 +122,14 @@ class CollectionCollector(Collector):
 
     def _tombstone_for(self, entry: Entry, decoded: Decoded, bucket: Bucket, now_ms: int) -> bytes | None:
         if entry.space & ELEMENTS:
-            return pruning.expired_field(entry.value or b"", *decoded, bucket.floor, now_ms)
+            return pruning.expired_field(entry.value or b"", *decoded, bucket.flushed_at, now_ms)
         return super()._tombstone_for(entry, decoded, bucket, now_ms)
 
     def _must_ask(self, key: Entry, bucket: Bucket, now_ms: int) -> bool:
         """Whether a key has elements, and an expiry that has passed and that other replicas must confirm."""
         return (
             self._has_replicas(bucket)
-            and pruning.is_expired(key.value or b"", bucket.floor, now_ms)
+            and pruning.is_expired(key.value or b"", bucket.flushed_at, now_ms)
             and self._store.may_have_elements(bucket, key.name)
         )
 
@@ -209,7 +209,7 @@ class CollectionCollector(Collector):
         pruned = super()._prune_set(bucket, name, stored, decoded, now_ms, by_age)
         if typed.is_typed(stored):
             oldest, past, aged = self._horizons(decoded[1], now_ms, by_age)
-            if versions.stamp_max(pruned) < oldest and typed.look(pruned, bucket.floor, now_ms).kind:
+            if versions.stamp_max(pruned) < oldest and typed.look(pruned, bucket.flushed_at, now_ms).kind:
                 # Only a single-node cluster can be sure that no other node is adding an element.
                 is_alone = past > stamp_at(self._clock.wall_ms() + self._horizon_ms)
                 used = max(versions.stamp_max(pruned), self._tombstones.last_used(digest_in(bucket, name)))
@@ -218,17 +218,17 @@ class CollectionCollector(Collector):
         if pruned == stored or versions.all_gone_at(stored) > 0:
             return pruned
         # A value that hides elements stays until they are gone, or a new collection would show them.
-        before, after = (typed.look(version, bucket.floor, now_ms).cleared_at for version in (stored, pruned))
+        before, after = (typed.look(version, bucket.flushed_at, now_ms).cleared_at for version in (stored, pruned))
         return stored if after < before and self._store.may_have_elements(bucket, name) else pruned
 
     def _parent_of(self, key: bytes, bucket: Bucket, now_ms: int) -> _ParentKey:
         if self._parent[:2] != (key, now_ms):
             (stored,) = self._store.sets([digest_in(bucket, key)])
-            view = typed.look(stored or b"", bucket.floor, now_ms)
+            view = typed.look(stored or b"", bucket.flushed_at, now_ms)
             is_ended = bool(stored) and not has_value(view)
             confirmed = view.cleared_at
-            if self._has_replicas(bucket) and pruning.is_unconfirmed(stored or b"", bucket.floor, now_ms):
-                confirmed = typed.look(stored or b"", bucket.floor, 0).cleared_at
+            if self._has_replicas(bucket) and pruning.is_unconfirmed(stored or b"", bucket.flushed_at, now_ms):
+                confirmed = typed.look(stored or b"", bucket.flushed_at, 0).cleared_at
             self._parent = _ParentKey(key, now_ms, view.cleared_at, is_ended, confirmed)
         return self._parent
 

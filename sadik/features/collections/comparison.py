@@ -388,7 +388,7 @@ class CollectionComparer:
             return None
         name = entries[0].name
         bucket, now_ms = store.bucket(name[1 : 1 + name[0]]), wall_ms(store.clock)
-        kind, _, cleared_at, _, _, _, _ = typed.glance(record, bucket.floor, now_ms, False)
+        kind, _, cleared_at, _, _, _, _ = typed.glance(record, bucket.flushed_at, now_ms, False)
         if kind != request.kind:
             return None
         try:

@@ -78,7 +78,7 @@ class WatchMarks:
             return False
         collection = cached.collection
         written = kernel.CollectionIndex(
-            collection.key, collection.kind, collection.floor, amounts.add_up, collection.hasher
+            collection.key, collection.kind, collection.cleared_at, amounts.add_up, collection.hasher
         )
         written.put(digest, name, stored)
         member = name[len(collection.key) + 1 :]

@@ -10,7 +10,7 @@ runs the *comparison by parts* with the other replicas, which works like a shall
    version sets of the elements that differ.
 3. This node stores the sets that it lacked, and sends a primary those that it lacks (read repair).
 
-Both nodes must use the same clear timestamp (``floor``), up to which elements are hidden. If the replica
+Both nodes must use the same clear timestamp (``cleared_at``), up to which elements are hidden. If the replica
 knows a later one, the read starts again.
 """
 
@@ -68,7 +68,7 @@ _CONCURRENT_MAX: Final = 64
 
 
 class CollectionRequest(Packed, array_like=True, frozen=True):
-    """Asks whether a replica has the same elements above the clear timestamp ``floor``.
+    """Asks whether a replica has the same elements above the clear timestamp ``cleared_at``.
 
     Attributes:
         fingerprint: The fingerprint of the requester's elements.
@@ -81,7 +81,7 @@ class CollectionRequest(Packed, array_like=True, frozen=True):
     bucket: bytes
     key: bytes
     kind: CollectionKind
-    floor: Unsigned
+    cleared_at: Unsigned
     fingerprint: Unsigned
     bits: int = 0
     parts: tuple[int, ...] = ()
@@ -92,7 +92,7 @@ class CollectionReply(Packed, array_like=True, frozen=True):
     """A replica's answer to a comparison of a collection.
 
     Attributes:
-        floor: The replica's clear timestamp, if it is above the requester's. The requester must then restart.
+        cleared_at: The replica's clear timestamp, if it is above the requester's. The requester must then restart.
         bits, fingerprints: The fingerprints of ``2**bits`` parts; empty if the collections are equal.
         incarnation, mark: The replica's cache entry and its sequence number, for later deltas; 0 if uncached.
         taken: How many of the requested parts the reply covers.
@@ -100,7 +100,7 @@ class CollectionReply(Packed, array_like=True, frozen=True):
             last two are empty if the replica does not store the element.
     """
 
-    floor: Unsigned
+    cleared_at: Unsigned
     bits: int = 0
     fingerprints: bytes = b""
     incarnation: Unsigned = 0
@@ -362,11 +362,11 @@ class CollectionReader(Feature):
     ) -> bool:
         """Exchange the differing elements with a replica; False if it has a later clear timestamp."""
         collection = local.shown
-        target = (named.bucket.name, named.key, collection.kind, collection.floor)
+        target = (named.bucket.name, named.key, collection.kind, collection.cleared_at)
         reply = await self._endpoint.call(
             node, CollectionRequest(*target, collection.fingerprint), timeout_ms=timeout_ms
         )
-        if reply.floor > collection.floor:
+        if reply.cleared_at > collection.cleared_at:
             return False
         if reply.fingerprints and not await self._exchange_parts(
             node, named, local, reply, timeout_ms, is_primary
@@ -388,7 +388,7 @@ class CollectionReader(Feature):
     ) -> bool:
         """Exchange the elements of the differing parts; False if the replica's clear timestamp is later."""
         collection = local.shown
-        target = (named.bucket.name, named.key, collection.kind, collection.floor)
+        target = (named.bucket.name, named.key, collection.kind, collection.cleared_at)
         if not 0 <= reply.bits <= _BITS_MAX or len(reply.fingerprints) != 8 << reply.bits:
             raise ProtocolError(f"node {node} sent fingerprints that are none")
         own = np.frombuffer(collection.fingerprints(reply.bits), np.uint64)
@@ -400,7 +400,7 @@ class CollectionReader(Feature):
                 count += 1
             request = CollectionRequest(*target, 0, reply.bits, tuple(parts[:count]), fingerprints)
             part = await self._endpoint.call(node, request, timeout_ms=timeout_ms)
-            if part.floor > collection.floor:
+            if part.cleared_at > collection.cleared_at:
                 return False
             if part.taken < 1:
                 raise ProtocolError(f"node {node} does not say what it has")
@@ -443,9 +443,9 @@ class CollectionReader(Feature):
         bucket = self._buckets.get(request.bucket)
         named = HashedKey.of(bucket, request.key)
         (record,) = self._store.records([(bucket, request.key)]).values()
-        if record.readable and record.view.cleared_at > request.floor:
+        if record.readable and record.view.cleared_at > request.cleared_at:
             return CollectionReply(record.view.cleared_at)
-        local = await self._local_copy(named, request.kind, request.floor)
+        local = await self._local_copy(named, request.kind, request.cleared_at)
         collection = local.shown
         if not collection.is_whole:
             raise CorruptRecord("a record of this collection cannot be read")

@@ -38,7 +38,7 @@ class Unloaded(Exception):
         super().__init__(key, kind, cleared_at)
         self.key = key
         self.kind = kind
-        self.floor = cleared_at
+        self.cleared_at = cleared_at
 
 
 class KeyFingerprint(Packed, array_like=True, frozen=True, gc=False):

@@ -47,7 +47,7 @@ class Reviver(Feature):
     def __init__(self, store: Store, share: Callable[[Item], None]) -> None:
         self._share = share
         self._store = store
-        self._flushed_at = {name: bucket.floor for name, bucket in store.buckets.by_name.items()}
+        self._flushed_at = {name: bucket.flushed_at for name, bucket in store.buckets.by_name.items()}
         # For each flushed bucket that is being searched, the digest of the last element that was read.
         self._flushed: dict[bytes, bytes] = {}
 
@@ -69,7 +69,7 @@ class Reviver(Feature):
             for digest, _, _, name, stored in store.engine.entries(b"".join(digests)):
                 if not stored or not _is_deleted(stored, bucket := store.buckets.of(name), now_ms):
                     continue
-                cleared_at = typed.glance(stored, bucket.floor, now_ms, False)[2]
+                cleared_at = typed.glance(stored, bucket.flushed_at, now_ms, False)[2]
                 for page in self._pages(digest, bucket):
                     hidden, _ = versions.hidden_elements(*page[1:6], name, cleared_at)
                     if len(hidden) < page.taken and (kind := newer_kind(page, name, cleared_at, now_ms)):
@@ -81,8 +81,8 @@ class Reviver(Feature):
     def on_bucket(self, name: bytes) -> None:
         """Look for newer elements after a flush. Only a node that learned of it late still stores any."""
         bucket = self._store.buckets.get(name)
-        before, self._flushed_at[name] = self._flushed_at.get(name, 0), bucket.floor
-        if bucket.floor > before and self._store.engine.count(bucket.space | ELEMENTS):
+        before, self._flushed_at[name] = self._flushed_at.get(name, 0), bucket.flushed_at
+        if bucket.flushed_at > before and self._store.engine.count(bucket.space | ELEMENTS):
             self._flushed[name] = b""
             with suppress(StorageError):
                 for _ in range(_SEARCHED_MAX // _PAGE_KEYS):
@@ -101,13 +101,13 @@ class Reviver(Feature):
         kinds = {
             element.name[: key_bytes(element.name)]: element.name[key_bytes(element.name)]
             for element in page
-            if has_value(typed.look(element.value or b"", bucket.floor, now_ms, True))
+            if has_value(typed.look(element.value or b"", bucket.flushed_at, now_ms, True))
         }
         for key, kind in kinds.items():
             (stored,) = store.sets([digest := digest_in(bucket, key)])
-            view = typed.look(stored or b"", bucket.floor, now_ms)
-            if stored is not None and view.cleared_at == bucket.floor and not has_value(view):
-                self.revive(digest, key, stored, bucket.floor, kind)
+            view = typed.look(stored or b"", bucket.flushed_at, now_ms)
+            if stored is not None and view.cleared_at == bucket.flushed_at and not has_value(view):
+                self.revive(digest, key, stored, bucket.flushed_at, kind)
         self._flushed[name] = page[-1].digest
         return True
 
@@ -123,5 +123,5 @@ class Reviver(Feature):
 
 def _is_deleted(stored: bytes, bucket: Bucket, now_ms: int) -> bool:
     """Return True if a key has no value, for another reason than an expiry."""
-    is_ended = not has_value(typed.look(stored, bucket.floor, now_ms))
-    return is_ended and not pruning.is_expired(stored, bucket.floor, now_ms)
+    is_ended = not has_value(typed.look(stored, bucket.flushed_at, now_ms))
+    return is_ended and not pruning.is_expired(stored, bucket.flushed_at, now_ms)

@@ -121,7 +121,7 @@ class HiddenElements:
                 break
             bucket = self._store.buckets.of(ended.name)
             stored, at_ms = head or b"", now_ms
-            if not bucket.is_strong and is_unconfirmed(stored, bucket.floor, now_ms):
+            if not bucket.is_strong and is_unconfirmed(stored, bucket.flushed_at, now_ms):
                 at_ms = min(now_ms, ended.confirmed_ms)
             if not (cleared_at := self._cleared_at_of(digest, stored, bucket, at_ms)):
                 reached.append((digest, b""))
@@ -160,7 +160,7 @@ class HiddenElements:
         self, digest: bytes, ended: _EndedKey, stored: bytes, cleared_at: int, page: PackedScan, now_ms: int
     ) -> int:
         """Revive an ended key if the page has a newer element. Returns the timestamp to remove up to."""
-        flushed_at = self._store.buckets.of(ended.name).floor
+        flushed_at = self._store.buckets.of(ended.name).flushed_at
         if has_value(typed.look(stored, flushed_at, now_ms)):
             return cleared_at
         has_expired = is_expired(stored, flushed_at, now_ms)
@@ -176,10 +176,10 @@ class HiddenElements:
 
     def _cleared_at_of(self, digest: bytes, head: bytes, bucket: Bucket, now_ms: int) -> int:
         """Return the timestamp up to which a key hides elements; 0 if none is left to remove."""
-        kind, _, cleared_at = typed.glance(head, bucket.floor, now_ms, False)[:3]
+        kind, _, cleared_at = typed.glance(head, bucket.flushed_at, now_ms, False)[:3]
         return (
             0
-            if cleared_at <= bucket.floor or (kind and self._cleared.get(digest) == cleared_at)
+            if cleared_at <= bucket.flushed_at or (kind and self._cleared.get(digest) == cleared_at)
             else cleared_at
         )
 

@@ -94,7 +94,7 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
                 stored=stored,
                 base=stored,
                 readable=True,
-                floor=0,
+                flushed_at=0,
                 now_ms=0,
                 dot_source=term,
             )

@@ -336,7 +336,7 @@ class Conversions(Feature):
             self._require_all_members()
             conversion = replace(conversion, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
         self._buckets.convert(name, conversion)
-        flushed_at = source_of(self._buckets, name).floor
+        flushed_at = source_of(self._buckets, name).flushed_at
         try:
             return await (
                 self._copy(name, conversion, flushed_at) if copies else self._pause_empty(name, conversion)
@@ -350,7 +350,7 @@ class Conversions(Feature):
             if copies:
                 # The replies also bring any flush that this node has not learned of yet.
                 await self._announce(name)
-                if source_of(self._buckets, name).floor != flushed_at:
+                if source_of(self._buckets, name).flushed_at != flushed_at:
                     raise _Outdated("the bucket was flushed during each attempt") from error
             raise
 
@@ -363,7 +363,7 @@ class Conversions(Feature):
             raise _Outdated("the bucket has just got its first keys")
         bucket, uncopied = self._buckets.get(name), conversion.uncopied
         if conversion.target and conversion.absent:
-            uncopied = uncopied.extended(bucket.generation, bucket.floor, conversion.absent)
+            uncopied = uncopied.extended(bucket.generation, bucket.flushed_at, conversion.absent)
         return self._advance(name, conversion, ConversionPhase.FILLING, uncopied=uncopied)
 
     async def _copy(self, name: bytes, conversion: Conversion, flushed_at: int) -> Conversion:
@@ -406,7 +406,7 @@ class Conversions(Feature):
             replace(conversion, phase=ConversionPhase.SWITCHED),
             0 if target.consistent else flushed_at,
         )
-        metadata = {"conversion": conversion, "generation": conversion.generation, "floor": flushed_at}
+        metadata = {"conversion": conversion, "generation": conversion.generation, "flushed_at": flushed_at}
         self._buckets.set_properties(
             name, target, self._store.timestamp_above(0), conversion.named or None, **metadata
         )
@@ -487,7 +487,7 @@ class Conversions(Feature):
         metadata = {"generation": conversion.next_generation} if conversion.absent else {}
         if (target := conversion.properties) is not None:
             if conversion.absent and target.consistent:
-                metadata["floor"] = 0
+                metadata["flushed_at"] = 0
             buckets.set_properties(name, target, timestamp(), conversion.named or None, **metadata)
         else:
             if buckets.get(name).is_strong:

@@ -43,7 +43,7 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
     uncopied = after.conversion.uncopied
     if not uncopied.first <= before.generation < after.generation <= uncopied.last:
         return
-    flushed_at, now_ms = max(before.floor, uncopied.floor, after.floor), core.clock.wall_ms()
+    flushed_at, now_ms = max(before.flushed_at, uncopied.flushed_at, after.flushed_at), core.clock.wall_ms()
     target, count = after, 0
     for page in _pages(core, before, flushed_at, with_hints=core.id in uncopied.absent):
         if not (items := [item for item in page if not is_flushed_or_expired(item[2], flushed_at, now_ms)]):

@@ -32,14 +32,14 @@ class Step(Packed, frozen=True, tag=0):
     """A step of the driver.
 
     Attributes:
-        layout, floor: ``Layout.mark`` and the source bucket's flush timestamp, which must match on all
+        layout, flushed_at: ``Layout.mark`` and the source bucket's flush timestamp, which must match on all
             members.
         stamp: For PREPARE, the greatest timestamp in the copy.
     """
 
     action: Action
     layout: Unsigned = 0
-    floor: Unsigned = 0
+    flushed_at: Unsigned = 0
     stamp: Unsigned = 0
 
 

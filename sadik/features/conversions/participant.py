@@ -152,7 +152,7 @@ class ConversionParticipant:
         copy = self._copy_of(request)
         sender = copy.sender
         self._check_layout(step)
-        if copy.source.floor != step.floor:
+        if copy.source.flushed_at != step.flushed_at:
             raise Unavailable("the bucket was flushed during the copy")
         match step.action:
             case Action.COPY:

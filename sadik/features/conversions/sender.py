@@ -286,7 +286,7 @@ class CopySender:
 
     def _send_items(self, items: list[Item]) -> None:
         if self._loses_siblings:
-            flushed_at = self._source.floor
+            flushed_at = self._source.flushed_at
             items = [
                 (*item[:2], in_strong_form(item, flushed_at, self._now_ms, self._resolve)) for item in items
             ]
@@ -299,7 +299,7 @@ class CopySender:
 
     def _converted(self, page: PackedScan) -> PackedScan:
         if self._loses_siblings:
-            page = page_in_strong_form(page, self._source.floor, self._now_ms, self._resolve)
+            page = page_in_strong_form(page, self._source.flushed_at, self._now_ms, self._resolve)
         return self._placed(page)
 
     def _placed(self, page: PackedScan) -> PackedScan:

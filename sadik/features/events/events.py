@@ -120,10 +120,10 @@ class KeyEvents:
             return None
         if key_end < len(entry.name):
             return self._before_end_of_field(bucket, key, entry, replacement)
-        if has_value(typed.look(stored, bucket.floor, now_ms)):
-            is_gone = is_evicting and not has_value(typed.look(replacement, bucket.floor, now_ms))
+        if has_value(typed.look(stored, bucket.flushed_at, now_ms)):
+            is_gone = is_evicting and not has_value(typed.look(replacement, bucket.flushed_at, now_ms))
             return partial(self._on_eviction, bucket, key, stored, replacement) if is_gone else None
-        before = typed.look(stored, bucket.floor, 0)
+        before = typed.look(stored, bucket.flushed_at, 0)
         if not has_value(before) or not self._is_unannounced_expiry(
             bucket, stored, replacement, before.expires_at_ms
         ):
@@ -146,7 +146,7 @@ class KeyEvents:
             entry.value or b"",
             self._store.clock.wall_ms(),
         )
-        head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.floor, now_ms)
+        head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.flushed_at, now_ms)
         before, now = (typed.look(stored, head.cleared_at, at_ms, True) for at_ms in (0, now_ms))
         if head.kind != typed.HASH or has_value(now) or not has_value(before):
             return None

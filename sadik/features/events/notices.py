@@ -149,7 +149,7 @@ class ChangeNotices(Feature):
     def _state_of(self, name: bytes) -> object:
         """Return the bucket metadata whose change alters the results of reads without any write."""
         bucket = self._store.buckets.get(name)
-        return bucket.floor, bucket.life, bucket.generation, bucket.is_strong, bucket.properties.resolver
+        return bucket.flushed_at, bucket.life, bucket.generation, bucket.is_strong, bucket.properties.resolver
 
     def on_bucket(self, name: bytes) -> None:
         """Send a gap if a change of a bucket's metadata, such as a flush, affects reads."""

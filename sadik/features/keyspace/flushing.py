@@ -1,6 +1,6 @@
 """The flush protocol (FLUSHDB) for eventually consistent buckets (decision 4).
 
-A flush deletes no records one by one. It sets the bucket's *flush timestamp* (``Bucket.floor``), which hides
+A flush deletes no records one by one. It sets the bucket's *flush timestamp* (``Bucket.flushed_at``), which hides
 every value at or below it. A node that writes above the flush timestamp before it has learned of it would
 build on flushed data. So the flushing node runs four rounds of ``TruncateRequest`` (``messages.py``) with all
 reachable nodes:
@@ -231,7 +231,7 @@ class BucketFlusher:
                 store.hybrid.observe(timestamp)
             # Gossip may have brought the flush timestamp already, without waiting for fsync.
             buckets = self._buckets
-            store.ticket_last = buckets.raise_floor(name, timestamp) or buckets.store(buckets.get(name))
+            store.ticket_last = buckets.advance_flushed_at(name, timestamp) or buckets.store(buckets.get(name))
             await self._sync.durable(store.ticket_last)
         return TruncateReply(timestamp, store.hybrid.limit(), tuple(self._members.linked()))
 

@@ -171,7 +171,7 @@ class BucketRequests:
             return ExplainReply("stored", record.context(), count, len(record.stored), _type_name(record))
         (hinted,) = self._hints.sets_for([record.digest])
         if hinted:
-            siblings = versions.siblings(hinted, record.floor, self._store.clock.wall_ms())
+            siblings = versions.siblings(hinted, record.flushed_at, self._store.clock.wall_ms())
             return ExplainReply("hinted", versions.context(hinted), len(siblings), len(hinted))
         return ExplainReply("absent", [], 0, 0)
 

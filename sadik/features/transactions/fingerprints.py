@@ -43,7 +43,7 @@ def fingerprints_of(
     """
     get, bytes_left = store.engine.get, store.read_bytes_max
     bucket_name, rule, hasher, fingerprints = bucket.name, bucket.rule, bucket.hasher, []
-    flushed_at, now_ms = bucket.floor, wall_ms(store.clock)
+    flushed_at, now_ms = bucket.flushed_at, wall_ms(store.clock)
     for key in keys:
         name = digest.address_name(bucket_name, key)
         key_digest = digest.name_digest(name, rule, hasher)

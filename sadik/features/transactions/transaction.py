@@ -131,7 +131,7 @@ class Transaction(RecordOwner):
         self._siblings_max = min(siblings_max, bucket.properties.siblings_max)
         self._limits_siblings = self._siblings_max < _SIBLINGS_MAX
         self._keeps_newest = self.bucket.lww
-        self._flushed_at = self.bucket.floor
+        self._flushed_at = self.bucket.flushed_at
         self.default_expiry_ms = -1 if self.bucket.ttl_ms < 0 else self.now_ms + self.bucket.ttl_ms
         self._keys: dict[bytes, Record] = {}
         self._elements: dict[bytes, Record] = {}
@@ -327,7 +327,7 @@ class Transaction(RecordOwner):
         """Return the lowest timestamp for this transaction's backdated writes (``RecordOwner``)."""
         if not self._earliest:
             self._earliest = self._store.backdating.earliest(self.now_ms, self.horizon, self.bucket.evicts)
-            self._earliest = max(self._earliest, self._store.backdating.floor)
+            self._earliest = max(self._earliest, self._store.backdating.timestamp_min)
         return self._earliest
 
     def fenced(self, record: Record, known: int, timestamp: int, fresh: int) -> int:
@@ -400,7 +400,7 @@ class Transaction(RecordOwner):
                 if record.changed:
                     elements.note_change(record)
             elements.shown = collection
-        if owner.changed and collection.floor < owner.cleared_at:
+        if owner.changed and collection.cleared_at < owner.cleared_at:
             # The transaction has ended elements. Use a private copy, as other clients must not see that yet.
             collection = elements.shown = collection.above(owner.cleared_at)
             elements.is_shared = False
@@ -416,7 +416,7 @@ class Transaction(RecordOwner):
         """The collection of a key before the transaction; None if it has ended, or was of another kind."""
         first_kind, cleared_at = kind, owner.cleared_at
         if owner.changed:
-            first = typed.glance(owner.first, owner.floor, owner.now_ms, False)
+            first = typed.glance(owner.first, owner.flushed_at, owner.now_ms, False)
             first_kind, cleared_at = first[0], first[2]
         if elements.is_ended or first_kind != kind:
             return None
@@ -446,7 +446,7 @@ class Transaction(RecordOwner):
             return cached.collection
         if copy is None and self.loaded is not None:
             copy = self.loaded.get(owner.digest)
-        if copy is not None and copy.kind == kind and copy.floor == cleared_at and not copy.is_outdated:
+        if copy is not None and copy.kind == kind and copy.cleared_at == cleared_at and not copy.is_outdated:
             return copy
         collection = self.index.read_small(owner.name, owner.digest, kind, cleared_at)
         if collection is None:
@@ -610,7 +610,7 @@ class Transaction(RecordOwner):
                 elements = record.collection
                 elements.shown = None
                 if elements.is_ended:
-                    first = typed.look(record.first, record.floor, record.now_ms)
+                    first = typed.look(record.first, record.flushed_at, record.now_ms)
                     elements.is_ended = record.readable and record.view.cleared_at > first.cleared_at
                 for element in elements.records:
                     if element in self._applied_to_cache:
@@ -651,9 +651,9 @@ class Transaction(RecordOwner):
         except CorruptRecord:
             return False
         store.check_losses()
-        if store.actor != self._first_actor or store.bucket(self._name).floor != self._flushed_at:
+        if store.actor != self._first_actor or store.bucket(self._name).flushed_at != self._flushed_at:
             return False
-        if 0 < self._earliest < store.backdating.floor:
+        if 0 < self._earliest < store.backdating.timestamp_min:
             # The fence has moved since the writes were backdated.
             return False
         if self.is_fragile and store.ticket_last != self._ticket:

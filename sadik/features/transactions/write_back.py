@@ -32,7 +32,7 @@ def records_to_write_back(transaction: Transaction) -> list[Record]:
         for record in (key, *(key.collection.records if key.collection else ()))
         if record.stored and not (record.changed or record.is_foreign)
         if key not in written or versions.is_dead(record.stored)
-        if not is_flushed_or_expired(record.stored, record.floor, record.now_ms)
+        if not is_flushed_or_expired(record.stored, record.flushed_at, record.now_ms)
     ]
 
 

@@ -62,7 +62,7 @@ cdef class Batch:
     cdef Py_ssize_t room                # operations allocated in the columns that `record` fills
     cdef readonly object data           # a bytearray while it is being filled, or a packet's bytes
     cdef readonly bytearray kinds, digests, name_starts, name_lengths, payload_starts, payload_lengths, ttl_ms, commands
-    cdef readonly bytearray previous, latest, places, spaces, floors, newest_only, flags
+    cdef readonly bytearray previous, latest, places, spaces, flushed_at, newest_only, flags
     cdef readonly bytearray status, value_starts, value_lengths, set_offsets, before, after, due
     cdef readonly bytearray sets, values
     cdef public list spans
@@ -74,7 +74,7 @@ cdef class Batch:
     cpdef bint has_contexts(self) except -1
     cpdef bint has_due(self, int64_t first_ms, int64_t last_ms) except -1
     cpdef set_bucket(
-        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t floor, bint newest_only=*, int64_t ttl_ms=*
+        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t flushed_at, bint newest_only=*, int64_t ttl_ms=*
     )
     cdef const uint8_t* text(self) except NULL
     cdef int allocate(self, Py_ssize_t room) except -1

@@ -29,7 +29,7 @@ cdef struct Limit:
 cdef class CollectionIndex:
     cdef readonly bytes key
     cdef readonly int kind
-    cdef readonly uint64_t floor
+    cdef readonly uint64_t cleared_at
     cdef readonly uint64_t fingerprint
     cdef Py_ssize_t size        # bytes of memory, not counting `order`
     cdef readonly uint64_t record_print
@@ -86,7 +86,7 @@ cdef class CollectionIndex:
     cpdef put(self, digest, name, stored)
     cpdef uint64_t mark(self) except? 0
     cpdef remove(self, digest)
-    cpdef raise_floor(self, uint64_t floor)
+    cpdef advance_cleared_at(self, uint64_t cleared_at)
     cpdef int64_t next_expiry(self) noexcept
     cpdef Py_ssize_t count_expired(self, int64_t now_ms) noexcept
     cpdef expire(self, int64_t now_ms)

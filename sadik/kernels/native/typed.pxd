@@ -12,9 +12,9 @@ cpdef enum:
 
 
 cpdef (int, int64_t, uint64_t, Py_ssize_t, Py_ssize_t, Py_ssize_t, bint) glance(
-    bytes data, uint64_t floor, int64_t now_ms, bint element
+    bytes data, uint64_t visible_after, int64_t now_ms, bint element
 ) except *
-cpdef bytes head_payload(uint64_t floor, uint64_t created, unsigned char kind)
+cpdef bytes head_payload(uint64_t visible_after, uint64_t created, unsigned char kind)
 cpdef uint64_t created(bytes data, int kind) except? 0
 cpdef bint may_lapse(bytes data) except -1
 cpdef bytes increment(

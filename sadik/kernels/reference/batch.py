@@ -211,7 +211,7 @@ class Batch:
         places: uint8: where the operation is coordinated, such as HERE or OTHER.
         status: uint8: the outcome, such as OK or NOTHING.
         spaces: uint32: the storage space, which tells the engine the bucket of a record.
-        floors: uint64: the bucket's flush timestamp.
+        flushed_at: uint64: the bucket's flush timestamp.
         newest_only: uint8: whether only the newest sibling is kept. ``set_bucket`` fills this column and the
             two above.
         flags: uint8: the storage engine's flags for the version sets.
@@ -246,7 +246,7 @@ class Batch:
         self.name_starts, self.name_lengths = bytearray(), bytearray()
         self.payload_starts, self.payload_lengths = bytearray(), bytearray()
         self.previous, self.latest, self.places, self.status = (bytearray() for _ in range(4))
-        self.spaces, self.floors, self.newest_only, self.flags = (bytearray() for _ in range(4))
+        self.spaces, self.flushed_at, self.newest_only, self.flags = (bytearray() for _ in range(4))
         self.value_starts, self.value_lengths, self.values = bytearray(), bytearray(), bytearray()
         self.set_offsets, self.sets = bytearray(), bytearray()
         self.before, self.after, self.due = bytearray(), bytearray(), bytearray()
@@ -373,7 +373,7 @@ class Batch:
         self.latest = column_of("i", (writes.get(self.digest(i), -1) for i in range(count)))
         self.places, self.newest_only = bytearray(count), bytearray(count)
         self.flags, self.status = bytearray(count), bytearray(count)
-        self.spaces, self.floors = bytearray(4 * count), bytearray(8 * count)
+        self.spaces, self.flushed_at = bytearray(4 * count), bytearray(8 * count)
         self.value_starts, self.value_lengths = bytearray(8 * count), bytearray(8 * count)
         self.set_offsets = bytearray(8 * (count + 1))
         self.before, self.after = bytearray(8 * count), bytearray(8 * count)
@@ -408,24 +408,24 @@ class Batch:
         return ranges
 
     def set_bucket(
-        self, first: int, stop: int, space: int, floor: int, newest_only: bool = False, ttl_ms: int = -1
+        self, first: int, stop: int, space: int, flushed_at: int, newest_only: bool = False, ttl_ms: int = -1
     ) -> None:
         """Set the bucket's columns for the operations ``first`` <= i < ``stop``.
 
         Args:
             space: The storage space of the bucket's keys. Elements are in this space with bit 31 set.
-            floor: The bucket's flush timestamp.
+            flushed_at: The bucket's flush timestamp.
             ttl_ms: The bucket's default TTL, for writes that may create a key and have no TTL of their own.
         """
         self._check()
         self._check_stretch(first, stop)
-        if not 0 <= space < 2**32 or not 0 <= floor < 2**64:
-            raise OverflowError("space must be a uint32 and floor a uint64")
+        if not 0 <= space < 2**32 or not 0 <= flushed_at < 2**64:
+            raise OverflowError("space must be a uint32 and flushed_at a uint64")
         times = numbers(self.ttl_ms, "q")
         for i in range(first, stop):
             element = is_element(self.name(i))
             put(self.spaces, "I", i, space | element << 31)
-            put(self.floors, "Q", i, floor)
+            put(self.flushed_at, "Q", i, flushed_at)
             self.newest_only[i] = newest_only
             if self.kinds[i] in WITH_TTL and times[i] < 0 <= ttl_ms and not element:
                 put(self.ttl_ms, "q", i, ttl_ms)

@@ -5,7 +5,7 @@ Each element of a collection is stored as a record of its own. These indexes hol
 that counts, ranks and ranges need no scan of storage. ``features/collections/collection_cache.py`` loads and
 evicts them.
 
-An element is visible while its record has a value newer than the collection's clear timestamp, ``floor`` (see
+An element is visible while its record has a value newer than the collection's clear timestamp, ``cleared_at`` (see
 ``typed``). It is identified by ``low``, the second half of its digest. Its *position* is the first 52 bits of
 ``low``. Scan cursors are positions, so they stay valid when the collection changes. An element of a sorted
 set also has a *rank*, counted from 0 in the order of scores and then of names. Lists and streams are ordered
@@ -106,7 +106,7 @@ class CollectionIndex:
     Args:
         key: The name of the key (``digest.address_name``).
         kind: SET, HASH, SORTED, LIST or STREAM.
-        floor: The clear timestamp. Elements written at or before it are hidden.
+        cleared_at: The clear timestamp. Elements written at or before it are hidden.
         add_up: Computes the value of an element that has been incremented. It takes the kind of the
             collection, the element's base payload or None, and the sum of its counter totals.
         hasher: The hash function that produced the digests of the elements, as in ``digest``.
@@ -124,19 +124,19 @@ class CollectionIndex:
     """
 
     def __init__(
-        self, key: bytes, kind: int, floor: int, add_up: _AddUp, hasher: Hasher | None = None
+        self, key: bytes, kind: int, cleared_at: int, add_up: _AddUp, hasher: Hasher | None = None
     ) -> None:
         if not SET <= kind <= STREAM:
             raise ValueError(f"{kind} is no kind of collection")
         self.key = key
         self.kind = kind
-        self.floor = floor
+        self.cleared_at = cleared_at
         self._add_up = add_up
         self.hasher = hasher
         self._record: bytes | None = None
         self.is_whole = False
         self.expired_at_ms = 0
-        # Once set, ``raise_floor`` refuses to advance the clear timestamp, because a later one might cancel a
+        # Once set, ``advance_cleared_at`` refuses to advance the clear timestamp, because a later one might cancel a
         # field's expiry and so revive its increments.
         self._must_reload_to_clear = False
         self.holder: Any = None
@@ -276,7 +276,7 @@ class CollectionIndex:
         values = decode(stored)[1]
         if len(values) > 1 and any(version.expires_at_ms >= 0 or version.kind == HEAD for version in values):
             self._must_reload_to_clear = True
-        view = look(stored, self.floor, self.expired_at_ms, True)
+        view = look(stored, self.cleared_at, self.expired_at_ms, True)
         if view.value is None and view.total is None:
             self._drop(low)
             return
@@ -373,18 +373,18 @@ class CollectionIndex:
         self._drop(low)
         return is_here
 
-    def raise_floor(self, floor: int) -> bool:
-        """Advance the clear timestamp to ``floor``, and remove the elements that it hides.
+    def advance_cleared_at(self, cleared_at: int) -> bool:
+        """Advance the clear timestamp to ``cleared_at``, and remove the elements that it hides.
 
         Returns False and changes nothing if the collection must be reloaded instead, for example because
-        ``floor`` would hide only a part of an element.
+        ``cleared_at`` would hide only a part of an element.
         """
-        if self._must_reload_to_clear and floor > self.floor:
+        if self._must_reload_to_clear and cleared_at > self.cleared_at:
             return False
-        if any(element.oldest <= floor < element.newest for element in self._all):
+        if any(element.oldest <= cleared_at < element.newest for element in self._all):
             return False
-        self.floor = max(self.floor, floor)
-        kept = [element for element in self._all if element.newest > floor]
+        self.cleared_at = max(self.cleared_at, cleared_at)
+        kept = [element for element in self._all if element.newest > cleared_at]
         if len(kept) * 2 < len(self._all):
             self._all = kept
             self._slots = {element.low: slot for slot, element in enumerate(kept)}
@@ -392,7 +392,7 @@ class CollectionIndex:
                 sorted((element.score, element.name) for element in kept) if self.kind >= SORTED else []
             )
         for element in reversed(list(self._all)):
-            if element.newest <= floor:
+            if element.newest <= cleared_at:
                 self._drop(element.low)
         return True
 
@@ -420,16 +420,16 @@ class CollectionIndex:
                 break
             cleared_at = min(straddling) - 1
         else:
-            return self.floor, 0
+            return self.cleared_at, 0
         hidden = [element.newest for element in chosen if element.newest <= cleared_at]
-        return max([self.floor, *hidden]), len(hidden)
+        return max([self.cleared_at, *hidden]), len(hidden)
 
-    def above(self, floor: int, in_memory: bool = False) -> CollectionIndex:
-        """Copy the elements whose newest timestamp is above ``floor``. Cost: 0.3 us for each of them."""
-        copy = CollectionIndex(self.key, self.kind, max(self.floor, floor), self._add_up, self.hasher)
+    def above(self, cleared_at: int, in_memory: bool = False) -> CollectionIndex:
+        """Copy the elements whose newest timestamp is above ``cleared_at``. Cost: 0.3 us for each of them."""
+        copy = CollectionIndex(self.key, self.kind, max(self.cleared_at, cleared_at), self._add_up, self.hasher)
         copy.is_whole, copy.expired_at_ms = self.is_whole, self.expired_at_ms
         copy._must_reload_to_clear = self._must_reload_to_clear
-        copy._all = [replace(element) for element in self._all if element.newest > floor]
+        copy._all = [replace(element) for element in self._all if element.newest > cleared_at]
         copy._slots = {element.low: slot for slot, element in enumerate(copy._all)}
         if self.kind >= SORTED:
             copy._order = sorted((element.score, element.name) for element in copy._all)

@@ -18,17 +18,17 @@ _PUT: Final = struct.Struct("<II?")
 _SIBLING: Final = struct.Struct("<QQqBHI")
 
 
-def encode(entries: Entries, digest: bytes, key: bytes, hint: int | None, floor: int) -> bytes:
+def encode(entries: Entries, digest: bytes, key: bytes, hint: int | None, cleared_at: int) -> bytes:
     """Encode a vector clock as a base64 context, with a MAC that binds it to the address ``digest``.
 
-    ``key`` is the MAC key, and ``floor`` the bucket's flush timestamp, which is omitted if it is 0.
+    ``key`` is the MAC key, and ``cleared_at`` the bucket's flush timestamp, which is omitted if it is 0.
     """
     if len(entries) > ENTRIES_MAX or (len(digest), len(key)) != (16, 32):
         raise ValueError("a context has up to 64 entries, a digest of 16 bytes and a key of 32")
     numbers = (
-        [hint] * (hint is not None) + [floor] * bool(floor) + [part for entry in entries for part in entry]
+        [hint] * (hint is not None) + [cleared_at] * bool(cleared_at) + [part for entry in entries for part in entry]
     )
-    body = struct.pack(f"<BB{len(numbers)}Q", 1, (hint is not None) | 2 * bool(floor), *numbers)
+    body = struct.pack(f"<BB{len(numbers)}Q", 1, (hint is not None) | 2 * bool(cleared_at), *numbers)
     return urlsafe_b64encode(body + blake3(digest + body, key=key).digest(8)).rstrip(b"=")
 
 
@@ -41,17 +41,17 @@ def decode(text: bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]
         raw = urlsafe_b64decode(text + b"==")
         numbers = [number for (number,) in struct.iter_unpack("<Q", raw[2:-8])]
         hint = numbers.pop(0) if raw[1] & 1 else None
-        flushed_at = numbers.pop(0) if raw[1] & 2 else 0
+        cleared_at = numbers.pop(0) if raw[1] & 2 else 0
         clock = dict(zip(numbers[::2], numbers[1::2], strict=True))
         entries = sorted(clock.items())
         is_valid = (
-            (entries or flushed_at)
+            (entries or cleared_at)
             and all(clock.values())
-            and encode(entries, digest, key, hint, flushed_at) == text
+            and encode(entries, digest, key, hint, cleared_at) == text
         )
     except (ValueError, IndexError, struct.error):
         return None
-    return (entries, flushed_at) if is_valid else None
+    return (entries, cleared_at) if is_valid else None
 
 
 def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:

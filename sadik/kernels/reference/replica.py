@@ -419,7 +419,7 @@ def _view_for(
     batch: Batch, i: int, current: bytes, key: _CollectionKey, clock: _Clock
 ) -> tuple[int, View | None]:
     """Read the version set of operation ``i``; AGAIN if the command's handler must run it."""
-    flushed_at, name, now_ms = item(batch.floors, "Q", i), batch.name(i), clock.now_ms
+    flushed_at, name, now_ms = item(batch.flushed_at, "Q", i), batch.name(i), clock.now_ms
     is_key = not (item(batch.spaces, "I", i) >> 31 and is_element(name))
     kind = 0 if is_key else name[key_length(name)]
     if batch.kinds[i] & UPDATES and kind != (SORTED if batch.kinds[i] == SCORE else 0):
@@ -537,7 +537,7 @@ def _replace(
         return columns.CLOCK, b""
     if clock.timestamp_earliest and batch.kinds[i] & UPDATES:
         has_kinds = any(value.kind for value in decode(current)[1])
-        lower_bound = view.cleared_at if has_kinds else item(batch.floors, "Q", i)
+        lower_bound = view.cleared_at if has_kinds else item(batch.flushed_at, "Q", i)
         timestamp = min(timestamp, max(stamp_max(current) + 1, lower_bound + 1, clock.timestamp_earliest))
     flags = 0
     if deletes:
@@ -604,7 +604,7 @@ def merge(batch: Batch, stored: Stored, timestamp_limit: int, now_ms: int = 0) -
         if not received or not _is_set(received):
             batch.status[i] = INVALID
             continue
-        known = max(stamp_max(new_set or stored_sets[i] or b""), item(batch.floors, "Q", i))
+        known = max(stamp_max(new_set or stored_sets[i] or b""), item(batch.flushed_at, "Q", i))
         if stamp_max(received) > timestamp_limit and (
             known <= timestamp_limit or stamp_max(received) - known > _AHEAD_STEP
         ):

@@ -8,7 +8,7 @@ kinds of values:
   increments. Payload: the timestamp of the series' start (u64), and the sum (i128, in units of 10**-17). Its
   actor is derived from the node's actor and that timestamp, so only the continuation of a series replaces it.
   A node extends a series for ten days after its last increment, and then begins a new one.
-* **HEAD**: a key's metadata, as opposed to its string. Payload: its clear timestamp ``floor`` (u64), its
+* **HEAD**: a key's metadata, as opposed to its string. Payload: its clear timestamp ``visible_after`` (u64), its
   creation timestamp (u64), and the kind of its elements (u8, 0 for none). ``expires_at_ms`` is the key's
   expiry.
 
@@ -27,17 +27,17 @@ Reading the version set of a key:
 * A counter's value is the string plus the totals above ``cleared_at``. A collection wins over both, and of
   two collections the one created later wins.
 
-Reading the version set of an element: its ``floor`` is the ``cleared_at`` of its key. The newest string that
+Reading the version set of an element: its ``visible_after`` is the ``cleared_at`` of its key. The newest string that
 no tombstone has replaced is shown, so an add survives a remove that has not seen it (add-wins). Totals count
 if they began after the newest string or tombstone.
 
 A field of a hash expires with the value that it shows. Changing its expiry writes a HEAD into the field's own
-set. That head's metadata is a ``floor`` (u64), a ``reach`` (u64), and whether the head has a value (u8):
+set. That head's metadata is a ``visible_after`` (u64), a ``reach`` (u64), and whether the head has a value (u8):
 
-* A head with a value repeats the string as its payload. Its ``floor`` is the timestamp of that string, and
+* A head with a value repeats the string as its payload. Its ``visible_after`` is the timestamp of that string, and
   the head competes with other values under that timestamp. So a concurrent write wins, and so does a
   tombstone above ``reach``.
-* A head without a value belongs to a counter. Its ``floor`` is the field's ``cleared_at``, and its ``reach``
+* A head without a value belongs to a counter. Its ``visible_after`` is the field's ``cleared_at``, and its ``reach``
   is the start of the newest series. The newest such head sets the expiry, if no value is shown and that
   series counts.
 * An expiry that has passed becomes ``cleared_at``, or the timestamp of its value does if that is greater. A
@@ -190,11 +190,11 @@ def may_lapse(data: bytes) -> bool:
 
 
 def _field_head(value: Value) -> tuple[int, int, int] | None:
-    """Decode a hash field's head as (``floor``, ``reach``, has a value). None for other values."""
+    """Decode a hash field's head as (``visible_after``, ``reach``, has a value). None for other values."""
     if value.kind != HEAD or len(value.metadata) != _HEAD.size + 8 * (value.flags == TOMBSTONE):
         return None
-    floor, reach, has_value = _HEAD.unpack_from(value.metadata)
-    return floor, reach, has_value
+    visible_after, reach, has_value = _HEAD.unpack_from(value.metadata)
+    return visible_after, reach, has_value
 
 
 def written_at(value: Value) -> int:
@@ -268,17 +268,17 @@ def _look_at_key(values: Sequence[Value], flushed_at: int, now_ms: int) -> View:
     return View(kind, expires_at_ms, cleared_at, value, None)
 
 
-def look(data: Buffer, floor: int, now_ms: int, element: bool = False) -> View:
-    """Compute the visible state of a version set, ignoring everything at or below ``floor``.
+def look(data: Buffer, visible_after: int, now_ms: int, element: bool = False) -> View:
+    """Compute the visible state of a version set, ignoring everything at or below ``visible_after``.
 
-    For a key, ``floor`` is the bucket's flush timestamp. For an element, it is the ``cleared_at`` of its key.
+    For a key, ``visible_after`` is the bucket's flush timestamp. For an element, it is the ``cleared_at`` of its key.
     """
     values = decode(data)[1]
-    view = (_look_at_element if element else _look_at_key)(values, floor, now_ms)
+    view = (_look_at_element if element else _look_at_key)(values, visible_after, now_ms)
     totals = [(value, series) for value in values if (series := _series(value))]
     # The folded total already includes all series that ended before it.
     folded = max(
-        (value.stamp for value, _ in totals if value.actor == FOLD and value.stamp > floor), default=0
+        (value.stamp for value, _ in totals if value.actor == FOLD and value.stamp > visible_after), default=0
     )
     counted = [
         total
@@ -288,14 +288,14 @@ def look(data: Buffer, floor: int, now_ms: int, element: bool = False) -> View:
     return view._replace(total=sum(counted) if counted else None)
 
 
-def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, int, int, int, int, int, bool]:
+def glance(data: bytes, visible_after: int, now_ms: int, element: bool) -> tuple[int, int, int, int, int, int, bool]:
     """Read a version set like ``look``, but return only numbers.
 
     Returns:
         The view's kind, expiry and ``cleared_at``. Then the offsets in ``data`` of its value's metadata, of
         the payload, and of the payload's end, all 0 without a value. Then whether the view has a total.
     """
-    view, values = look(data, floor, now_ms, element), decode(data)[1]
+    view, values = look(data, visible_after, now_ms, element), decode(data)[1]
     start = middle = stop = 0
     if view.value is not None:
         # The bodies of the values are the end of a set.
@@ -307,9 +307,9 @@ def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, in
     return view.kind, view.expires_at_ms, view.cleared_at, start, middle, stop, view.total is not None
 
 
-def head_payload(floor: int, created: int, kind: int) -> bytes:
+def head_payload(visible_after: int, created: int, kind: int) -> bytes:
     """The payload of a head."""
-    return floor.to_bytes(8, "little") + created.to_bytes(8, "little") + kind.to_bytes()
+    return visible_after.to_bytes(8, "little") + created.to_bytes(8, "little") + kind.to_bytes()
 
 
 def created(data: bytes, kind: int) -> int:

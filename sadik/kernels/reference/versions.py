@@ -36,7 +36,7 @@ A set of one actor and one value takes 54 bytes and its payload. A flag this ver
 invalid: its meaning could change what is alive. New flags come with a new version byte.
 
 Actors and timestamps are uint64; times are Unix milliseconds below 2**63. ``Entries`` (a causal context) is a
-sequence of (actor, timestamp), strictly ascending by actor, with timestamps from 1. ``floor`` is a bucket's
+sequence of (actor, timestamp), strictly ascending by actor, with timestamps from 1. ``visible_after`` is a bucket's
 flush timestamp (FLUSHDB): readers do not see values at or below it. A value is expired from the millisecond
 ``expires_at_ms`` on.
 
@@ -423,14 +423,14 @@ def next_expiry(data: Buffer, after_ms: int) -> int:
     )
 
 
-def is_lasting_value(data: Buffer, floor: int) -> bool:
-    """Whether a set is one untyped value above ``floor``, without expiry, and so holds no garbage."""
-    check_uint64(floor)
+def is_lasting_value(data: Buffer, visible_after: int) -> bool:
+    """Whether a set is one untyped value above ``visible_after``, without expiry, and so holds no garbage."""
+    check_uint64(visible_after)
     entries, values = decode(data)
     return len(entries) == 1 and [
         value.flags != TOMBSTONE
         and value.expires_at_ms < 0
-        and value.stamp > floor
+        and value.stamp > visible_after
         and value.kind not in TYPED
         for value in values
     ] == [True]
@@ -466,24 +466,24 @@ def is_live(value: Value, now_ms: int) -> bool:
     return value.flags != TOMBSTONE and (value.expires_at_ms == -1 or value.expires_at_ms > now_ms)
 
 
-def siblings(data: Buffer, floor: int, now_ms: int) -> list[Value]:
-    """The live values above ``floor``, newest first by (timestamp, actor). No tombstones or expired ones."""
-    check_uint64(floor)
+def siblings(data: Buffer, visible_after: int, now_ms: int) -> list[Value]:
+    """The live values above ``visible_after``, newest first by (timestamp, actor). No tombstones or expired ones."""
+    check_uint64(visible_after)
     check_time(now_ms)
     untyped = [value for value in decode(data)[1] if value.kind not in TYPED]
-    live = [value for value in untyped if value.stamp > floor and is_live(value, now_ms)]
+    live = [value for value in untyped if value.stamp > visible_after and is_live(value, now_ms)]
     return sorted(live, key=age, reverse=True)
 
 
-def newest(data: Buffer, floor: int, now_ms: int) -> Value | None:
-    """The value that a Redis GET returns: the newest above ``floor`` by (timestamp, actor).
+def newest(data: Buffer, visible_after: int, now_ms: int) -> Value | None:
+    """The value that a Redis GET returns: the newest above ``visible_after`` by (timestamp, actor).
 
     Returns None if that value is a tombstone or expired, or if there is none. So a tombstone that is newer
     than every value hides the older siblings.
     """
-    check_uint64(floor)
+    check_uint64(visible_after)
     check_time(now_ms)
-    above = [value for value in decode(data)[1] if value.stamp > floor and value.kind not in TYPED]
+    above = [value for value in decode(data)[1] if value.stamp > visible_after and value.kind not in TYPED]
     value = max(above, key=age, default=None)
     return value if value is not None and is_live(value, now_ms) else None
 

@@ -55,14 +55,14 @@ class Uncopied(NamedTuple):
 
     Attributes:
         first, last: The generations before and after these conversions.
-        floor: The latest flush timestamp before any of them. A strongly consistent bucket does not keep one,
+        flushed_at: The latest flush timestamp before any of them. A strongly consistent bucket does not keep one,
             so it is recorded here.
         absent: The members that missed any of them.
     """
 
     first: _Number = 0
     last: _Number = 0
-    floor: _Number = 0
+    flushed_at: _Number = 0
     absent: tuple[NodeId, ...] = ()
 
     def extended(self, generation: int, flushed_at: int, absent: tuple[NodeId, ...]) -> Uncopied:
@@ -71,7 +71,7 @@ class Uncopied(NamedTuple):
         return Uncopied(
             series.first,
             generation + 1,
-            max(series.floor, flushed_at),
+            max(series.flushed_at, flushed_at),
             tuple(sorted({*series.absent, *absent})),
         )
 
@@ -161,7 +161,7 @@ class Bucket:
 
     Attributes:
         prefix: ``length | bucket``, the first part of the name of every record in it.
-        floor: The flush timestamp. Values with a timestamp at or below it are hidden.
+        flushed_at: The flush timestamp. Values with a timestamp at or below it are hidden.
         space: The engine's space for the keys since the last flush. Elements are in ``space | ELEMENTS``.
         stored: The bucket has an entry in the system table.
         stamp: The timestamp of the last change of any property; 0 for the defaults.
@@ -193,13 +193,13 @@ class Bucket:
         self,
         name: bytes,
         space: int,
-        floor: int,
+        flushed_at: int,
         properties: BucketProperties,
         stored: bool,
         hasher: Hasher | None,
     ) -> None:
         self.name, self.prefix, self.rule = name, bytes([len(name)]) + name, b""
-        self.space, self.floor, self.stored, self.hasher = space, floor, stored, hasher
+        self.space, self.flushed_at, self.stored, self.hasher = space, flushed_at, stored, hasher
         self.properties = properties
         self.stamp = self.resized = self.newest = self.life = self.generation = self.hits = self.misses = 0
         self.is_strong = self.is_removed = self.is_held = self.is_paused = self.is_write_throttled = (
@@ -210,7 +210,7 @@ class Bucket:
         self.staged, self.timestamps = NO_COPY, NEVER_SET
 
     def __copy__(self) -> Bucket:
-        other = Bucket(self.name, self.space, self.floor, self._properties, self.stored, self.hasher)
+        other = Bucket(self.name, self.space, self.flushed_at, self._properties, self.stored, self.hasher)
         other.rule, other.stamp, other.resized, other.newest = (
             self.rule,
             self.stamp,
@@ -295,7 +295,7 @@ class ComparedMetadata(msgspec.Struct, frozen=True, array_like=True):
     """
 
     name: bytes
-    floor: int
+    flushed_at: int
     stamp: int
     properties: BucketProperties | None = None
     resized: int = 0
@@ -336,14 +336,14 @@ def gossiped_metadata(bucket: Bucket) -> GossipedBucket:
         bucket.generation,
         bucket.timestamps,
     )
-    return GossipedBucket(bucket.name, bucket.floor, bucket.stamp, non_default, bucket.resized, *newer_fields)
+    return GossipedBucket(bucket.name, bucket.flushed_at, bucket.stamp, non_default, bucket.resized, *newer_fields)
 
 
 def compared_metadata(bucket: Bucket) -> bytes:
     """Encode a bucket's metadata for the gossip digest. A finished conversion is left out."""
     gossiped = gossiped_metadata(bucket)
     compared = ComparedMetadata(
-        gossiped.name, gossiped.floor, gossiped.stamp, gossiped.properties, gossiped.resized
+        gossiped.name, gossiped.flushed_at, gossiped.stamp, gossiped.properties, gossiped.resized
     )
     if bucket.conversion is None or not bucket.is_converting:
         return msgspec.msgpack.encode(compared)
@@ -368,7 +368,7 @@ def check_shared(entry: GossipedBucket) -> None:
     check_properties(with_updates(entry.properties, entry.updates))
     if not 1 <= len(entry.name) <= 255:
         raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(entry.name)}")
-    for number in (entry.floor, entry.stamp, entry.resized):
+    for number in (entry.flushed_at, entry.stamp, entry.resized):
         if not 0 <= number < 1 << 64:
             raise InvalidRequest(f"stamps and marks are uint64, not {number}")
     if entry.conversion is not None and (target := entry.conversion.properties) is not None:
@@ -385,7 +385,7 @@ def stored_metadata(bucket: Bucket) -> StoredBucket:
         bucket.conversion,
         bucket.timestamps if bucket.stamp else None,
     )
-    return StoredBucket(space, bucket.floor, properties, bucket.stamp, bucket.resized, *newer_fields)
+    return StoredBucket(space, bucket.flushed_at, properties, bucket.stamp, bucket.resized, *newer_fields)
 
 
 def spare_of(name: bytes) -> bytes:

@@ -48,7 +48,7 @@ def recover_lost_flushes(
             ]
             flushed = copy(known)
             flushed.space = space
-            flushed.floor = max([known.floor, *(timestamp_greatest(engine, number) for number in older)])
+            flushed.flushed_at = max([known.flushed_at, *(timestamp_greatest(engine, number) for number in older)])
             yield flushed
 
 

@@ -4,7 +4,7 @@ A bucket exists from its first write on. Its metadata (``bucket.py``) is one sma
 system table, which is written to the same log as the data, and in order with it. A flush (FLUSHDB, here also
 called *truncation*) changes two numbers:
 
-- The *flush timestamp* (``floor``) hides every value that is not newer.
+- The *flush timestamp* (``flushed_at``) hides every value that is not newer.
 - The *space* is the number under which the engine stores and counts the bucket's keys since the flush. The
   old space is *retired*, so that compaction drops its records.
 
@@ -254,18 +254,18 @@ class BucketRegistry:
 
         Args:
             timestamp: At least the greatest timestamp in the bucket. For any other timestamp use
-                ``raise_floor``.
+                ``advance_flushed_at``.
         """
         bucket = self.for_merge(name)
         if bucket.is_strong:
             raise InvalidRequest("the bucket has just become exact; flush it again")
         before = copy(bucket)
-        bucket.floor = max(bucket.floor, timestamp)
+        bucket.flushed_at = max(bucket.flushed_at, timestamp)
         bucket.space = self.next_space()
         try:
             ticket = self.store(bucket)
         except BaseException:
-            bucket.floor, bucket.space = before.floor, before.space
+            bucket.flushed_at, bucket.space = before.flushed_at, before.space
             raise
         self._retire_spaces(before)
         self.on_change(name)
@@ -281,7 +281,7 @@ class BucketRegistry:
             else:
                 self.retire(space, before.properties.n)
 
-    def raise_floor(self, name: bytes, timestamp: int) -> int:
+    def advance_flushed_at(self, name: bytes, timestamp: int) -> int:
         """Apply a flush timestamp that another node has chosen. Returns the ticket, or 0 if nothing changed.
 
         If no local value can be newer, this is ``truncate``. Otherwise the bucket keeps its space, because
@@ -289,16 +289,16 @@ class BucketRegistry:
         garbage collection has removed them.
         """
         bucket = self.get(name)
-        if timestamp <= bucket.floor or bucket.is_strong:
+        if timestamp <= bucket.flushed_at or bucket.is_strong:
             return 0
         if not bucket.stored or timestamp >= max(bucket.newest, self.newest()):
             return self.truncate(name, timestamp)
-        previous = bucket.floor
-        bucket.floor = timestamp
+        previous = bucket.flushed_at
+        bucket.flushed_at = timestamp
         try:
             ticket = self.store(bucket)
         except BaseException:
-            bucket.floor = previous
+            bucket.flushed_at = previous
             raise
         self.on_change(name)
         return ticket
@@ -431,7 +431,7 @@ class BucketRegistry:
             bucket.staged = StagedCopy(self._space_last)
         elif is_strong != before.is_strong or (is_strong and bucket.life != before.life):
             # A new space hides earlier writes, because all replicas must start the new mode without records.
-            bucket.space, bucket.floor = self.next_space(), 0
+            bucket.space, bucket.flushed_at = self.next_space(), 0
         if conversion and (
             conversion.phase > ConversionPhase.PREPARED or not bucket.has_staged(conversion.stamp)
         ):
@@ -439,7 +439,7 @@ class BucketRegistry:
         try:
             ticket = self.store(bucket)
         except BaseException:
-            for name in (*attributes, "space", "floor", "staged"):
+            for name in (*attributes, "space", "flushed_at", "staged"):
                 setattr(bucket, name, getattr(before, name))
             raise
         if staged.stamp and not bucket.has_staged(staged.stamp) and bucket.space != staged.space:
@@ -498,15 +498,15 @@ class BucketRegistry:
         bucket = self.for_merge(entry.name)
         attributes = merging.merged_attributes(gossiped_metadata(bucket), entry)
         if entry.generation > bucket.generation:
-            attributes |= {"generation": entry.generation, "floor": entry.floor}
+            attributes |= {"generation": entry.generation, "flushed_at": entry.flushed_at}
         if entry.conversion is not None and (
             bucket.conversion is None or entry.conversion > bucket.conversion
         ):
             attributes["conversion"] = entry.conversion
         if attributes:
             self.update(bucket, **attributes)
-        if entry.floor > bucket.floor and not bucket.is_strong and entry.generation == bucket.generation:
-            self.raise_floor(entry.name, entry.floor)
+        if entry.flushed_at > bucket.flushed_at and not bucket.is_strong and entry.generation == bucket.generation:
+            self.advance_flushed_at(entry.name, entry.flushed_at)
             changed = True
         return changed or bool(attributes)
 

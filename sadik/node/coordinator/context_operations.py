@@ -76,8 +76,8 @@ class ContextOperations:
                 _record(bucket, name, digest, stored, now_ms, self._store).siblings(),
             )
         else:
-            kind, siblings = 0, versions.siblings(stored, bucket.floor, now_ms)
-        context = self._contexts.seal(bucket, name, digest, bucket.floor, versions.context(stored or b""))
+            kind, siblings = 0, versions.siblings(stored, bucket.flushed_at, now_ms)
+        context = self._contexts.seal(bucket, name, digest, bucket.flushed_at, versions.context(stored or b""))
         return contexts.encode_siblings(siblings, context, kind)
 
     def _put(self, bucket: Bucket, record: Record, payload: bytes, ttl_ms: int) -> tuple[bytes, bytes]:
@@ -106,7 +106,7 @@ def _record(
         version_set,
         version_set,
         stored is not None,
-        bucket.floor,
+        bucket.flushed_at,
         now_ms,
         writer,
     )

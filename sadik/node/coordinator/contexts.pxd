@@ -13,7 +13,7 @@ cdef class Contexts:
     cdef object _batches, _key, _members, _hint
 
     cpdef bytes encode(self, Record record, entries=*)
-    cpdef bytes seal(self, Bucket bucket, name, digest, floor, entries)
+    cpdef bytes seal(self, Bucket bucket, name, digest, flushed_at, entries)
     @cython.locals(bucket=Bucket)
     cpdef decode(self, context, Record record)
     cpdef write(self, Record record, context, value, metadata, expires_at_ms)

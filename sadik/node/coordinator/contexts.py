@@ -40,18 +40,18 @@ class Contexts:
     def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """Encode the vector clock of ``record``, or else ``entries``, as a context; ``b""`` if empty."""
         entries = record.context() if entries is None else entries
-        return self.seal(self._store.bucket(record.bucket), record.name, record.digest, record.floor, entries)
+        return self.seal(self._store.bucket(record.bucket), record.name, record.digest, record.flushed_at, entries)
 
     def seal(
-        self, bucket: Bucket, name: bytes, digest: bytes, floor: int, entries: versions.Entries
+        self, bucket: Bucket, name: bytes, digest: bytes, flushed_at: int, entries: versions.Entries
     ) -> bytes:
         """Encode and authenticate a context like ``encode``, for a caller that has no ``Record``."""
         if self._batches.is_alone or bucket.is_strong:
-            return seal_context(entries, digest, self._key, None, floor)
+            return seal_context(entries, digest, self._key, None, flushed_at)
         # Include the purge cutoff. Without it, a client session that has seen a tombstone would consider
         # later reads stale once that tombstone is purged.
         purged = self._purges.key_cutoff(bucket, name, digest, entries)
-        return seal_context(entries, digest, self._key, self._hint, max(floor, purged - 1))
+        return seal_context(entries, digest, self._key, self._hint, max(flushed_at, purged - 1))
 
     def decode(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:
         """Return the vector clock in a client's context, which must have been issued for the same record.
@@ -68,13 +68,13 @@ class Contexts:
             entries
             and (conversion := bucket.conversion)
             and conversion.has_spare
-            and flushed_at < conversion.stamp <= bucket.floor
+            and flushed_at < conversion.stamp <= bucket.flushed_at
         ):
             # An older Sadik version converted the bucket by rewriting its values with new dots, so this
             # context would supersede none of them.
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
-        if flushed_at > record.floor and is_flush(flushed_at):
-            record.floor = flushed_at
+        if flushed_at > record.flushed_at and is_flush(flushed_at):
+            record.flushed_at = flushed_at
         if not bucket.is_strong and entries != (local := versions.context(record.stored)):
             local_clock = dict(local)
             if [

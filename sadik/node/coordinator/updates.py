@@ -215,7 +215,7 @@ class Updates:
         """
         blocked, store = self._merge_answers(quorum_read.batch, newer_sets), self._store
         backdating, now_ms = store.backdating, store.clock.wall_ms()
-        earliest = max(backdating.earliest(now_ms, store.horizon, False), backdating.floor)
+        earliest = max(backdating.earliest(now_ms, store.horizon, False), backdating.timestamp_min)
         for i in range(batch.count if earliest <= backdating.fence else 0):
             digest, bucket = batch.digest(i), quorum_read.bucket(i)
             if batch.kinds[i] not in (columns.CLAIM, columns.APPEND):
@@ -223,9 +223,9 @@ class Updates:
             # The kernel leaves an unreadable record to the handler anyway.
             with suppress(CorruptRecord):
                 stored = store.engine.get(digest) or b""
-                known = max(versions.stamp_max(stored), bucket.floor)
+                known = max(versions.stamp_max(stored), bucket.flushed_at)
                 if any(value.kind for value in versions.decode(stored)[1]):
-                    known = max(known, typed.look(stored, bucket.floor, now_ms).cleared_at)
+                    known = max(known, typed.look(stored, bucket.flushed_at, now_ms).cleared_at)
                 if backdating.least(digest, stored, known, store.actor, bucket.evicts) > max(
                     known + 1, earliest
                 ):

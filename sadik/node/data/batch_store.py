@@ -129,7 +129,7 @@ class BatchStore(RecordOwner):
             bucket = self._by_name.get(name)
             if bucket is None or not bucket.stored or bucket.is_removed:
                 bucket = self._new_bucket(name, writes, merging)
-            batch.set_bucket(first, stop, bucket.space, bucket.floor, bucket.lww, bucket.ttl_ms)
+            batch.set_bucket(first, stop, bucket.space, bucket.flushed_at, bucket.lww, bucket.ttl_ms)
             spans.append(BatchSpan(first, stop, bucket, writes))
             if bucket.evicts:
                 digests = batch.digests[DIGEST_BYTES * first : DIGEST_BYTES * stop]
@@ -310,7 +310,7 @@ class BatchStore(RecordOwner):
         if has_asked or (gap and columns.ADD in batch.kinds):
             backdating, is_cache = self.backdating, True in [span.bucket.evicts for span in batch.spans]
             series_earliest = backdating.series_earliest(timestamp_first, is_cache)
-            earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.floor)
+            earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.timestamp_min)
         timestamp_last = replica.apply(
             batch,
             stored,

@@ -41,12 +41,12 @@ class FencedBackdating(Backdating):
     Attributes:
         fence: A timestamp above all versions that existed at the latest change.
         changes: The number of changes since the last quiet period of ``reach_ms``.
-        floor: The lowest timestamp that any update may get.
+        timestamp_min: The lowest timestamp that any update may get.
     """
 
     def __init__(self, hybrid: HybridClock) -> None:
         super().__init__(0)
-        self.fence = self.changes = self.floor = 0
+        self.fence = self.changes = self.timestamp_min = 0
         self._hybrid = hybrid
         # The timestamp at which the last possible network partition ended; ``TIMESTAMP_MAX`` during one.
         self._partition_ended = 0
@@ -77,7 +77,7 @@ class FencedBackdating(Backdating):
         if (fence, changes) == (self.fence, self.changes):
             return
         self.fence, self.changes, self._skipped = fence, changes, {}
-        self.floor = max(0, fence - stamp_at(self.reach_ms // 2))
+        self.timestamp_min = max(0, fence - stamp_at(self.reach_ms // 2))
         # Advance the hybrid clock only to a fence that is at least 1 ms ahead. A nearer fence may come from
         # this node's own wrong clock, and the hybrid clock never goes back.
         if self._hybrid.wall() + stamp_at(1) <= fence <= self._hybrid.limit():
@@ -118,5 +118,5 @@ class FencedBackdating(Backdating):
                 return known + 1
         if len(self._skipped) >= _SKIPPED_MAX:
             self._skipped.clear()
-        timestamp = self._skipped[digest] = max(self.floor, min(known + self.changes * STEP, self.fence))
+        timestamp = self._skipped[digest] = max(self.timestamp_min, min(known + self.changes * STEP, self.fence))
         return timestamp

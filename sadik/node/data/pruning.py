@@ -36,7 +36,7 @@ def collect(
     entries: versions.Entries,
     values: Sequence[versions.Value],
     *,
-    floor: int,
+    flushed_at: int,
     now_ms: int,
     tombstone_horizon: int,
     entry_horizon: int,
@@ -46,12 +46,12 @@ def collect(
 
     Args:
         entries, values: The vector clock and the values of ``stored``, decoded.
-        floor: The bucket's flush timestamp.
+        flushed_at: The bucket's flush timestamp.
         tombstone_horizon: Tombstones with a smaller timestamp are purged.
         entry_horizon: Clock entries without values are dropped if the whole version set is older than this.
         lww: The bucket keeps only the newest of concurrent values. A dropped one may expire later.
     """
-    visible = [value for value in values if value.stamp > floor]
+    visible = [value for value in values if value.stamp > flushed_at]
     live = [
         value
         for value in visible
@@ -68,7 +68,7 @@ def collect(
     if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(pruned) == 0:
         return b""
     # Flushed values cannot come back, so their clock entries may be dropped.
-    pruned = versions.forget(pruned, max(entry_horizon, floor + 1))
+    pruned = versions.forget(pruned, max(entry_horizon, flushed_at + 1))
     if pruned and not kept and visible:
         # Another replica may have an older concurrent value, which a tombstone must continue to hide.
         newest = max(visible, key=lambda value: (value.stamp, value.actor))
@@ -176,7 +176,7 @@ def prune_key(
     entries: versions.Entries,
     values: Sequence[versions.Value],
     *,
-    floor: int,
+    flushed_at: int,
     now_ms: int,
     tombstone_horizon: int,
     entry_horizon: int,
@@ -186,15 +186,15 @@ def prune_key(
 
     Args:
         fold_horizon: Series that ended ten days before it are folded. The default is ``tombstone_horizon``.
-        floor, tombstone_horizon, entry_horizon: As for ``collect``.
+        flushed_at, tombstone_horizon, entry_horizon: As for ``collect``.
     """
-    if len(values) == 1 and typed.glance(stored, floor, now_ms, False)[0]:
+    if len(values) == 1 and typed.glance(stored, flushed_at, now_ms, False)[0]:
         # The key of most collections holds nothing but one head.
         return versions.forget(stored, entry_horizon)
-    view = typed.look(stored, floor, now_ms)
-    heads = [value for value in values if value.kind == typed.HEAD and value.stamp > floor]
+    view = typed.look(stored, flushed_at, now_ms)
+    heads = [value for value in values if value.kind == typed.HEAD and value.stamp > flushed_at]
     untyped = [
-        value for value in values if value.kind not in (typed.HEAD, typed.TOTAL) and value.stamp > floor
+        value for value in values if value.kind not in (typed.HEAD, typed.TOTAL) and value.stamp > flushed_at
     ]
     # Among equal timestamps, the string decides the expiry.
     newest = max(
@@ -212,7 +212,7 @@ def prune_key(
         created = [head for head in heads if head.payload[16]]
         kept |= {max(created, key=_creation)} if created else set()
         # Keep the last expiry of each kind. Otherwise an expired collection would reappear.
-        cleared_at = typed.look(stored, floor, 0).cleared_at
+        cleared_at = typed.look(stored, flushed_at, 0).cleared_at
         expiries = [
             head
             for head in heads
@@ -230,7 +230,7 @@ def prune_key(
     elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
         is_deleted = newest.flags & versions.TOMBSTONE
         kept = {newest if is_deleted else _tombstone_of(newest, values)}
-        alone = typed.look(_set_of(newest), floor, now_ms)
+        alone = typed.look(_set_of(newest), flushed_at, now_ms)
         reach = min([view.cleared_at, *(_creation(head)[0] for head in heads if head.payload[16])])
         is_ended_by_write = any(value.stamp >= reach for value in untyped)
         if newest.kind == typed.HEAD and (
@@ -253,7 +253,7 @@ def prune_key(
     remaining = sorted({*kept, *totals})
     if remaining == list(values):
         return versions.forget(stored, entry_horizon)
-    if typed.look(stored, floor, 0).cleared_at < view.cleared_at:
+    if typed.look(stored, flushed_at, 0).cleared_at < view.cleared_at:
         actors = {value.actor for value in remaining}
         hidden = [value for value in values if value.stamp <= view.cleared_at and value.actor not in actors]
         entries = _without_entries_of(entries, hidden)

@@ -31,7 +31,7 @@ cdef class Record:
     cdef public RecordOwner journal
     cdef public object collection, _view
     cdef public Record owner
-    cdef public uint64_t floor, cleared_at, _seen_above
+    cdef public uint64_t flushed_at, cleared_at, _seen_above
     cdef public int64_t now_ms
     cdef int64_t _expires_at_ms
     cdef Py_ssize_t _metadata_at, _payload_at, _value_stop

@@ -143,7 +143,7 @@ class Record:
         stored: The encoded version set, including uncommitted changes; ``b""`` if there is none.
         first: The version set before the transaction's first change.
         base: The version set that the engine holds, as far as that could be read.
-        floor: The bucket's flush timestamp.
+        flushed_at: The bucket's flush timestamp.
         now_ms: The wall clock time against which expiries are checked.
         journal: The transaction or store that the record belongs to. Without one, its collection counts as
             empty.
@@ -165,7 +165,7 @@ class Record:
         stored: bytes,
         base: bytes,
         readable: bool,
-        floor: int,
+        flushed_at: int,
         now_ms: int,
         dot_source: DotSource,
     ) -> None:
@@ -176,7 +176,7 @@ class Record:
         self.stored = self.first = stored
         self.base = base
         self.readable = self._was_readable = readable
-        self.floor = floor
+        self.flushed_at = flushed_at
         self.now_ms = now_ms
         self.dot_source = dot_source
         self.element_kind = 0
@@ -215,12 +215,12 @@ class Record:
     def _look(self) -> None:
         """Cache the kind, expiry and value offsets of ``stored``. This is cheaper than building a view."""
         if self.owner is None:
-            cleared_at = self.floor
+            cleared_at = self.flushed_at
         else:
             self.owner._look()
             # Elements of another kind than the key's are hidden.
             is_visible = self.owner.seen_kind == self.element_kind
-            cleared_at = max(self.floor, self.owner.cleared_at) if is_visible else _HIDDEN
+            cleared_at = max(self.flushed_at, self.owner.cleared_at) if is_visible else _HIDDEN
         if not self._is_seen or self._seen_above != cleared_at:
             self._require_readable()
             (
@@ -326,7 +326,7 @@ class Record:
         if self.seen_kind or self._has_total:
             value = self.value
             return [] if value is None else [value]
-        return versions.siblings(self.stored, self.floor, self.now_ms)
+        return versions.siblings(self.stored, self.flushed_at, self.now_ms)
 
     def context(self) -> list[tuple[int, int]]:
         """The causal context that goes to a reader of this record."""
@@ -580,7 +580,7 @@ class Record:
             covers = None
         # The timestamp must also exceed the flush timestamp. After a restart, the wall clock may be behind
         # the last FLUSHDB, and a write below it would be hidden at once.
-        hidden_through = self.floor
+        hidden_through = self.flushed_at
         if self.owner is not None:
             self.owner._look()
             hidden_through = max(hidden_through, self.owner.cleared_at)

@@ -191,7 +191,7 @@ class Store(BatchStore):
             stored=stored,
             base=base,
             readable=readable,
-            floor=named.bucket.floor,
+            flushed_at=named.bucket.flushed_at,
             now_ms=self.clock.wall_ms(),
             dot_source=self,
         )

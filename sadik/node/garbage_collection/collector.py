@@ -62,7 +62,7 @@ def _has_expired(stored: bytes, now_ms: int) -> bool:
 
 def _expiry_of(entry: Entry, bucket: Bucket) -> int:
     """The time from which reads no longer see a key or field; -1 for never."""
-    return typed.look(entry.value or b"", bucket.floor, 0, bool(entry.space & ELEMENTS)).expires_at_ms
+    return typed.look(entry.value or b"", bucket.flushed_at, 0, bool(entry.space & ELEMENTS)).expires_at_ms
 
 
 class Collector:
@@ -212,7 +212,7 @@ class Collector:
 
     def _tombstone_for(self, entry: Entry, decoded: Decoded, bucket: Bucket, now_ms: int) -> bytes | None:
         """Prune an expired record by a shortcut, or return None if it needs ``_prune_set``."""
-        return pruning.expired_head(entry.value or b"", *decoded, bucket.floor, now_ms)
+        return pruning.expired_head(entry.value or b"", *decoded, bucket.flushed_at, now_ms)
 
     def _schedule(self, digests: Sequence[bytes], due_ms: int) -> None:
         self._store.deadlines.add(len(digests), b"".join(digests), array("q", [due_ms] * len(digests)))
@@ -299,7 +299,7 @@ class Collector:
 
     def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
         """Return True if the full scan should leave a record as it is."""
-        return versions.is_lasting_value(entry.value or b"", bucket.floor)
+        return versions.is_lasting_value(entry.value or b"", bucket.flushed_at)
 
     def _prune_entry(self, entry: Entry, bucket: Bucket, now_ms: int) -> bytes:
         """Count a scanned record in the statistics, and return its pruned version set."""
@@ -310,7 +310,7 @@ class Collector:
             if is_key:
                 self._counting[bucket.name] = self._counting.get(bucket.name, 0) + 1
         if len(values) > 1 and is_key:
-            live = len(versions.siblings(stored, bucket.floor, now_ms))
+            live = len(versions.siblings(stored, bucket.flushed_at, now_ms))
             if live > 1:
                 self._sibling_keys += 1
                 self._siblings_max = max(self._siblings_max, live)
@@ -335,7 +335,7 @@ class Collector:
         entries, values = decoded
         tombstones, clocks, aged = self._horizons(values, now_ms, by_age)
         limits = {
-            "floor": bucket.floor,
+            "flushed_at": bucket.flushed_at,
             "now_ms": now_ms,
             "tombstone_horizon": tombstones,
             "entry_horizon": clocks,
@@ -371,7 +371,7 @@ class Collector:
             stored=remaining,
             base=entry.value or b"",
             readable=True,
-            floor=bucket.floor,
+            flushed_at=bucket.flushed_at,
             now_ms=now_ms,
             dot_source=self._store,
         )

@@ -356,13 +356,13 @@ class BucketLister:
 
     def _existing_keys(self, bucket: Bucket, page: Sequence[Entry]) -> Found:
         """The keys of a page that exist. A collection exists if it has a live element."""
-        look, floor, now_ms = typed.look, bucket.floor, self._store.clock.wall_ms()
+        look, flushed_at, now_ms = typed.look, bucket.flushed_at, self._store.clock.wall_ms()
         start = len(bucket.prefix) + 2
         found: Found = {}
         for entry in page:
             if entry.value is None:
                 continue
-            view = look(entry.value, floor, now_ms)
+            view = look(entry.value, flushed_at, now_ms)
             if view.kind:
                 named = HashedKey(bucket, entry.name[start:], entry.name, entry.digest)
                 exists = self._store.record_of(named, entry.value, base=entry.value).exists

@@ -162,7 +162,7 @@ class SimCluster:
                 continue
             if entry.value is None:
                 sets[key] = None
-            elif visible := above(bucket.floor, bytes(entry.value)):
+            elif visible := above(bucket.flushed_at, bytes(entry.value)):
                 sets[key] = visible
         return sets
 

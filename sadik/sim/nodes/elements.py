@@ -32,7 +32,7 @@ def shown_elements(node: FullNode, now_ms: int) -> dict[bytes, tuple[bytes, type
             key = entry.name[:own]
             if key not in keys:
                 (stored,) = node.store.sets([digest_in(bucket, key)])
-                keys[key] = typed.look(stored or b"", bucket.floor, now_ms)
+                keys[key] = typed.look(stored or b"", bucket.flushed_at, now_ms)
             if keys[key].kind == entry.name[own]:
                 view = typed.look(entry.value, keys[key].cleared_at, now_ms, True)
                 if view.value is not None or view.total is not None:

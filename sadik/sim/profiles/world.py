@@ -425,7 +425,7 @@ class World:
             holders = view.owners(view.partition_of(hint.digest), self.plan.shape.n)
             if not hint.set or not target.up or hint.owner not in holders:
                 continue
-            flushed = versions.stamp_max(hint.set) <= target.node.buckets.get(BUCKET).floor
+            flushed = versions.stamp_max(hint.set) <= target.node.buckets.get(BUCKET).flushed_at
             if flushed or any(
                 fault.kind in LOSSES and target.name in fault.nodes for fault in self.history.faults
             ):
@@ -562,7 +562,7 @@ class World:
 
     def _count_rare_states(self, node: SimNode) -> None:
         """Count the rare states that a node's metrics show, and note its newest flush timestamp."""
-        self._flushed_ms = max(self._flushed_ms, stamp_ms(node.node.buckets.get(BUCKET).floor))
+        self._flushed_ms = max(self._flushed_ms, stamp_ms(node.node.buckets.get(BUCKET).flushed_at))
         self._strong.count(node)
         see, metrics = self.sometimes.see, node.node.instruments
         hints = node.node.hints.statistics()

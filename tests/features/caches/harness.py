@@ -45,7 +45,7 @@ class Cache:
         )
 
     def was_emptied(self) -> bool:
-        return any(life.node.buckets.get(BUCKET).floor for life in self.one.lives.values())
+        return any(life.node.buckets.get(BUCKET).flushed_at for life in self.one.lives.values())
 
     async def send(self, name: str, *texts: str) -> list[bytes]:
         client = self.one.connect(name)

@@ -73,7 +73,7 @@ def test_tombstones_go_first_if_they_can_be_purged(policy):
 def test_flushed_records_need_no_tombstone(policy):
     cache = LocalCache(policy)
     cache.put(*"ab")
-    cache.bucket.floor = cache.record("a").value.stamp
+    cache.bucket.flushed_at = cache.record("a").value.stamp
     choice = cache.choose(ALL)
     assert ([entry.digest for entry in choice.flushed], choice.cold) == ([cache.record("a").digest], [])
 

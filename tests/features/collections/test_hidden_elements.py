@@ -65,24 +65,24 @@ def test_only_the_leader_changes_a_strongly_consistent_bucket(node):
 
 def test_the_elements_of_a_flushed_key_are_left_to_the_full_scan(node):
     key = node.plant(head(30), fields=[string(10)])
-    node.bucket.floor = stamp_at(20)
+    node.bucket.flushed_at = stamp_at(20)
     clear(node, key)
     assert node.fields()
 
 
 def test_the_latest_large_live_collections_are_not_read_again_for_the_same_bottom(node, monkeypatch):
     monkeypatch.setattr(sweeping, "_REMEMBERED_MAX", 2)
-    a, b, c = (node.plant(head(30, floor=20), key=key, fields=[string(40)] * 4) for key in (b"a", b"b", b"c"))
+    a, b, c = (node.plant(head(30, flushed_at=20), key=key, fields=[string(40)] * 4) for key in (b"a", b"b", b"c"))
     assert [clear(node, key) for key in (a, b, a, b)] == [3, 3, 1, 1]
-    node.plant(head(31, floor=21), key=b"a")
+    node.plant(head(31, flushed_at=21), key=b"a")
     assert [clear(node, key) for key in (a, c, a, b)] == [3, 3, 1, 3]
 
 
 def test_a_bottom_that_rises_during_a_pass_is_applied_to_the_earlier_pages(node):
-    key = node.plant(head(30, floor=20), fields=[string(40)] * 4)
+    key = node.plant(head(30, flushed_at=20), fields=[string(40)] * 4)
     node.hidden.add(key, node.bucket, 0)
     node.hidden.step(NOW)
-    clear(node, node.plant(head(60, floor=50)))
+    clear(node, node.plant(head(60, flushed_at=50)))
     assert node.fields() == []
 
 
@@ -162,7 +162,7 @@ def test_a_merge_searches_a_limited_number_of_elements(node, searched, revives, 
 def test_a_late_flush_revives_the_keys_whose_elements_it_has_spared(node, value, field, is_strong, revived):
     *_, unreadable = (node.plant(value, key=b"%d" % number, fields=[field]) for number in range(4))
     node.store.engine.unreadable.add(unreadable.digest)
-    node.bucket.floor, node.bucket.is_strong = stamp_at(50), is_strong
+    node.bucket.flushed_at, node.bucket.is_strong = stamp_at(50), is_strong
     node.reviver.on_bucket(node.bucket.name)
     assert (len(node.shared), node.reviver.step()) == (revived, False)
     # Other changes of the bucket start no search.

@@ -54,7 +54,7 @@ def test_invisible_records_go_and_a_key_with_elements_leaves_a_tombstone(value, 
 def test_a_field_expires_only_under_a_readable_key_that_shows_it(field, has_expired):
     term = Term()
     node = term.hard_state
-    key, (element,) = node.plant(head(10, floor=5), fields=[field]), node.elements()
+    key, (element,) = node.plant(head(10, flushed_at=5), fields=[field]), node.elements()
     assert expiry.has_expired(term, element.name, set_of(field), NOW) == has_expired
     node.store.engine.unreadable.add(key.digest)
     assert not expiry.has_expired(term, element.name, set_of(field), NOW)

@@ -23,15 +23,15 @@ EMPTY = "hold paused paused prepared"
 STEPS = ["copying", "STAGE", "COPY", "CATCH_UP", "paused", "SEAL", "FINISH", "PREPARE"]
 
 
-@pytest.mark.parametrize(("target", "trace", "floor"), [(TAGS, COPY, 9), (EXACT, f"{COPY} open", 0)])
+@pytest.mark.parametrize(("target", "trace", "flushed_at"), [(TAGS, COPY, 9), (EXACT, f"{COPY} open", 0)])
 @in_virtual_time
-async def test_a_bucket_with_records_is_copied_and_switched(target, trace, floor, caplog):
+async def test_a_bucket_with_records_is_copied_and_switched(target, trace, flushed_at, caplog):
     members = Members()
     members.buckets.truncate(BUCKET, 9)
     await members.convert(target)
     assert (members.trace, members.told) == (trace, [*NODES])
-    assert (members.bucket.generation, members.bucket.floor) == (1, floor)
-    assert (members.steps["PREPARE"].floor, members.steps["PREPARE"].stamp) == (9, len(NODES) - 1)
+    assert (members.bucket.generation, members.bucket.flushed_at) == (1, flushed_at)
+    assert (members.steps["PREPARE"].flushed_at, members.steps["PREPARE"].stamp) == (9, len(NODES) - 1)
     assert [step for step, limit in members.timeouts.items() if limit] == ["SEAL", "FINISH", "PREPARE"]
     assert (caplog.messages, {*members.changed}) == ([], {BUCKET})
 

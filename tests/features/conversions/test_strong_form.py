@@ -34,7 +34,7 @@ FIELD = value(40, b"v", kind=typed.HEAD, metadata=struct.pack("<QQ?", 25, 0, Tru
 
 
 @pytest.mark.parametrize(
-    ("values", "floor", "kept"),
+    ("values", "flushed_at", "kept"),
     [
         ([OLD], 0, [OLD]),
         ([OLD], 10, []),
@@ -51,8 +51,8 @@ FIELD = value(40, b"v", kind=typed.HEAD, metadata=struct.pack("<QQ?", 25, 0, Tru
         *(([began], 25, []) for began in (TOTAL, HEAD, FIELD)),
     ],
 )
-def test_a_key_keeps_the_value_that_clients_saw(values, floor, kept):
-    arguments = floor, NOW_MS, lambda payloads: b"[%b]" % b" ".join(payloads)
+def test_a_key_keeps_the_value_that_clients_saw(values, flushed_at, kept):
+    arguments = flushed_at, NOW_MS, lambda payloads: b"[%b]" % b" ".join(payloads)
     stored, other = in_strong_form(item_of(values), *arguments), item_of([value(99)])
     assert (versions.decode(stored)[1] if stored else []) == kept
     page = page_in_strong_form(pages.page_of([other, item_of(values)]), *arguments)

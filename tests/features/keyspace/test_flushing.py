@@ -40,9 +40,9 @@ def test_a_flush_needs_a_majority_of_primaries_and_not_of_nodes():
                 await nodes.isolate(name, "n1", "n2", "n3")
             with pytest.raises(QuorumMissed, match=r"needs 3 replicas .* reaches 2; nothing was done"):
                 await coordinator.bucket_changes.flush([b"near", b"far"])
-            assert not nodes.node("n1").buckets.get(b"near").floor
+            assert not nodes.node("n1").buckets.get(b"near").flushed_at
             await coordinator.bucket_changes.flush([b"near"])
-            assert nodes.node("n2").buckets.get(b"near").floor
+            assert nodes.node("n2").buckets.get(b"near").flushed_at
 
     run(story())
 
@@ -69,7 +69,7 @@ def test_a_flush_is_relayed_around_a_broken_link():
             slow_link(nodes, "n2", "n3", 0.02)
             await nodes.node("n1").bucket_changes.flush([BUCKET])
             bucket = nodes.node("n3").buckets.get(BUCKET)
-            assert bucket.floor
+            assert bucket.flushed_at
             assert not bucket.is_paused
 
     run(story())

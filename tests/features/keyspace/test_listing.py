@@ -150,7 +150,7 @@ def test_hidden_keys_are_passed_over_in_one_page() -> None:
             timestamp = node.hybrid.last
             assert (await one.set("n1", b"late", b"v")).ok
             space = node.buckets.get(b"0").space
-            node.buckets.raise_floor(b"0", timestamp)
+            node.buckets.advance_flushed_at(b"0", timestamp)
             assert node.buckets.get(b"0").space == space
             (page,) = await pages(one, "n1", b"0", 2)
             assert page.keys == [b"late"]

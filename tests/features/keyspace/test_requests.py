@@ -272,7 +272,7 @@ def test_a_flush_says_whether_it_may_have_hidden_anything() -> None:
             before_order(one, "n1", lambda: one.cut("n3"))
             assert (await flush()).maybe_applied
             await one.heal()
-            await one.wait_until(lambda: one.node("n3").buckets.get(b"0").floor > 0)
+            await one.wait_until(lambda: one.node("n3").buckets.get(b"0").flushed_at > 0)
             for name in one.names:
                 assert (await one.get(name, keys[0])).value is None
 

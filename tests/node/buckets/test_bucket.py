@@ -55,7 +55,7 @@ def test_only_a_finished_conversion_leaves_no_trace_in_the_summary():
     ("field", "valid", "invalid"),
     [
         ("name", [b"a", bytes(255)], [b"", bytes(256)]),
-        ("floor", [0, (1 << 64) - 1], [-1, 1 << 64]),
+        ("flushed_at", [0, (1 << 64) - 1], [-1, 1 << 64]),
         ("conversion", [EMPTY, replace(EMPTY, target=b"")], [replace(EMPTY, target=b'{"n": 0}')]),
         ("r", [1, 3], [0, 4]),
         ("pw", [0, 3], [-1, 4]),

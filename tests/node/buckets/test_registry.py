@@ -57,8 +57,8 @@ def test_lost_truncation_is_done_again(open_engine: Callable[[], Engine]) -> Non
     again = BucketRegistry(engine)
     bucket = again.get(b"0")
     assert bucket.space == 4
-    assert bucket.floor == 21
-    assert again.get(b"1").floor == 0
+    assert bucket.flushed_at == 21
+    assert again.get(b"1").flushed_at == 0
     assert [engine.count(space) for space in (1, 2, 3, 4)] == [0, 1, 0, 2]
     # It is on record now, and numbers are not used twice.
     assert stored_metadata(BucketRegistry(engine).get(b"0")) == stored_metadata(bucket)
@@ -73,7 +73,7 @@ def test_lost_first_write_of_a_bucket_gives_it_its_space_back(open_engine: Calla
     registry = BucketRegistry(engine)
     assert registry.names() == [b"0"]
     assert registry.get(b"0").space == 1
-    assert registry.get(b"0").floor == 0
+    assert registry.get(b"0").flushed_at == 0
     assert engine.count(1) == 1
 
 
@@ -86,7 +86,7 @@ def test_lost_writes_of_a_bucket_are_no_truncation_for_others(open_engine: Calla
     put(engine, b"late", space=1, timestamp=20)
     elsewhere = registry(("write", b"0", 0))
     elsewhere.merge(BucketRegistry(engine).export())
-    assert elsewhere.get(b"0").floor == 0
+    assert elsewhere.get(b"0").flushed_at == 0
 
 
 @ENGINES
@@ -100,7 +100,7 @@ def test_spaces_retired_in_order_stay_garbage(open_engine: Callable[[], Engine])
     first.truncate(b"0", 20)
     put(engine, b"n", space=3, timestamp=21)
     again = BucketRegistry(engine)
-    assert (again.get(b"0").space, again.get(b"0").floor) == (3, 20)
+    assert (again.get(b"0").space, again.get(b"0").flushed_at) == (3, 20)
     assert engine.count(2) == 0
 
 
@@ -140,7 +140,7 @@ def joined(*registries: BucketRegistry) -> dict[bytes, tuple]:
     whole = registry()
     for item in registries:
         whole.merge(item.export())
-    return {name: (one.floor, one.properties, one.timestamps) for name, one in whole.by_name.items()}
+    return {name: (one.flushed_at, one.properties, one.timestamps) for name, one in whole.by_name.items()}
 
 
 ACTS = st.lists(
@@ -182,7 +182,7 @@ def test_a_merged_bucket_is_on_record() -> None:
     assert here.names() == [b"x", b"y", b"z"]
     again = BucketRegistry(engine)
     assert again.digest() == here.digest() == there.digest()
-    assert again.get(b"y").floor == 30
+    assert again.get(b"y").flushed_at == 30
 
 
 def test_a_greater_floor_from_elsewhere_truncates() -> None:
@@ -193,7 +193,7 @@ def test_a_greater_floor_from_elsewhere_truncates() -> None:
     put(engine, b"k", space=space, timestamp=10)
     here.newest = lambda: 20
     assert here.merge(registry(("flush", b"0", 20)).export())
-    assert here.get(b"0").floor == 20
+    assert here.get(b"0").flushed_at == 20
     assert here.get(b"0").space > space
     assert engine.count(here.get(b"0").space) == engine.count(space) == 0
     assert not here.merge(registry(("flush", b"0", 19)).export())
@@ -210,7 +210,7 @@ def test_a_floor_that_comes_late_takes_nothing_newer_with_it(known: bool) -> Non
     if known:
         here.newest = lambda: 30
     assert here.merge(registry(("flush", b"0", 20)).export())
-    assert (here.get(b"0").floor, here.get(b"0").space) == (20, space)
+    assert (here.get(b"0").flushed_at, here.get(b"0").space) == (20, space)
     while engine.maintain(1 << 20):
         pass
     assert engine.count(space) == 2
@@ -238,7 +238,7 @@ def test_values_stored_before_there_were_stamps_are_read_and_beat_the_defaults()
     engine = MemoryEngine()
     engine.system_put(b"bucket:x", b'{"space":3,"truncate_before":7,"properties":{"n":2}}')
     here = BucketRegistry(engine)
-    assert (here.get(b"x").floor, here.get(b"x").properties.n) == (7, 2)
+    assert (here.get(b"x").flushed_at, here.get(b"x").properties.n) == (7, 2)
     other = registry(("write", b"x", 0))
     other.merge(here.export())
     here.merge(other.export())
@@ -308,7 +308,7 @@ def test_without_room_a_merge_changes_nothing_in_memory() -> None:
         with pytest.raises(StorageFull):
             here.merge(registry(act).export())
     assert here.digest() == before
-    assert (here.get(b"x").floor, here.get(b"x").properties) == (0, BucketProperties())
+    assert (here.get(b"x").flushed_at, here.get(b"x").properties) == (0, BucketProperties())
     engine.full = False
     assert here.merge(registry(("set", b"x", 5)).export())
 

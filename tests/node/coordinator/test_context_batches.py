@@ -290,7 +290,7 @@ async def test_a_put_survives_a_flush_that_only_its_context_knows_of(interface):
         await writer.send(Request("key", "", "flushed"))
         ahead = (nodes.node("n1").store.clock.wall_ms() + 200) << STAMP_LOGIC_BITS
         nodes.cut("n1")
-        nodes.node("n1").buckets.raise_floor(b"0", ahead)
+        nodes.node("n1").buckets.advance_flushed_at(b"0", ahead)
         ((context, *_),) = await reader.send(Request("key", quorum=1))
         await writer.send(Request("key", context, "kept"))
         await nodes.heal()

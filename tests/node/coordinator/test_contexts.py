@@ -76,10 +76,10 @@ def test_a_context_does_not_outlive_a_conversion_that_has_rewritten_the_values()
     put(node.store, b"k", b"v")
     contexts, bucket, record = contexts_of(node), node.store.bucket(BUCKET), record_of(node.store, b"k")
     old = contexts.encode(record)
-    for has_spare, bucket.floor in ((False, 7), (True, 6)):
+    for has_spare, bucket.flushed_at in ((False, 7), (True, 6)):
         bucket.conversion = Conversion(7, ConversionPhase.OVER, 0, "n1", has_spare, b"{}")
         assert contexts.decode(old, record)
-    bucket.floor = record.floor = 7
+    bucket.flushed_at = record.flushed_at = 7
     assert contexts.decode(contexts.encode(record), record)
     with pytest.raises(InvalidContext, match="conversion"):
         contexts.decode(old, record)

@@ -23,7 +23,7 @@ DAY = 86_400_000
 
 def reduced(data: bytes, now_ms: int = NOW, horizon: int = 0) -> bytes:
     ages = {"tombstone_horizon": horizon, "entry_horizon": horizon}
-    return prune_key(data, *versions.decode(data), floor=0, now_ms=now_ms, **ages)
+    return prune_key(data, *versions.decode(data), flushed_at=0, now_ms=now_ms, **ages)
 
 
 def shown(data: bytes, now_ms: int = NOW) -> tuple:
@@ -193,7 +193,7 @@ def key_of(stored: bytes, node: int, at: int) -> Record:
         stored=stored,
         base=b"",
         readable=True,
-        floor=0,
+        flushed_at=0,
         now_ms=at >> 16,
         dot_source=Moment(node + 1, at),
     )
@@ -348,9 +348,9 @@ def test_concurrent_expiries_read_alike_in_both_kernels_and_after_pruning(kind):
         if rng.random() < 0.5:
             at, dead = rng.randint(-14, -6), rng.choice(((0, 0), (versions.TOMBSTONE, typed.EXPIRED)))
             expiry = rng.choice((-1, NOW + at + 2, NOW + 2))
-            floor = rng.choice((b"", timestamp(at - 3).to_bytes(8, "little"))) if dead[0] else b""
+            flushed_at = rng.choice((b"", timestamp(at - 3).to_bytes(8, "little"))) if dead[0] else b""
             values.append(
-                versions.Value(20, timestamp(at) + 20, *dead, expiry, floor, b"" if dead[0] else b"5")
+                versions.Value(20, timestamp(at) + 20, *dead, expiry, flushed_at, b"" if dead[0] else b"5")
             )
         for actor in range(30, 30 if kind else 33):
             since = timestamp(rng.randint(-13, 0)) + actor

@@ -22,8 +22,8 @@ def parts_of(*values):
     return versions.encode(entries, values), entries, values
 
 
-def left_by(prune, *values, floor=0, now_ms=NOON + 5, horizon=0):
-    stored = prune(*parts_of(*values), floor=floor, now_ms=now_ms, tombstone_horizon=horizon, entry_horizon=0)
+def left_by(prune, *values, flushed_at=0, now_ms=NOON + 5, horizon=0):
+    stored = prune(*parts_of(*values), flushed_at=flushed_at, now_ms=now_ms, tombstone_horizon=horizon, entry_horizon=0)
     return list(versions.decode(stored)[1])
 
 
@@ -39,9 +39,9 @@ def left_by(prune, *values, floor=0, now_ms=NOON + 5, horizon=0):
 def test_a_tombstone_stays_until_the_horizon_has_passed_it_or_a_flush_covers_it(
     prune, value, left, last_horizon
 ):
-    assert left_by(prune, value, floor=STAMP - 1, horizon=last_horizon) == [left]
+    assert left_by(prune, value, flushed_at=STAMP - 1, horizon=last_horizon) == [left]
     assert left_by(prune, value, horizon=last_horizon + 1) == []
-    assert left_by(prune, value, floor=STAMP) == []
+    assert left_by(prune, value, flushed_at=STAMP) == []
     assert left_by(prune, value, now_ms=NOON + 4) == [value]
 
 

@@ -71,10 +71,10 @@ def test_a_rewrite_keeps_the_expiry_of_an_existing_value(store, key, expires_at_
 
 def test_an_emptied_collection_loses_its_expiry(store):
     assert change(store, [b"hash"], "forget_expiry").expires_at_ms == END_MS
-    floor = versions.stamp_max(record_of(store, b"hash", FIELD).stored)
-    emptied = change(store, [b"hash"], "end_elements", floor)
+    flushed_at = versions.stamp_max(record_of(store, b"hash", FIELD).stored)
+    emptied = change(store, [b"hash"], "end_elements", flushed_at)
     assert (emptied.kind, emptied.exists, emptied.expires_at_ms) == (typed.HASH, False, END_MS)
-    assert change(store, [b"hash"], "end_elements", floor).stored == emptied.stored
+    assert change(store, [b"hash"], "end_elements", flushed_at).stored == emptied.stored
     assert change(store, [b"hash"], "forget_expiry").expires_at_ms == -1
 
 

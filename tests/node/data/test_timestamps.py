@@ -89,9 +89,9 @@ def test_a_flush_from_elsewhere_spares_what_was_written_ahead_of_the_clock_after
     store.buckets.truncate(b"0", ahead)
     for payload in (b"one", b"two", b"three"):
         put(store, payload)
-    store.buckets.raise_floor(b"0", ahead + 2)
+    store.buckets.advance_flushed_at(b"0", ahead + 2)
     assert value(store) == b"three"
-    store.buckets.raise_floor(b"0", ahead + 3)
+    store.buckets.advance_flushed_at(b"0", ahead + 3)
     assert value(store) == b""
     engine.close()
 

@@ -35,9 +35,9 @@ def expired(at, expiry):
     return delete(at)._replace(kind=typed.EXPIRED, expires_at_ms=expiry)
 
 
-def head(at, expiry=-1, *, created=None, floor=0, kind=typed.HASH):
+def head(at, expiry=-1, *, created=None, flushed_at=0, kind=typed.HASH):
     created = 0 if not kind else at if created is None else created
-    payload = typed.head_payload(stamp_at(floor), stamp_at(created), kind)
+    payload = typed.head_payload(stamp_at(flushed_at), stamp_at(created), kind)
     return string(at, expiry)._replace(kind=typed.HEAD, payload=payload)
 
 

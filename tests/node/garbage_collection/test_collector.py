@@ -312,23 +312,23 @@ def test_readers_see_no_difference(
         {value.actor: max(v.stamp for v in found if v.actor == value.actor) for value in found}.items()
     )
     stored = versions.encode(entries, ordered)
-    floor = stamp_at(NOON + floor_offset)
+    flushed_at = stamp_at(NOON + floor_offset)
     left = collect(
         stored,
         entries,
         ordered,
-        floor=floor,
+        flushed_at=flushed_at,
         now_ms=NOON,
         tombstone_horizon=stamp_at(NOON + horizon_offset),
         entry_horizon=0,
     )
-    assert versions.newest(left, floor, NOON) == versions.newest(stored, floor, NOON)
-    assert versions.siblings(left, floor, NOON) == versions.siblings(stored, floor, NOON)
+    assert versions.newest(left, flushed_at, NOON) == versions.newest(stored, flushed_at, NOON)
+    assert versions.siblings(left, flushed_at, NOON) == versions.siblings(stored, flushed_at, NOON)
     if left:
         assert versions.merge(left, stored) == left
         assert versions.context(left) == versions.context(stored)
     else:
-        assert all(value.stamp <= floor for value in found)
+        assert all(value.stamp <= flushed_at for value in found)
 
 
 def test_a_round_counts_the_keys_with_siblings() -> None:

@@ -37,7 +37,7 @@ def scan(node):
         (head(10, 50), string(50), False, False, False),
         (head(10, 50), string(20, HOUR), True, True, True),
         (head(10, 50), delete(20), True, True, True),
-        (head(10, 50, floor=5), string(5), True, False, True),
+        (head(10, 50, flushed_at=5), string(5), True, False, True),
         (expired(10, 50), string(20), True, False, False),
         (delete(50), string(50), True, False, False),
         (delete(50), string(51), True, True, True),

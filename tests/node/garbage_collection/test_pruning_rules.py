@@ -28,8 +28,8 @@ def decoded(values):
     return set_of(*values), *versions.decode(set_of(*values))
 
 
-def pruned(prune, values, floor, horizon, **options):
-    limits = {"floor": stamp_at(floor), "tombstone_horizon": stamp_at(horizon), "entry_horizon": 0}
+def pruned(prune, values, flushed_at, horizon, **options):
+    limits = {"flushed_at": stamp_at(flushed_at), "tombstone_horizon": stamp_at(horizon), "entry_horizon": 0}
     return prune(*decoded(values), now_ms=NOW, **limits | options)
 
 
@@ -59,50 +59,50 @@ def test_an_expiry_is_unconfirmed_until_a_tombstone_replaces_it(value, is_expire
 
 
 @pytest.mark.parametrize(
-    ("values", "floor", "left"),
+    ("values", "flushed_at", "left"),
     [
         ([head(10, NOW)], 9, [expired(10, NOW)]),
         ([head(10, 0)], 0, [expired(10, 0)]),
         ([head(10, 50, kind=0), total(20)], 0, [expired(10, 50)._replace(metadata=bytes(8))]),
         ([head(10, 50, kind=0), total(60)], 0, []),
         ([head(10, 5)], 10, []),
-        ([head(10, 50, floor=60)], 0, []),
+        ([head(10, 50, flushed_at=60)], 0, []),
         ([head(10, NOW + 1)], 0, []),
-        ([head(10, floor=10, kind=0)], 0, []),
+        ([head(10, flushed_at=10, kind=0)], 0, []),
         ([head(10, 50), head(20, 50)], 0, []),
         ([string(10, 50)], 0, []),
     ],
 )
-def test_the_shortcut_takes_only_a_key_that_has_expired_by_its_only_head(values, floor, left):
-    assert pruning.expired_head(*decoded(values), stamp_at(floor), NOW) == (set_of(*left) or None)
+def test_the_shortcut_takes_only_a_key_that_has_expired_by_its_only_head(values, flushed_at, left):
+    assert pruning.expired_head(*decoded(values), stamp_at(flushed_at), NOW) == (set_of(*left) or None)
 
 
 @pytest.mark.parametrize(
-    ("values", "floor", "horizon", "left"),
+    ("values", "flushed_at", "horizon", "left"),
     [
         ([head(10), head(20)], 0, 0, [head(20)]),
         ([head(10), total(20)], 10, 0, [total(20)]),
         ([string(10), total(20)], 10, 0, [total(20)]),
         ([delete(10), total(10), total(20)], 0, 99, [delete(10), total(20)]),
         ([delete(10), head(20)], 0, 99, "all"),
-        ([delete(10), head(20, floor=15)], 0, 10, "all"),
-        ([delete(10), head(20, floor=15)], 0, 11, [head(20, floor=15)]),
-        ([head(10, floor=5), head(20), head(30, created=10)], 0, 0, "all"),
+        ([delete(10), head(20, flushed_at=15)], 0, 10, "all"),
+        ([delete(10), head(20, flushed_at=15)], 0, 11, [head(20, flushed_at=15)]),
+        ([head(10, flushed_at=5), head(20), head(30, created=10)], 0, 0, "all"),
         ([head(10, HOUR), head(20)], 0, 0, "all"),
         ([head(10, created=5), head(20)], 0, 0, "all"),
         ([head(10, HOUR, kind=0), head(20)], 0, 0, "all"),
-        ([head(10, HOUR), head(20, floor=10)], 0, 0, [head(20, floor=10)]),
+        ([head(10, HOUR), head(20, flushed_at=10)], 0, 0, [head(20, flushed_at=10)]),
         ([head(10, 50)], 0, 50, [expired(10, 50)]),
         ([head(10, 50)], 0, 51, []),
         ([head(10), delete(20)], 0, 20, [delete(20)]),
         ([head(10), string(20, 50)], 0, 0, [expired(20, 50)]),
         ([head(5), delete(20), head(30, created=10)], 0, 0, "all"),
-        ([head(20, floor=15, kind=0), head(30, created=10)], 0, 0, "all"),
+        ([head(20, flushed_at=15, kind=0), head(30, created=10)], 0, 0, "all"),
         ([head(20, 40, kind=0)._replace(actor=9999), string(20, 50)], 0, 0, [expired(20, 50)]),
     ],
 )
-def test_a_key_keeps_the_values_that_decide_its_kind_expiry_and_bottom(values, floor, horizon, left):
-    assert values_of(pruned(pruning.prune_key, values, floor, horizon)) == (values if left == "all" else left)
+def test_a_key_keeps_the_values_that_decide_its_kind_expiry_and_bottom(values, flushed_at, horizon, left):
+    assert values_of(pruned(pruning.prune_key, values, flushed_at, horizon)) == (values if left == "all" else left)
 
 
 def test_only_an_expiry_drops_the_vector_entries_of_a_counter():

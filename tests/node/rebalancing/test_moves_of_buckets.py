@@ -148,7 +148,7 @@ def misplaced(one: Cluster) -> list[str]:
                 bucket = node.buckets.of(entry.name)
                 assert entry.value is not None
                 # Beside them a node may keep more that the last flush has hidden.
-                seen = above(bytes(entry.value), bucket.floor) if bucket.has(entry.space) else b""
+                seen = above(bytes(entry.value), bucket.flushed_at) if bucket.has(entry.space) else b""
                 if seen:
                     values = held.setdefault((entry.digest, bytes(entry.name)), {})
                     values[name] = tuple(versions.decode(seen)[1])

@@ -57,7 +57,7 @@ def _scan(directory: Path, keys: Collection[bytes]) -> list[StoredSet]:
                     continue
                 if entry.value is not None and address_of(bytes(entry.name)) != (BUCKET, key):
                     raise AssertionError(f"{bytes(entry.name)!r} lies where {key!r} belongs")
-                value = None if entry.value is None else above(bucket.floor, bytes(entry.value))
+                value = None if entry.value is None else above(bucket.flushed_at, bytes(entry.value))
                 if value != b"":
                     found[key] = StoredSet.decode(key, value)
         return [found[key] for key in sorted(found)]

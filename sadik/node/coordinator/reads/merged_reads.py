@@ -50,7 +50,7 @@ def find_deleted_collections(pending: PendingBatch, runs: Iterable[int], now_ms:
         if batch.kinds[i : min(i + 2, batch.count)] == bytes((columns.KEY, columns.MAKE))
         and batch.status[i : i + 2] == bytes((columns.OK, columns.NOTHING))
         and any(i in run for run in decided)
-        and not has_value(typed.look(pending.merged[i], pending.bucket(i).floor, now_ms))
+        and not has_value(typed.look(pending.merged[i], pending.bucket(i).flushed_at, now_ms))
     ]
 
 
@@ -69,7 +69,7 @@ def answer_from_merged(
             if address[:KEY_DIGEST_BYTES] not in keys or not _is_answered_read(batch, i):
                 continue
             if batch.kinds[i] == columns.KEY:
-                key, key_at = typed.look(_visible_set(pending, i), pending.bucket(i).floor, now_ms), i
+                key, key_at = typed.look(_visible_set(pending, i), pending.bucket(i).flushed_at, now_ms), i
                 continue
             if batch.kinds[i] == columns.CONTEXT_GET:
                 result = (
@@ -111,7 +111,7 @@ class _Read:
         self._pending_batch, self._batch, self._i, self._now_ms = pending, batch, i, now_ms
         self.kind = element[0] if element else 0
         self._key, self._may_be_hidden = key, bool(self.kind) and key_at in pending.merged
-        self._hidden_through = key.cleared_at if self.kind else pending.bucket(i).floor
+        self._hidden_through = key.cleared_at if self.kind else pending.bucket(i).flushed_at
         self._view = typed.look(_visible_set(pending, i), self._hidden_through, now_ms, bool(self.kind))
         if batch.kinds[i] == columns.GET:
             other, kinds = i - 1, [columns.ADD]

@@ -81,7 +81,7 @@ def merge_differences(
     undecided = pending.tally.undecided(index)
     remote_sets = pending.theirs.setdefault(node, {})
     flushed_at, last_write = (
-        memoryview(pending.batch.floors).cast("Q"),
+        memoryview(pending.batch.flushed_at).cast("Q"),
         memoryview(pending.batch.latest).cast("i"),
     )
     for position, status, remote_set in differences:
@@ -114,7 +114,7 @@ def merge_differences(
                 instruments.stale_reads.value += 1
             # The result also changes if this node has learned of a flush since it read its own version set,
             # possibly from this replica.
-            if merged != known or (known and pending.bucket(i).floor > flushed_at[i]):
+            if merged != known or (known and pending.bucket(i).flushed_at > flushed_at[i]):
                 pending.merged[i] = merged
                 # Advance the hybrid clock, because a write that follows the read needs a higher timestamp.
                 if (timestamp := versions.stamp_max(remote_set)) <= store.hybrid.limit():
@@ -242,7 +242,7 @@ def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_S
         item = (digest, batch.name(i), merged)
         fingerprint = versions.fingerprint(digest, merged)
         bucket = pending.bucket(i)
-        is_obsolete = is_flushed_or_expired(merged, bucket.floor, now_ms)
+        is_obsolete = is_flushed_or_expired(merged, bucket.flushed_at, now_ms)
         # Repair the local copy only on a primary. A copy on another node would miss all later writes.
         targets = view.targets(bucket.properties.n, bucket.name)
         primaries = targets.primaries[view.partition_of(digest)]

@@ -74,7 +74,7 @@ def test_flushed_and_expired_values_are_not_repaired():
     node = Scripted(n=5)
     expired = versions.replace(b"", versions.ephemeral(1), EPOCH_MS - 9 << 16, 0, 0, EPOCH_MS, b"", b"v")
     assert read(node, expired, b"", b"", b"") == {}
-    node.store.buckets.raise_floor(b"0", versions.stamp_max(NEW))
+    node.store.buckets.advance_flushed_at(b"0", versions.stamp_max(NEW))
     assert read(node, NEW, OLD, OLD, OLD) == {}
 
 
