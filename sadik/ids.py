@@ -29,7 +29,7 @@ It is the second half of a dot, the (actor, timestamp) pair that identifies a wr
 Token = NewType("Token", int)
 """A position on the ring, uint64: the high half of an address digest."""
 
-STAMP_LOGIC_BITS = 16
+TIMESTAMP_LOGIC_BITS = 16
 
 
 def process_name(node: str, number: int) -> NodeId:
@@ -55,9 +55,9 @@ def process_number(member: str) -> int:
 
 def stamp_ms(timestamp: int) -> int:
     """The Unix milliseconds of a hybrid logical timestamp."""
-    return timestamp >> STAMP_LOGIC_BITS
+    return timestamp >> TIMESTAMP_LOGIC_BITS
 
 
-def stamp_at(wall_ms: int) -> Stamp:
+def timestamp_at(wall_ms: int) -> Stamp:
     """The lowest hybrid logical timestamp of a millisecond."""
-    return Stamp(wall_ms << STAMP_LOGIC_BITS)
+    return Stamp(wall_ms << TIMESTAMP_LOGIC_BITS)

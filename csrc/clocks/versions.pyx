@@ -327,7 +327,7 @@ def context(data):
         PyBuffer_Release(&view)
 
 
-cpdef uint64_t stamp_max(data) except? 0:
+cpdef uint64_t timestamp_max(data) except? 0:
     cdef Py_buffer view
     cdef Set source
     acquire(data, &view, 0, "data")

@@ -21,15 +21,15 @@ from typing import Any, Final
 
 from sadik.env.clock import Clock
 from sadik.errors import ClockError
-from sadik.ids import STAMP_LOGIC_BITS, Stamp, stamp_ms
+from sadik.ids import TIMESTAMP_LOGIC_BITS, Stamp, stamp_ms
 
 WALL_MS_MAX: Final = (1 << 48) - 1
-LOGIC_MAX: Final = (1 << STAMP_LOGIC_BITS) - 1
-TIMESTAMP_MAX: Final = WALL_MS_MAX << STAMP_LOGIC_BITS | LOGIC_MAX
+LOGIC_MAX: Final = (1 << TIMESTAMP_LOGIC_BITS) - 1
+TIMESTAMP_MAX: Final = WALL_MS_MAX << TIMESTAMP_LOGIC_BITS | LOGIC_MAX
 CLOCK_OFFSET_MAX_MS: Final = 500
 
 # The compiled module holds these copies in C variables, which need no lookup.
-_LOGIC_BITS: Final = STAMP_LOGIC_BITS
+_LOGIC_BITS: Final = TIMESTAMP_LOGIC_BITS
 _WALL_MS_MAX: Final = WALL_MS_MAX
 _LOGIC_MAX: Final = LOGIC_MAX
 _TIMESTAMP_MAX: Final = TIMESTAMP_MAX

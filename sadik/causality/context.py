@@ -38,7 +38,7 @@ from blake3 import blake3
 from sadik.arguments import several
 from sadik.causality.vclock import VectorClock, clock_of_entries
 from sadik.errors import InvalidContext, InvalidRequest
-from sadik.ids import STAMP_LOGIC_BITS
+from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import contexts, versions
 
 VERSION: Final = 1
@@ -66,7 +66,7 @@ TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 
 def is_flush(cleared_at: int) -> bool:
     """Whether the floor of a context stands for a flush, and not for purged tombstones."""
-    return bool((cleared_at + 1) % (1 << STAMP_LOGIC_BITS))
+    return bool((cleared_at + 1) % (1 << TIMESTAMP_LOGIC_BITS))
 
 
 def context_key(cluster_id: str) -> bytes:

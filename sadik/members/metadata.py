@@ -24,10 +24,10 @@ import msgspec
 from msgspec.structs import replace
 
 from sadik.comms.messages import Packed, Unsigned
-from sadik.ids import STAMP_LOGIC_BITS
+from sadik.ids import TIMESTAMP_LOGIC_BITS
 
 _TIMESTAMP_MAX: Final = (1 << 64) - 1
-_TIMESTAMPS_PER_MS: Final = 1 << STAMP_LOGIC_BITS
+_TIMESTAMPS_PER_MS: Final = 1 << TIMESTAMP_LOGIC_BITS
 _FEW: Final = msgspec.Meta(max_length=64)
 _FieldName: TypeAlias = Annotated[str, _FEW]
 

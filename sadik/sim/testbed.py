@@ -565,7 +565,7 @@ class Testbed:
                 sets[key_digest].append(held or b"")
         differing = {}
         for key_digest, copies in sets.items():
-            newest = max(copies, key=versions.stamp_max)
+            newest = max(copies, key=versions.timestamp_max)
             if lacking := sum(copy != newest for copy in copies):
                 differing[keys_by_digest[key_digest]] = lacking * len(newest)
         return differing

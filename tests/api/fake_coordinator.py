@@ -17,7 +17,7 @@ from sadik.commands.execution.sibling_values import ReadOutcome
 from sadik.errors import InvalidContext, LimitReached
 from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 from sadik.features.transactions.calls import WriteReply
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import BucketProperties, check_properties
@@ -58,7 +58,7 @@ class FakeCoordinator:
         self.trouble = ""
         self.calls: list[tuple[object, ...]] = []
         self.facts: dict[str, object] = {"node_id": "n1", "engine": {"keys": 3}}
-        self._timestamp = stamp_at(WALL_MS)
+        self._timestamp = timestamp_at(WALL_MS)
 
     async def read(self, bucket: bytes, key: bytes, options: RequestOptions) -> ReadOutcome:
         await self._begin("read", bucket, key, options)

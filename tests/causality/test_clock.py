@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from sadik.causality.clock import CLOCK_OFFSET_MAX_MS, LOGIC_MAX, WALL_MS_MAX, HybridClock, limit_at
 from sadik.errors import ClockError
-from sadik.ids import stamp_at, stamp_ms
+from sadik.ids import stamp_ms, timestamp_at
 
 NOON = 1_700_000_000_000
 
@@ -38,9 +38,9 @@ def test_stamp_is_the_wall_clock_where_that_moves_on() -> None:
     """Stamps are ages too: expiry, horizon and FLUSHDB read milliseconds from them."""
     wall = Wall()
     clock = clock_on(wall)
-    assert clock.reserve(1) == stamp_at(NOON)
+    assert clock.reserve(1) == timestamp_at(NOON)
     wall.now_ms += 5
-    assert clock.reserve(1) == stamp_at(NOON + 5)
+    assert clock.reserve(1) == timestamp_at(NOON + 5)
     assert clock.ahead_ms() == 0
 
 
@@ -57,7 +57,7 @@ def test_full_logic_carries_into_the_milliseconds() -> None:
     """More than 65536 events in a millisecond go on in the next one."""
     clock = clock_on(Wall())
     clock.reserve(1 << 16)
-    assert clock.reserve(1) == stamp_at(NOON + 1)
+    assert clock.reserve(1) == timestamp_at(NOON + 1)
     assert clock.ahead_ms() == 1
 
 
@@ -76,7 +76,7 @@ def test_wall_clock_that_goes_back_takes_no_stamp_back() -> None:
     first = clock.reserve(10)
     assert first > clock.limit()
     wall.now_ms += 1000
-    assert clock.mint() == stamp_at(wall.now_ms)
+    assert clock.mint() == timestamp_at(wall.now_ms)
 
 
 def test_stamp_from_the_future_is_refused_with_the_name_of_the_node() -> None:
@@ -96,11 +96,11 @@ def test_stamp_from_the_future_is_refused_with_the_name_of_the_node() -> None:
 def test_mint_answers_what_it_has_seen() -> None:
     """A dot's stamp is above the local set and the context it answers."""
     clock = clock_on(Wall())
-    ahead = stamp_at(NOON + 100) + 7
+    ahead = timestamp_at(NOON + 100) + 7
     assert clock.mint(ahead) == ahead + 1
     assert clock.mint() == ahead + 2
     with pytest.raises(ClockError):
-        clock.mint(stamp_at(NOON + 10_000))
+        clock.mint(timestamp_at(NOON + 10_000))
 
 
 @pytest.mark.parametrize("now_ms", [-1, 0, WALL_MS_MAX, WALL_MS_MAX + 1, 2**70])
@@ -153,9 +153,9 @@ def test_stamps_minted_below_a_limit_are_taken_over_even_when_the_wall_clock_goe
 
 def test_a_batch_gets_stamps_of_its_own_with_the_limit_and_the_time() -> None:
     hybrid = HybridClock(Wall(), node="n1", clock_offset_max_ms=7)
-    limit = stamp_at(NOON + 7) + LOGIC_MAX
-    assert hybrid.begin(3) == (stamp_at(NOON), limit, NOON)
-    assert hybrid.begin(1) == (stamp_at(NOON) + 3, limit, NOON)
+    limit = timestamp_at(NOON + 7) + LOGIC_MAX
+    assert hybrid.begin(3) == (timestamp_at(NOON), limit, NOON)
+    assert hybrid.begin(1) == (timestamp_at(NOON) + 3, limit, NOON)
     assert hybrid.look() == (limit, NOON)
 
 
@@ -199,9 +199,9 @@ def test_a_stamp_takes_one_look_at_the_wall_clock() -> None:
     wall, times = Wall(), iter([NOON, NOON + 1])
     wall.wall_ms = times.__next__
     clock = clock_on(wall)
-    assert clock.mint() == stamp_at(NOON)
+    assert clock.mint() == timestamp_at(NOON)
     with pytest.raises(ClockError, match="999 ms ahead"):
-        clock.mint(stamp_at(NOON + 1000))
+        clock.mint(timestamp_at(NOON + 1000))
 
 
 @pytest.mark.parametrize("now_ms", [0, NOON, 1 << 47, (1 << 48) - 2, 1 << 60])

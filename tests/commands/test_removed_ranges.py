@@ -9,7 +9,7 @@ import time
 import pytest
 
 from sadik.commands.handlers.datatypes import sorted_set_ranges, whole_collections
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import typed
 from tests.api.resp_harness import decode
 from tests.api.resp_node import running
@@ -99,7 +99,7 @@ def test_stamp_that_ends_members_is_older_than_writes_under_way() -> None:
             await client.call(*add_words(9, 9))
             assert await client.call(b"ZREMRANGEBYSCORE", b"z", b"-inf", b"+inf") == b":18\r\n"
             cleared_at = typed.look(one.holds("n1", b"z"), 0, clock.wall_ms()).cleared_at
-            assert 0 < cleared_at <= stamp_at(first_ms + 1)
+            assert 0 < cleared_at <= timestamp_at(first_ms + 1)
             await one.settle()
             for name in one.names:
                 assert await one.connect(name).call(b"EXISTS", b"z") == b":0\r\n"

@@ -39,7 +39,7 @@ def applied(form, commands):
         context, value, _ = contexts.decode_put(batch.payload(index))
         if len(context) == 3:
             return None
-        covers, timestamp = None if context else (), versions.stamp_max(stored) + 1
+        covers, timestamp = None if context else (), versions.timestamp_max(stored) + 1
         return context, versions.event(stored, covers, 9, timestamp, value is None, 0, 500, b"", value or b"")
 
     absent = batch.count, b"\1" * batch.count, b"", bytes(8 * batch.count + 8)

@@ -140,7 +140,7 @@ def test_a_batch_equals_one_operation_after_another(
             expected = columns.NOTHING if value is None else columns.OK
             assert values[i] == (b"" if value is None else value.payload)
         elif known is not None and payload is not None and not refused[key]:
-            newest = max(versions.stamp_max(known), floors[key])
+            newest = max(versions.timestamp_max(known), floors[key])
             is_replaced = any(one["key"] == key and one["payload"] is not None for one in operations[i + 1 :])
             timestamp = max(timestamp_first + (i if is_replaced else len(operations) - 1), newest + 1)
             ahead = newest > timestamp_limit and timestamp < 2**64
@@ -343,7 +343,7 @@ def test_merge_is_that_of_single_sets(twin, base, incoming):
     else:
         assert (batch.status[0], batch.set(0)) == (twin.MERGED, wanted)
         assert batch.flags[0] == (segment.FLAG_DEAD if versions.is_dead(wanted) else 0)
-        assert timestamp_last == versions.stamp_max(incoming)
+        assert timestamp_last == versions.timestamp_max(incoming)
         prints = [items_of(column, "Q", 1)[0] for column in (batch.before, batch.after)]
         assert prints == [versions.fingerprint(bytes(16), one) for one in (base, wanted)]
 

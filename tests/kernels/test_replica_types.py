@@ -119,7 +119,7 @@ def test_increments_of_a_batch_follow_each_other() -> None:
 def test_an_update_is_dated_right_above_what_it_knows() -> None:
     operations = [(0, CLAIM, b"a"), (0, APPEND, b"b"), (0, SET, b"c")]
     batch = applied(native_batch, native, operations, [b""] * 4, earliest=timestamp(-1))
-    assert [versions.stamp_max(batch.set(i)) for i in range(3)] == [
+    assert [versions.timestamp_max(batch.set(i)) for i in range(3)] == [
         timestamp(-1),
         timestamp(-1) + 1,
         timestamp(4) + 2,

@@ -171,7 +171,7 @@ def test_the_dot_of_an_increment_is_backdated_but_not_below_its_series(twin: Any
     first = twin.increment(b"", 0, 7, timestamp(9), 1, timestamp(3), timestamp(1))
     second = twin.increment(first, 0, 7, timestamp(10), 1, timestamp(8), timestamp(2))
     third = twin.increment(second, 0, 7, timestamp(11), 1, timestamp(9), timestamp(5))
-    assert [*map(versions.stamp_max, (first, second, third))] == [
+    assert [*map(versions.timestamp_max, (first, second, third))] == [
         timestamp(3) + 128,
         timestamp(3) + 129,
         timestamp(5),

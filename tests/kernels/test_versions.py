@@ -58,7 +58,7 @@ def test_nothing_known_is_the_empty_string(twin: Any) -> None:
     """A key never written and a set with nothing left in it are one state."""
     assert twin.encode([], []) == b""
     assert twin.decode(b"") == ([], [])
-    assert twin.stamp_max(b"") == 0
+    assert twin.timestamp_max(b"") == 0
     assert twin.fingerprint(bytes(16), b"") == 0
     assert twin.is_dead(b"")
     assert twin.merge(b"", b"") == b""
@@ -120,7 +120,7 @@ def test_every_damage_is_reported_or_harmless(twin: Any) -> None:
             twin.validate(damaged)
         except CorruptRecord:
             refused += 1
-            for call in ("decode", "context", "stamp_max", "is_dead", "keep_newest"):
+            for call in ("decode", "context", "timestamp_max", "is_dead", "keep_newest"):
                 with pytest.raises(CorruptRecord):
                     getattr(twin, call)(damaged)
         else:
@@ -150,7 +150,7 @@ def test_twins_agree_on_views(data: bytes, flushed_at: int, now_ms: int) -> None
     assert shown is None or shown == live[0]
     assert [value[1::-1] for value in live] == sorted((value[1::-1] for value in live), reverse=True)
     same("context", data)
-    same("stamp_max", data)
+    same("timestamp_max", data)
     same("is_dead", data)
     same("all_gone_at", data)
     same("next_expiry", data, now_ms)
@@ -244,7 +244,7 @@ def test_hidden_elements_are_the_old_ones_of_one_key(rows, cleared_at):
     hidden = {
         digest: native.fingerprint(digest, stored)
         for digest, (name, stored) in zip(digests, rows, strict=True)
-        if name == b"key1" and stored and native.stamp_max(stored) <= cleared_at
+        if name == b"key1" and stored and native.timestamp_max(stored) <= cleared_at
     }
     found = same("hidden_elements", b"".join(digests), *lengths, names, data, b"key", cleared_at)
     assert found == (list(hidden), struct.pack(f"<{len(hidden)}Q", *hidden.values()))
@@ -435,7 +435,7 @@ def test_actors_of_values_stay_however_old(twin: Any) -> None:
 def test_native_drops_the_actors_that_the_reference_drops(held: bytes, others: list[tuple[int, int]]) -> None:
     """On any mix of values, ages and ties."""
     crowd = native.merge(held, native.encode(sorted(dict(others).items()), []))
-    timestamp = native.stamp_max(crowd) + 1
+    timestamp = native.timestamp_max(crowd) + 1
     if timestamp <= UINT64_MAX:
         same("event", crowd, None, 7, timestamp)
         same("event", crowd, (), 7, timestamp)

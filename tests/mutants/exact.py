@@ -17,7 +17,7 @@ from sadik.features.consistent.messages import Confirm
 from sadik.features.consistent.replication import StrongReplication
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import INTACT, MIXED, Voter
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.node.ranges import digest_range
 from sadik.storage.log_files import SegmentWriter
 from tests.mutants.mutant import mutant, replaced
@@ -187,7 +187,7 @@ def exact_stamps_are_the_wall_clock() -> Iterator[None]:
     """A stamp is only above those of its own key. When the clock goes back, a later position looks older."""
 
     def by_the_clock(self: Any, timestamp: int) -> int:
-        return max(timestamp + 1, stamp_at(self._host.clock.wall_ms()))
+        return max(timestamp + 1, timestamp_at(self._host.clock.wall_ms()))
 
     with replaced(Term, "timestamp_above", by_the_clock):
         yield

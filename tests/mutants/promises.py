@@ -15,7 +15,7 @@ import msgspec
 from sadik.commands.handlers.datatypes.strings import always_blind
 from sadik.errors import CorruptRecord, Overloaded
 from sadik.features.keyspace.flushing import BucketFlusher
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
 from sadik.members.membership import Membership
@@ -187,7 +187,7 @@ def deletes_are_forgotten_while_a_node_is_away() -> Iterator[None]:
     longer still has the value, and brings it back to all."""
 
     def look(self: Horizon, up: object, now_ms: int, *more: object, **named: object) -> int:
-        self.stamp = stamp_at(max(0, now_ms - self._horizon_ms))
+        self.stamp = timestamp_at(max(0, now_ms - self._horizon_ms))
         return self.stamp
 
     with replaced(Horizon, "look", look):

@@ -73,7 +73,7 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
     def timeless(handler: Handler, call: Call) -> Any:
         (record,) = call.records
         if call.transaction.store.observer.get(record.digest) is not None:
-            record.now_ms, record._is_seen = stamp_ms(versions.stamp_max(record.stored)), False
+            record.now_ms, record._is_seen = stamp_ms(versions.timestamp_max(record.stored)), False
         return handler(call)
 
     with wrapped_handlers("hgetall hlen scard smembers zcard zrange", timeless):

@@ -808,7 +808,7 @@ class Cluster:
                 found[entry.digest] = b"?"
                 continue
             bucket = buckets.get(entry.name[1 : 1 + entry.name[0]])
-            if entry.space == bucket.space and versions.stamp_max(entry.value) > bucket.flushed_at:
+            if entry.space == bucket.space and versions.timestamp_max(entry.value) > bucket.flushed_at:
                 found[entry.digest] = bytes(entry.value)
         return found
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from sadik.errors import InvalidRequest, LimitReached
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.members.layout_change import LayoutChange
 from sadik.members.staging import LayoutState
@@ -101,7 +101,7 @@ def test_a_delete_takes_all_siblings_of_a_key_that_64_runs_have_written() -> Non
 
     async def story() -> None:
         async with cluster(3) as one:
-            first = stamp_at(EPOCH_MS - HOUR_MS)
+            first = timestamp_at(EPOCH_MS - HOUR_MS)
             crowd = versions.encode(
                 [(actor, first + actor) for actor in range(1, 65)],
                 [

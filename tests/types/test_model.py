@@ -59,7 +59,7 @@ class Key:
         adds = [dot[1] for _, dots in self.elements.values() for dot, is_add in dots.items() if is_add]
         return max([first for _, first in self.series] + adds, default=0)
 
-    def stamp_max(self):
+    def timestamp_max(self):
         dots = [timestamp for _, dots in self.elements.values() for _, timestamp in dots]
         return max(
             [self.flushed_at, self.expiry[0], self.kind[0], *(last for last, _ in self.series.values()), *dots]
@@ -139,7 +139,7 @@ class Cluster:
 
     def take(self, node, key):
         self.keys[node] = merged(self.keys[node], key, self.bug)
-        self.clock[node] = max(self.clock[node], self.keys[node].stamp_max())
+        self.clock[node] = max(self.clock[node], self.keys[node].timestamp_max())
 
     def exchange(self):
         """Everybody hears of everything, and has it on disk. The stand-in gives its hints back."""
@@ -188,7 +188,7 @@ class Cluster:
             elif what in ("add", "remove"):
                 self.write_element(node, detail, event.stamp, what == "add")
             elif what == "reset":
-                lasts = key.lasting or (bool(key.stamp_max()) and not 0 < key.expiry[1] <= (detail or 0))
+                lasts = key.lasting or (bool(key.timestamp_max()) and not 0 < key.expiry[1] <= (detail or 0))
                 expiry = event.stamp, detail or 0
                 self.take(node, Key(flushed_at=event.stamp, expiry=expiry, lasting=lasts or not detail))
             elif what == "expire":
@@ -253,7 +253,7 @@ class Cluster:
             self.exchange()
         self.wounded, self.certain = node, frozenset()
         self.keys[node] = self.disk[node]
-        self.clock[node] = self.keys[node].stamp_max()
+        self.clock[node] = self.keys[node].timestamp_max()
         if self.bug != "an actor outlives a loss":
             self.actor[node] = self.draw()
 

@@ -46,7 +46,7 @@ from sadik.env.clock import Clock
 from sadik.env.ports import SharedPort
 from sadik.features.access.permissions import OPERATOR, Permission, User
 from sadik.features.access.quotas import Allowance, Quotas
-from sadik.ids import NodeId, stamp_at
+from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import resp
 from sadik.settings import Address
 
@@ -115,7 +115,7 @@ class RespServer:
         barrier = InputBarrier(lambda: self.batcher.window.hurry())
         order = MessageOrder(
             node.id,
-            stamp_at(clock.wall_ms()),
+            timestamp_at(clock.wall_ms()),
             config.limits.request_timeout_ms,
             lambda: node.health.degraded,
         )

@@ -49,5 +49,5 @@ class NewerKeys:
         digests, stamps = split_digests(keys.digests), list[int]()
         while len(stamps) < len(digests):
             version_sets = self._store.sets(digests[len(stamps) :], _READ_BYTES)
-            stamps += [versions.stamp_max(stored) if stored else 0 for stored in version_sets]
+            stamps += [versions.timestamp_max(stored) if stored else 0 for stored in version_sets]
         return sum(map(int.__gt__, stamps, keys.stamps))

@@ -210,7 +210,7 @@ class RestoreService:
         for node in sorted(shares, key=self._me.__ne__):
             if numbers := sorted(unassigned.intersection(shares[node])):
                 unassigned.difference_update(numbers)
-                stamps = [versions.stamp_max(batch.payload(i)) for i in numbers]
+                stamps = [versions.timestamp_max(batch.payload(i)) for i in numbers]
                 requests[node] = BackedUpKeys(b"".join(map(batch.digest, numbers)), stamps)
         return await self._newer.count(requests)
 

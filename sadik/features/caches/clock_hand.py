@@ -127,7 +127,7 @@ class ClockHand:
         garbage = self._next_orphan() if element_bytes and not needs_ttl else []
         live: list[Entry] = []
         for entry in page:
-            is_flushed = versions.stamp_max(entry.value or b"") <= flushed_at
+            is_flushed = versions.timestamp_max(entry.value or b"") <= flushed_at
             if not (is_flushed or versions.is_dead(entry.value or b"")):
                 live.append(entry)
             elif entry.digest in awaiting_purge:
@@ -174,7 +174,7 @@ class ClockHand:
         """Return the ``count`` keys that come first in the eviction order of the bucket's policy."""
         policy, flushed_at = policy_of(self._bucket.properties), self._bucket.flushed_at
         digests = b"".join([entry.digest for entry in live])
-        timestamps = np.array([versions.stamp_max(entry.value or b"") for entry in live], np.uint64)
+        timestamps = np.array([versions.timestamp_max(entry.value or b"") for entry in live], np.uint64)
         # ``np.lexsort`` sorts by the last array first, so the write timestamp only breaks ties.
         ranks = [timestamps, self._recency.ticks(digests)]
         if policy.endswith("lfu"):

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from sadik.features.caches.clock_hand import RECORD_BYTES, EvictionChoice
-from sadik.ids import NodeId, stamp_at
+from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import replica, typed, versions
 from sadik.metrics.instruments import CounterChild
 from sadik.node.buckets.registry import ELEMENTS, Bucket
@@ -71,7 +71,7 @@ class EvictionTombstones:
     def make(self, bucket: Bucket, choice: EvictionChoice) -> list[Item]:
         """Return a tombstone for each cold key under an ``allkeys`` policy. Raises ``ClockError``."""
         now, now_ms = self._store.timestamp_above(bucket.flushed_at), self._store.clock.wall_ms()
-        backdated = now - stamp_at(_BACKDATE_MS)
+        backdated = now - timestamp_at(_BACKDATE_MS)
         items = []
         for digest, _, _, name, value in choice.cold:
             stored = value or b""
@@ -113,11 +113,11 @@ class EvictionTombstones:
         """Remove the elements that stored tombstones hide. This yields between pages."""
         space, seen = bucket.space | ELEMENTS, 0
         for digest, name, tombstone in items if self._engine.count_bytes(space) else ():
-            (after, last), timestamp = range_of(digest), versions.stamp_max(tombstone)
+            (after, last), timestamp = range_of(digest), versions.timestamp_max(tombstone)
             while page := self._engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, space):
                 elements = [entry for entry in page if entry.value and entry.name.startswith(name)]
                 self._store.remove(
-                    [entry for entry in elements if versions.stamp_max(entry.value or b"") <= timestamp]
+                    [entry for entry in elements if versions.timestamp_max(entry.value or b"") <= timestamp]
                 )
                 after, seen = page[-1].digest, seen + len(page)
                 if seen >= _PAGE_KEYS:
@@ -141,7 +141,7 @@ class EvictionTombstones:
         if lot is None or lot.bucket.is_strong:
             return
         bucket, sent = lot.bucket, {digest: tombstone for digest, _, tombstone in lot.items}
-        self._note_forgotten(bucket, max(map(versions.stamp_max, sent.values()), default=0))
+        self._note_forgotten(bucket, max(map(versions.timestamp_max, sent.values()), default=0))
         digests, has_elements = list(sent), self._engine.count_bytes(bucket.space | ELEMENTS) > 0
         while entries := self._engine.entries(b"".join(digests), _PAGE_BYTES):
             digests = digests[digests.index(entries[-1].digest) + 1 :]
@@ -159,7 +159,7 @@ class EvictionTombstones:
     def _note_forgotten(self, bucket: Bucket, timestamp: int) -> None:
         """Raise a bucket's timestamp in ``forgotten``. It is set a second ahead, to save writes."""
         if timestamp >= self.forgotten.get(bucket.name, 0):
-            timestamp += stamp_at(1000)
+            timestamp += timestamp_at(1000)
             self._engine.system_put(_EVICTED + bucket.name, timestamp.to_bytes(8))
             self.forgotten[bucket.name] = timestamp
 
@@ -183,7 +183,7 @@ def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: i
     if typed.is_typed(stored) or versions.is_dead(stored):
         # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
         hidden_until = typed.glance(stored, hidden_until, now_ms, False)[2]
-    timestamp = max(timestamp_min, hidden_until + 1, versions.stamp_max(stored) + 1)
+    timestamp = max(timestamp_min, hidden_until + 1, versions.timestamp_max(stored) + 1)
     return versions.replace(stored, _ACTOR, timestamp, versions.TOMBSTONE, 0, -1, b"", b"")
 
 
@@ -216,5 +216,5 @@ def _is_only_tombstone(stored: bytes | None, tombstone: bytes) -> bool:
     if stored is None:
         return False
     return stored == tombstone or (
-        versions.is_dead(stored) and versions.stamp_max(stored) <= versions.stamp_max(tombstone)
+        versions.is_dead(stored) and versions.timestamp_max(stored) <= versions.timestamp_max(tombstone)
     )

@@ -20,7 +20,7 @@ from sadik.features.collections import pruning
 from sadik.features.collections.confirming import ExpiryConfirmer
 from sadik.features.collections.revival import Reviver
 from sadik.features.collections.sweeping import CollectionSweeper, HiddenElements
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import digest_in, has_value, key_bytes
@@ -175,7 +175,7 @@ class CollectionCollector(Collector):
         if key_length < len(entry.name):
             parent, timestamp = (
                 self._parent_of(entry.name[:key_length], bucket, now_ms),
-                versions.stamp_max(stored),
+                versions.timestamp_max(stored),
             )
             is_hidden = parent.is_ended or timestamp <= parent.cleared_at
             if is_hidden and timestamp > parent.confirmed and not versions.is_dead(stored):
@@ -209,10 +209,10 @@ class CollectionCollector(Collector):
         pruned = super()._prune_set(bucket, name, stored, decoded, now_ms, by_age)
         if typed.is_typed(stored):
             oldest, past, aged = self._horizons(decoded[1], now_ms, by_age)
-            if versions.stamp_max(pruned) < oldest and typed.look(pruned, bucket.flushed_at, now_ms).kind:
+            if versions.timestamp_max(pruned) < oldest and typed.look(pruned, bucket.flushed_at, now_ms).kind:
                 # Only a single-node cluster can be sure that no other node is adding an element.
-                is_alone = past > stamp_at(self._clock.wall_ms() + self._horizon_ms)
-                used = max(versions.stamp_max(pruned), self._tombstones.last_used(digest_in(bucket, name)))
+                is_alone = past > timestamp_at(self._clock.wall_ms() + self._horizon_ms)
+                used = max(versions.timestamp_max(pruned), self._tombstones.last_used(digest_in(bucket, name)))
                 is_idle = is_alone or used < aged
                 return b"" if is_idle and not self._store.may_have_elements(bucket, name) else pruned
         if pruned == stored or versions.all_gone_at(stored) > 0:

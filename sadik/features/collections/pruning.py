@@ -63,7 +63,7 @@ def prune_element(
     entry_horizon: int,
 ) -> bytes:
     """Prune an element's version set. The result is empty if all of it is at or below ``cleared_at``."""
-    if versions.stamp_max(stored) <= cleared_at:
+    if versions.timestamp_max(stored) <= cleared_at:
         return b""
     ends = max([cleared_at, *(value.stamp for value in values if value.kind != typed.TOTAL)])
     counted = live_totals(values, ends)
@@ -112,7 +112,7 @@ def prune_field(
     entry_horizon: int,
 ) -> bytes:
     """Prune the version set of a field with an expiry. Dead heads replace the expired values."""
-    if versions.stamp_max(stored) <= cleared_at:
+    if versions.timestamp_max(stored) <= cleared_at:
         return b""
     if len(entries) == 1 and 0 < versions.all_gone_at(stored) <= now_ms:
         return b""

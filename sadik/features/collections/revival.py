@@ -34,7 +34,7 @@ def newer_kind(page: PackedScan, key: bytes, cleared_at: int, now_ms: int) -> in
     columns = zip(bounds(page.name_lengths), bounds(page.value_lengths), strict=True)
     for (first, last), (start, stop) in columns:
         stored = page.values[start:stop]
-        if versions.stamp_max(stored) > cleared_at and page.names.startswith(key, first, last - 1):
+        if versions.timestamp_max(stored) > cleared_at and page.names.startswith(key, first, last - 1):
             view = typed.look(stored, cleared_at, now_ms, True)
             if view.value is not None or view.total is not None:
                 return page.names[first + len(key)]

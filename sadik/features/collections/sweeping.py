@@ -16,7 +16,7 @@ from typing import Final
 
 from sadik.features.collections.pruning import is_expired, is_unconfirmed
 from sadik.features.collections.revival import Reviver, newer_kind
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket
@@ -78,7 +78,7 @@ class HiddenElements:
     def __init__(self, store: Store, to_leaders: ToLeaders, reviver: Reviver, skew_ms: int) -> None:
         self.removed = 0
         self._reviver = reviver
-        self._skew = stamp_at(skew_ms)
+        self._skew = timestamp_at(skew_ms)
         self._store = store
         self._to_leaders = to_leaders
         self._keys: OrderedDict[bytes, _EndedKey] = OrderedDict()
@@ -214,7 +214,7 @@ class CollectionSweeper(TombstoneSweeper):
         proven = self._store.proven_max
         for half, name in {entry.digest[:KEY_DIGEST_BYTES]: entry.name for entry in elements}.items():
             for key in self._store.engine.entries(digest_in(bucket, name[: key_bytes(name)])):
-                if versions.stamp_max(key.value or b"") < proven - stamp_at(_LASTING_MS):
+                if versions.timestamp_max(key.value or b"") < proven - timestamp_at(_LASTING_MS):
                     _remember(self._used, half, proven)
 
     def _begin(self) -> bool:

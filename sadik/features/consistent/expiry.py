@@ -65,7 +65,7 @@ def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes
         return
     check_entry([len(record.stored) + len(record.name) for record in records])
     batch = term.hard_state.store.batch_of(records)
-    timestamp = max([versions.stamp_max(record.stored) for record in records])
+    timestamp = max([versions.timestamp_max(record.stored) for record in records])
     term.write(batch, packet_of(batch), removed, timestamp=timestamp)
     for record in records:
         record.base, record.changed = record.stored, False

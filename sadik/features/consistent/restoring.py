@@ -90,7 +90,7 @@ def _rejection_reason(name: bytes, stored: bytes) -> str:
         and sum(value.kind not in (typed.HEAD, typed.TOTAL) for value in values) > 1
     ):
         return "a record has siblings"
-    return "a stamp is too large" if versions.stamp_max(stored) >= _TIMESTAMP_MAX else ""
+    return "a stamp is too large" if versions.timestamp_max(stored) >= _TIMESTAMP_MAX else ""
 
 
 async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], Record]) -> int:
@@ -124,7 +124,7 @@ async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], R
 def _write(term: Term, items: Sequence[Item]) -> None:
     if items:
         packet = encode_items(items, EXCHANGE)
-        timestamp = max(versions.stamp_max(stored) for _, _, stored in items)
+        timestamp = max(versions.timestamp_max(stored) for _, _, stored in items)
         term.write(term.hard_state.batch_of(packet), packet, timestamp=timestamp)
 
 

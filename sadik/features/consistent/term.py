@@ -45,7 +45,7 @@ from sadik.features.consistent.messages import (
 )
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.voting import Position, Voter, Voters, is_majority, nodes_of
-from sadik.ids import NodeId, stamp_at
+from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
 from sadik.node.data.items import KEY_DIGEST_BYTES
@@ -196,7 +196,7 @@ class Term(DotSource):
         """Issue a timestamp above ``timestamp`` and all that the partitions ever had, whatever the clock
         says.
         """
-        self._last_issued = max(self._last_issued + 1, timestamp + 1, stamp_at(self._host.clock.wall_ms()))
+        self._last_issued = max(self._last_issued + 1, timestamp + 1, timestamp_at(self._host.clock.wall_ms()))
         return self._last_issued
 
     def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:

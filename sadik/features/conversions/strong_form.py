@@ -73,7 +73,7 @@ def _resolved_payload(payloads: list[bytes], resolve: Resolve) -> bytes:
 
 def above(stored: bytes, flushed_at: int) -> bytes:
     """Keep the values of a version set that began after ``flushed_at``; ``b""`` if there are none."""
-    if versions.stamp_max(stored) <= flushed_at:
+    if versions.timestamp_max(stored) <= flushed_at:
         return b""
     entries, values = versions.decode(stored)
     kept = [value for value in values if _first_timestamp(value) > flushed_at]

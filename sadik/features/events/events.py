@@ -19,7 +19,7 @@ from sadik.env.listeners import Listeners
 from sadik.features.cluster_settings import ClusterSettings
 from sadik.features.collections.collection_cache import range_of
 from sadik.features.events.endings import Ending, Endings, EventId, event_id
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.members.view import View
 from sadik.node.buckets.bucket import SPARE_PREFIX
@@ -134,7 +134,7 @@ class KeyEvents:
             return None
         announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
         event = event_id(bucket.name, key, "expired", before.expires_at_ms)
-        ending = Ending(bucket, key, None, event, before.expires_at_ms, versions.stamp_max(stored), announce)
+        ending = Ending(bucket, key, None, event, before.expires_at_ms, versions.timestamp_max(stored), announce)
         return partial(self._on_expiry, ending, replacement)
 
     def _before_end_of_field(
@@ -168,7 +168,7 @@ class KeyEvents:
                 )
                 event, timestamp = (
                     event_id(bucket.name, key, "hexpired", this_field[0]),
-                    versions.stamp_max(stored),
+                    versions.timestamp_max(stored),
                 )
                 self._on_expiry(
                     Ending(bucket, key, field, event, this_field[0], timestamp, on_confirmed), replacement
@@ -182,12 +182,12 @@ class KeyEvents:
 
     def _on_eviction(self, bucket: Bucket, key: bytes, stored: bytes, replacement: bytes) -> None:
         """Announce an eviction if this node coordinates the key. Otherwise wait for a report."""
-        timestamp, now_ms = versions.stamp_max(stored), self._store.clock.wall_ms()
+        timestamp, now_ms = versions.timestamp_max(stored), self._store.clock.wall_ms()
         announce = partial(self._announce_once, bucket.name, key, "evicted", timestamp)
         if self.endings.coordinates(bucket, key) and not self.endings.defers_to_other_replica(bucket, key):
             announce()
         else:
-            event, newest = event_id(bucket.name, key, "evicted", timestamp), versions.stamp_max(replacement)
+            event, newest = event_id(bucket.name, key, "evicted", timestamp), versions.timestamp_max(replacement)
             self.endings.wait_for(Ending(bucket, key, None, event, now_ms, max(timestamp, newest), announce))
 
     def _on_expiry(self, ending: Ending, replacement: bytes) -> None:
@@ -196,7 +196,7 @@ class KeyEvents:
         The event of a record that a new write has replaced cannot wait, because the event of that write must
         follow it.
         """
-        is_replaced = versions.stamp_max(replacement) > ending.stamp
+        is_replaced = versions.timestamp_max(replacement) > ending.stamp
         if ending.bucket.is_strong or self._view().alone:
             ending.announce()
         elif not self.endings.coordinates(ending.bucket, ending.key):
@@ -235,7 +235,7 @@ class KeyEvents:
         Other replicas are assumed to have announced the expiries from before this node's start.
         """
         is_earlier = (
-            versions.stamp_max(stored) < versions.stamp_max(replacement) < stamp_at(max(expiry_ms, 0))
+            versions.timestamp_max(stored) < versions.timestamp_max(replacement) < timestamp_at(max(expiry_ms, 0))
         )
         # The replacement has a timestamp before the expiry. If it is this node's own update, it was only
         # backdated. Any other write did replace the record before it expired.

@@ -34,7 +34,7 @@ from sadik.comms.peers import Peers
 from sadik.errors import QuorumMissed, SadikError, Unavailable
 from sadik.features.keyspace.messages import TruncateReply, TruncateRequest
 from sadik.features.keyspace.requests import NOTHING_DONE
-from sadik.ids import NodeId, stamp_at
+from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import versions
 from sadik.members.membership import Membership
 from sadik.node.buckets.bucket import Bucket
@@ -160,7 +160,7 @@ class BucketFlusher:
         flushed_at = store.timestamp_above(
             max((timestamp for timestamp, limit in reported if timestamp <= limit), default=0)
         )
-        elapsed = stamp_at((store.clock.monotonic_ns() - asked_ns) // 1_000_000 + 1)
+        elapsed = timestamp_at((store.clock.monotonic_ns() - asked_ns) // 1_000_000 + 1)
         for node, reply in replies.items():
             # That node could not write until its clock has reached the flush timestamp.
             if reply.limit and flushed_at > reply.limit + elapsed:
@@ -250,4 +250,4 @@ def highest_timestamps(engine: Engine, bucket: Bucket) -> Iterator[int]:
     after = b""
     while bucket.stored and (page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space)):
         after = page[-1].digest
-        yield max([versions.stamp_max(entry.value) for entry in page if entry.value is not None], default=0)
+        yield max([versions.timestamp_max(entry.value) for entry in page if entry.value is not None], default=0)

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 
-cpdef uint64_t stamp_max(data) except? 0
+cpdef uint64_t timestamp_max(data) except? 0
 cpdef int64_t all_gone_at(data) except? -2
 cpdef int64_t next_expiry(data, int64_t after_ms) except? -2
 cpdef ephemeral(actor)

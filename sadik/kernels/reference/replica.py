@@ -71,7 +71,7 @@ from sadik.kernels.reference.versions import (
     is_dead,
     keep_newest,
     next_expiry,
-    stamp_max,
+    timestamp_max,
     validate,
 )
 from sadik.kernels.reference.versions import merge as merged_set
@@ -294,7 +294,7 @@ def apply(
             answers[i], sets[i] = outcome
             appended += grows * sum(map(len, outcome))
             if sets[i]:
-                writers[i], timestamp_last = i, max(timestamp_last, stamp_max(sets[i]))
+                writers[i], timestamp_last = i, max(timestamp_last, timestamp_max(sets[i]))
                 put(batch.after, "Q", i, fingerprint(batch.digest(i), sets[i]))
                 put(batch.due, "q", i, due(sets[i], current or b"", now_ms))
                 batch.flags[i] = FLAG_DEAD if is_dead(sets[i]) else 0
@@ -351,7 +351,7 @@ def apply(
             if sets[i]:
                 writers[i] = i
                 put(batch.after, "Q", i, fingerprint(batch.digest(i), sets[i]))
-                timestamp_last = max(timestamp_last, stamp_max(sets[i]))
+                timestamp_last = max(timestamp_last, timestamp_max(sets[i]))
                 if batch.kinds[i] == APPEND:
                     appended += len(sets[i])
                     batch.answer(i, columns.OK, b"%d" % len(payload))
@@ -405,7 +405,7 @@ class _Clock(NamedTuple):
 
 def _is_timestamped_after(current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
     """Whether a write's timestamp would lie after an expiry, so that the write would survive it."""
-    return 0 <= expires_at_ms <= clock.stamp(max(stamp_max(current), view.cleared_at)) >> 16
+    return 0 <= expires_at_ms <= clock.stamp(max(timestamp_max(current), view.cleared_at)) >> 16
 
 
 def _meets_expiry(current: bytes, view: View, clock: _Clock) -> bool:
@@ -484,7 +484,7 @@ def _add(
     (amount,) = numbers(payload, "q")
     if not -(2**63) <= int(text) + amount < 2**63:
         return columns.AGAIN, b""
-    timestamp = clock.stamp(max(stamp_max(current), view.cleared_at))
+    timestamp = clock.stamp(max(timestamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     return columns.OK, increment(
@@ -509,7 +509,7 @@ def _score(
     (score,), total = struct.unpack("<d", base), view.total or 0
     if not (abs(total) < 2**50 * _UNIT and abs(score) < 2**51):
         return columns.AGAIN, b""
-    timestamp = clock.stamp(max(stamp_max(current), view.cleared_at))
+    timestamp = clock.stamp(max(timestamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     batch.answer(i, columns.OK, score_text(score + (total + units) / _UNIT))
@@ -532,13 +532,13 @@ def _replace(
     writer = ephemeral(clock.actor) if 0 <= gone_at_ms <= expires_at_ms and not makes else clock.actor
     if len({writer, *(known for known, _ in context(current))}) > ENTRIES_MAX:
         return columns.LIMIT, b""
-    timestamp = clock.stamp(max(stamp_max(current), view.cleared_at))
+    timestamp = clock.stamp(max(timestamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     if clock.timestamp_earliest and batch.kinds[i] & UPDATES:
         has_kinds = any(value.kind for value in decode(current)[1])
         lower_bound = view.cleared_at if has_kinds else item(batch.flushed_at, "Q", i)
-        timestamp = min(timestamp, max(stamp_max(current) + 1, lower_bound + 1, clock.timestamp_earliest))
+        timestamp = min(timestamp, max(timestamp_max(current) + 1, lower_bound + 1, clock.timestamp_earliest))
     flags = 0
     if deletes:
         flags, payload, batch.flags[i] = TOMBSTONE, b"", FLAG_DEAD
@@ -604,9 +604,9 @@ def merge(batch: Batch, stored: Stored, timestamp_limit: int, now_ms: int = 0) -
         if not received or not _is_set(received):
             batch.status[i] = INVALID
             continue
-        known = max(stamp_max(new_set or stored_sets[i] or b""), item(batch.flushed_at, "Q", i))
-        if stamp_max(received) > timestamp_limit and (
-            known <= timestamp_limit or stamp_max(received) - known > _AHEAD_STEP
+        known = max(timestamp_max(new_set or stored_sets[i] or b""), item(batch.flushed_at, "Q", i))
+        if timestamp_max(received) > timestamp_limit and (
+            known <= timestamp_limit or timestamp_max(received) - known > _AHEAD_STEP
         ):
             batch.status[i] = CLOCK
             continue
@@ -628,7 +628,7 @@ def merge(batch: Batch, stored: Stored, timestamp_limit: int, now_ms: int = 0) -
         put(batch.after, "Q", i, fingerprint(batch.digest(i), result))
         put(batch.due, "q", i, _due_of(batch, i, result, base, now_ms))
         sets[i] = seen[i] = result
-        timestamp_last = max(timestamp_last, stamp_max(received))
+        timestamp_last = max(timestamp_last, timestamp_max(received))
     batch._keep_sets(sets)
     return timestamp_last, unreadable
 

@@ -63,7 +63,7 @@ __all__ = [
     "COUNT_MAX", "ENTRIES_MAX", "SIBLINGS_MAX", "TOMBSTONE", "Entries", "Value", "all_gone_at", "context",
     "decode", "discard", "due", "encode", "ephemeral", "event", "fingerprint", "fingerprints", "forget",
     "hidden_elements", "is_dead", "is_lasting_value", "keep_newest", "merge", "newest", "next_expiry",
-    "prune", "replace", "siblings", "stamp_max", "validate",
+    "prune", "replace", "siblings", "timestamp_max", "validate",
 ]  # fmt: skip
 
 Entries = Sequence[tuple[int, int]]
@@ -452,7 +452,7 @@ def context(data: Buffer) -> list[tuple[int, int]]:
     return decode(data)[0]
 
 
-def stamp_max(data: Buffer) -> int:
+def timestamp_max(data: Buffer) -> int:
     """The greatest timestamp in the entries, or 0 for the empty set."""
     return max((stamp for _, stamp in context(data)), default=0)
 
@@ -558,7 +558,7 @@ def hidden_elements(
         if name_bytes > len(names) or set_bytes > len(sets):
             raise ValueError("the lengths reach beyond the records")
         name, names, stored, sets = names[:name_bytes], names[name_bytes:], sets[:set_bytes], sets[set_bytes:]
-        if stored and name != key and name.startswith(key) and stamp_max(stored) <= cleared_at:
+        if stored and name != key and name.startswith(key) and timestamp_max(stored) <= cleared_at:
             hidden.append(bytes(digests)[16 * i : 16 * i + 16])
             prints += fingerprint(hidden[-1], stored).to_bytes(8, "little")
     return hidden, prints

@@ -70,5 +70,5 @@ def timestamp_greatest(engine: Engine, space: int) -> int:
         after = b""
         while page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, part):
             after = page[-1].digest
-            greatest = max([greatest, *(versions.stamp_max(entry.value) for entry in page if entry.value)])
+            greatest = max([greatest, *(versions.timestamp_max(entry.value) for entry in page if entry.value)])
     return greatest

@@ -223,7 +223,7 @@ class Updates:
             # The kernel leaves an unreadable record to the handler anyway.
             with suppress(CorruptRecord):
                 stored = store.engine.get(digest) or b""
-                known = max(versions.stamp_max(stored), bucket.flushed_at)
+                known = max(versions.timestamp_max(stored), bucket.flushed_at)
                 if any(value.kind for value in versions.decode(stored)[1]):
                     known = max(known, typed.look(stored, bucket.flushed_at, now_ms).cleared_at)
                 if backdating.least(digest, stored, known, store.actor, bucket.evicts) > max(

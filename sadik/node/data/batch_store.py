@@ -22,7 +22,7 @@ from sadik.causality.clock import WALL_MS_MAX, HybridClock, limit_at
 from sadik.env.clock import Clock, wall_ms
 from sadik.env.entropy import Entropy
 from sadik.errors import StorageError
-from sadik.ids import STAMP_LOGIC_BITS
+from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import batch as columns
 from sadik.kernels import deadlines, replica, versions
 from sadik.kernels.buffers import Buffer
@@ -281,7 +281,7 @@ class BatchStore(RecordOwner):
         # A key that was written by a fast clock has greater timestamps than this node's clock has issued.
         timestamp_last: int = self.hybrid.last
         for record in records:
-            timestamp_last = max(timestamp_last, versions.stamp_max(record.stored))
+            timestamp_last = max(timestamp_last, versions.timestamp_max(record.stored))
         ticket = self._store(batch, timestamp_last, self.timestamp_limit())
         for record in records:
             record.base = record.stored
@@ -305,7 +305,7 @@ class BatchStore(RecordOwner):
         """
         gap = GAP if batch.writes and (asks or has_asked) else 0
         timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
-        self.applied_at = now_ms << STAMP_LOGIC_BITS
+        self.applied_at = now_ms << TIMESTAMP_LOGIC_BITS
         timestamp_first, earliest, series_earliest = timestamp_first + gap, 0, 0
         if has_asked or (gap and columns.ADD in batch.kinds):
             backdating, is_cache = self.backdating, True in [span.bucket.evicts for span in batch.spans]

@@ -20,13 +20,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from sadik.causality.clock import TIMESTAMP_MAX, HybridClock
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.node.data.timestamps import Backdating
 
 STEP: Final = 4096
 """How many unreplicated updates of one record the next coordinator outranks. As a time, this is 1/16 ms."""
-SERIES_REACH: Final = stamp_at(500)
+SERIES_REACH: Final = timestamp_at(500)
 """The maximum by which the start of a series of increments is backdated.
 
 An expired value hides the series that start before its expiry, and one replica may still have a value that
@@ -58,7 +58,7 @@ class FencedBackdating(Backdating):
         """Raise the fence for a change of coordinators, given a lower bound of each peer's clock."""
         hybrid, limit = self._hybrid, self._hybrid.limit()
         # Ignore timestamps beyond the limit, which come from a wrong clock.
-        candidates = [self.fence, hybrid.last, hybrid.wall(), *map(stamp_at, peer_clocks_ms)]
+        candidates = [self.fence, hybrid.last, hybrid.wall(), *map(timestamp_at, peer_clocks_ms)]
         fence = max(timestamp for timestamp in candidates if timestamp <= limit) + STEP
         self._set_fence(fence, 1 + (self.changes if self._is_recent(self.fence, fence) else 0))
 
@@ -71,16 +71,16 @@ class FencedBackdating(Backdating):
             )
 
     def _is_recent(self, earlier: int, fence: int) -> bool:
-        return fence - earlier <= stamp_at(self.reach_ms)
+        return fence - earlier <= timestamp_at(self.reach_ms)
 
     def _set_fence(self, fence: int, changes: int) -> None:
         if (fence, changes) == (self.fence, self.changes):
             return
         self.fence, self.changes, self._skipped = fence, changes, {}
-        self.timestamp_min = max(0, fence - stamp_at(self.reach_ms // 2))
+        self.timestamp_min = max(0, fence - timestamp_at(self.reach_ms // 2))
         # Advance the hybrid clock only to a fence that is at least 1 ms ahead. A nearer fence may come from
         # this node's own wrong clock, and the hybrid clock never goes back.
-        if self._hybrid.wall() + stamp_at(1) <= fence <= self._hybrid.limit():
+        if self._hybrid.wall() + timestamp_at(1) <= fence <= self._hybrid.limit():
             self._hybrid.advance(fence)
 
     def note_unreachable(self, count: int) -> None:

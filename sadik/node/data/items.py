@@ -87,7 +87,7 @@ def has_value(view: typed.View) -> bool:
 
 def is_flushed_or_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
     """Return True for a version set that each replica removes independently, without a tombstone."""
-    return versions.stamp_max(stored) <= flushed_at or 0 < versions.all_gone_at(stored) <= now_ms
+    return versions.timestamp_max(stored) <= flushed_at or 0 < versions.all_gone_at(stored) <= now_ms
 
 
 def token_of(digest: bytes) -> int:

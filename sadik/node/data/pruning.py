@@ -96,7 +96,7 @@ def proof_needed(value: versions.Value) -> int:
 
 def is_proven(stored: bytes, proven: int) -> bool:
     """Return True if a purge proof up to the timestamp ``proven`` covers a key's whole version set."""
-    if versions.stamp_max(stored) >= proven:
+    if versions.timestamp_max(stored) >= proven:
         return False
     return max(map(proof_needed, versions.decode(stored)[1]), default=0) < proven
 

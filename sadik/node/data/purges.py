@@ -23,14 +23,14 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from sadik.causality.clock import TIMESTAMP_MAX
-from sadik.ids import STAMP_LOGIC_BITS
+from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import versions
 from sadik.members.proof_record import ProofRecord
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.merging import timestamp_of
 from sadik.node.data.store import Store
 
-_LOGIC_MASK: Final = (1 << STAMP_LOGIC_BITS) - 1
+_LOGIC_MASK: Final = (1 << TIMESTAMP_LOGIC_BITS) - 1
 
 
 class Purges:

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ClockError, CorruptRecord, LimitReached, WrongType
-from sadik.ids import STAMP_LOGIC_BITS
+from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed, versions
 from sadik.node.data import amounts, field_heads, pruning
@@ -269,7 +269,7 @@ class Record:
         value = self._whole_view().value
         if value is not None and not self._has_total:
             return value if value.payload == payload else value._replace(payload=payload)
-        shown = value or versions.Value(0, versions.stamp_max(self.stored), 0, 0, -1, b"", b"")
+        shown = value or versions.Value(0, versions.timestamp_max(self.stored), 0, 0, -1, b"", b"")
         return shown._replace(expires_at_ms=self._expires_at_ms, payload=payload)
 
     @property
@@ -376,7 +376,7 @@ class Record:
             if resolved != self.stored[self._payload_at : self._value_stop]:
                 self._write(None, 0, resolved or b"", self._expires_at_ms, self._metadata())
         self._look()
-        timestamp = self._timestamp_above(max(versions.stamp_max(self.stored), self.cleared_at))
+        timestamp = self._timestamp_above(max(versions.timestamp_max(self.stored), self.cleared_at))
         earliest = dot_earliest = 0
         if self.journal is not None and (earliest := self.journal.series_earliest(self, timestamp)):
             dot_earliest = self.journal.update_earliest()
@@ -402,7 +402,7 @@ class Record:
         an expiry also hides everything with a lower timestamp than its head.
         """
         expires_at_ms, current = self.expires_at_ms, self.stored
-        if 0 <= expires_at_ms <= timestamp >> STAMP_LOGIC_BITS:
+        if 0 <= expires_at_ms <= timestamp >> TIMESTAMP_LOGIC_BITS:
             kind = self.seen_kind
             self._write_head(kind, typed.created(current, kind), expires_at_ms, 0, typed.may_lapse(current))
 
@@ -462,7 +462,7 @@ class Record:
             proven: The timestamp below which the record's tombstones may be purged (``Store.proven_for``).
         """
         view, dot_source = self._whole_view(), self.dot_source
-        timestamp = self._ttl_timestamp(max(versions.stamp_max(self.stored), self.cleared_at))
+        timestamp = self._ttl_timestamp(max(versions.timestamp_max(self.stored), self.cleared_at))
         forgotten = max(proven, dot_source.horizon)
         written = field_heads.with_expiry(
             self.stored, view, dot_source.actor, timestamp, expires_at_ms, forgotten
@@ -498,7 +498,7 @@ class Record:
         current = self.stored
         clear_timestamp = max(clear_timestamp, self.cleared_at)
         # Skip the timestamp right above a delete, which ``features/collections/pruning.reopen`` uses.
-        known = max(versions.stamp_max(current), clear_timestamp) + 1
+        known = max(versions.timestamp_max(current), clear_timestamp) + 1
         timestamp = self._timestamp_above(known) if kind else self._ttl_timestamp(known)
         actor = self.dot_source.actor
         metadata = b"\1" if may_lapse else b""
@@ -584,7 +584,7 @@ class Record:
         if self.owner is not None:
             self.owner._look()
             hidden_through = max(hidden_through, self.owner.cleared_at)
-        newest = max(versions.stamp_max(current), hidden_through) if current else hidden_through
+        newest = max(versions.timestamp_max(current), hidden_through) if current else hidden_through
         covered = max([seen for _, seen in covers]) if covers else 0
         timestamp = self._timestamp_above(newest, covered)
         actor = self.dot_source.actor

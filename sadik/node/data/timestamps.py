@@ -16,14 +16,14 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.causality.clock import TIMESTAMP_MAX, HybridClock
-from sadik.ids import STAMP_LOGIC_BITS, stamp_ms
+from sadik.ids import TIMESTAMP_LOGIC_BITS, stamp_ms
 from sadik.storage.engine import Engine
 
 GAP: Final = 256
 """The number of timestamps left unused below each batch of writes, for other nodes' backdated updates."""
 _NAME = b"stamp-bound"
 # Module-level copies, which the compiled module reads without an attribute lookup.
-_LOGIC_BITS: Final = STAMP_LOGIC_BITS
+_LOGIC_BITS: Final = TIMESTAMP_LOGIC_BITS
 _TIMESTAMP_MAX: Final = TIMESTAMP_MAX
 
 
@@ -68,8 +68,8 @@ class TimestampBound:
         self._engine = engine
         self._hybrid = hybrid
         # Stay within the allowed clock offset, so that a flush right after a restart can exceed the bound.
-        self._ahead = (clock_offset_max_ms << STAMP_LOGIC_BITS) * 4 // 5
-        self._margin = (clock_offset_max_ms << STAMP_LOGIC_BITS) // 10
+        self._ahead = (clock_offset_max_ms << TIMESTAMP_LOGIC_BITS) * 4 // 5
+        self._margin = (clock_offset_max_ms << TIMESTAMP_LOGIC_BITS) // 10
         self.at_start = next(
             (int.from_bytes(value, "big") for name, value in engine.system_items() if name == _NAME), 0
         )

@@ -25,7 +25,7 @@ from functools import partial
 
 from sadik.env.clock import Clock
 from sadik.errors import StorageError, StorageFull
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data import pruning
@@ -277,13 +277,13 @@ class Collector:
         Updates can be backdated (``Store.backdating``). Such an update would be hidden at a replica that
         still has the expired value.
         """
-        if self._store.horizon > stamp_at(now_ms + GRACE_MS + self._horizon_ms):
+        if self._store.horizon > timestamp_at(now_ms + GRACE_MS + self._horizon_ms):
             # The node is alone, so there is no other replica.
             return changes
         kept: list[tuple[Entry, bytes]] = []
         for entry, remaining in changes:
             stored = entry.value or b""
-            until_ms = 0 if remaining else self._store.backdating.kept_until_ms(versions.stamp_max(stored))
+            until_ms = 0 if remaining else self._store.backdating.kept_until_ms(versions.timestamp_max(stored))
             if until_ms <= now_ms or not 0 < versions.all_gone_at(stored) <= now_ms:
                 kept.append((entry, remaining))
                 continue
@@ -349,7 +349,7 @@ class Collector:
 
         They are for its tombstones, for its clock entries, and for purging by age alone, without a proof.
         """
-        by_age_only = stamp_at(max(0, now_ms - self._horizon_ms))
+        by_age_only = timestamp_at(max(0, now_ms - self._horizon_ms))
         horizon = by_age_only if by_age else self._store.horizon
         aged, proven = min(by_age_only, horizon), self._store.proven
         if proven and max(map(pruning.proof_needed, values), default=0) >= proven:

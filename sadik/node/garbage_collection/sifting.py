@@ -42,7 +42,7 @@ def sift(
         if (own := _part(names, name_at + 1, key_at - 2)) != bucket:
             bucket, is_strong = own, own in exact
             space = buckets.get(own).space | ELEMENTS if own in hiding else 0
-        is_wanted = is_strong or versions.stamp_max(_part(values, value_at, value_stop)) < proven
+        is_wanted = is_strong or versions.timestamp_max(_part(values, value_at, value_stop)) < proven
         if not is_wanted and space and key_at + 256 * names[key_at - 2] + names[key_at - 1] == name_stop:
             first, last = range_of(_part(digests, 16 * at, 16 * at + 16))
             is_wanted = bool(scan(first, last, 1, 1, space))

@@ -124,5 +124,5 @@ class TombstoneSweeper:
                 if census.may_purge((entry.digest, entry.name, entry.value or b""), proven)
             ]
         if entries[0].space & ELEMENTS:
-            return [entry for entry in entries if versions.stamp_max(entry.value or b"") < proven]
+            return [entry for entry in entries if versions.timestamp_max(entry.value or b"") < proven]
         return [entry for entry in entries if is_proven(entry.value or b"", proven)]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 
 _CATCH_UP_MS = 1_800_000
 """The time that hinted handoff and anti-entropy get to repair all replicas after the last node returns.
@@ -15,7 +15,7 @@ _CATCH_UP_MS = 1_800_000
 If ``_EXCHANGES`` anti-entropy rounds take longer, their time counts instead.
 """
 _EXCHANGES = 3
-_STEP = stamp_at(60_000)
+_STEP = timestamp_at(60_000)
 
 
 class Horizon:
@@ -72,5 +72,5 @@ class Horizon:
             # Time during which anti-entropy skips a node does not count as catch-up time.
             self._all_up_since_ms += passed_ms if waiting else 0
         elif not waiting and (not self._is_manual or rounds > self._rounds):
-            self.stamp = stamp_at(max(0, now_ms - self._horizon_ms))
+            self.stamp = timestamp_at(max(0, now_ms - self._horizon_ms))
         return self.stamp

@@ -45,7 +45,7 @@ from typing import Final
 
 from sadik.comms.endpoint import all_replies
 from sadik.errors import SadikError, Unavailable
-from sadik.ids import NodeId, stamp_at
+from sadik.ids import NodeId, timestamp_at
 from sadik.members import levels
 from sadik.members.membership import Membership
 from sadik.members.proof_record import NO_PROOF, Proof
@@ -109,7 +109,7 @@ class ProofLeader(BackgroundWorker):
         await self._step(ProofStep.GIVE_BACK)
         drained = await self._drain()
         while True:
-            timestamp = stamp_at(max(0, min(reply.wall_ms for reply in before.values()) - self._margin_ms))
+            timestamp = timestamp_at(max(0, min(reply.wall_ms for reply in before.values()) - self._margin_ms))
             before = await self._compare(drained)
             # This is the second DRAIN of this proof, and the first one of the next.
             drained = await self._drain()

@@ -398,7 +398,7 @@ def above(flushed_at: int, encoded: bytes) -> bytes:
         return encoded
     entries, values = versions.decode(encoded)
     kept = [value for value in values if value.stamp > flushed_at]
-    if not kept and versions.stamp_max(encoded) <= flushed_at:
+    if not kept and versions.timestamp_max(encoded) <= flushed_at:
         return b""
     return encoded if len(kept) == len(values) else versions.encode(entries, kept)
 

@@ -425,7 +425,7 @@ class World:
             holders = view.owners(view.partition_of(hint.digest), self.plan.shape.n)
             if not hint.set or not target.up or hint.owner not in holders:
                 continue
-            flushed = versions.stamp_max(hint.set) <= target.node.buckets.get(BUCKET).flushed_at
+            flushed = versions.timestamp_max(hint.set) <= target.node.buckets.get(BUCKET).flushed_at
             if flushed or any(
                 fault.kind in LOSSES and target.name in fault.nodes for fault in self.history.faults
             ):

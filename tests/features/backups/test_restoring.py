@@ -6,7 +6,7 @@ import pytest
 
 from sadik.api.http.routes.backup_routes import Backups
 from sadik.errors import InvalidRequest
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import digest, versions
 from sadik.node.data.items import encode_items
 from sadik.sim.runtime.files import SimFiles
@@ -17,7 +17,7 @@ from tests.backup.stories import run_with_backups
 def packet(*keys: tuple[bytes, int]) -> bytes:
     """Version sets of some keys, written at a time in milliseconds."""
     names = [(digest.address_name(b"0", key), at_ms) for key, at_ms in keys]
-    sets = [versions.event(b"", None, 7, stamp_at(at_ms), payload=b"restored") for _, at_ms in names]
+    sets = [versions.event(b"", None, 7, timestamp_at(at_ms), payload=b"restored") for _, at_ms in names]
     return encode_items([(b"x" * 16, name, one) for (name, _), one in zip(names, sets, strict=True)], 3)
 
 

@@ -10,7 +10,7 @@ import pytest
 from sadik.errors import Unavailable
 from sadik.features.caches.messages import Bury, EvictRequest, Exclusion, Forget, Settle, Used
 from sadik.features.caches.tombstones import tombstone_of
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import digest
 from tests.features.caches.harness import cache_on
 from tests.node.cluster import BUCKET, run
@@ -146,15 +146,15 @@ def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_tim
     async def story():
         async with by_hand() as (cache, replicas):
             store, mark = cache.one.node("n2").store, cache.one.node("n1").members.view.layout.mark
-            timestamp = store.hybrid.wall() + stamp_at(300)
+            timestamp = store.hybrid.wall() + timestamp_at(300)
             await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp)))
             assert store.backdating.evicted == 0
             assert store.timestamp_above(0) > timestamp
             replicas.tell("n2", Forget([], timestamp))
             await cache.one.pass_s(0.01)
             assert store.backdating.evicted == timestamp
-            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp + stamp_at(60_000))))
-            assert store.timestamp_above(0) < timestamp + stamp_at(1000)
+            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp + timestamp_at(60_000))))
+            assert store.timestamp_above(0) < timestamp + timestamp_at(1000)
 
     run(story())
 

@@ -28,7 +28,7 @@ def test_a_tombstone_is_backdated_only_if_its_key_cannot_have_parts(kind, age_ms
         cache.put("k", value=kind.encode())
     cache.clock.now_ms += 5000
     ((_, _, dead),) = bury(cache)
-    assert cache.clock.now_ms - stamp_ms(versions.stamp_max(dead)) == age_ms
+    assert cache.clock.now_ms - stamp_ms(versions.timestamp_max(dead)) == age_ms
     assert cache.tombstones.evicted_by_bucket == {cache.bucket.name: 1}
 
 
@@ -40,7 +40,7 @@ def test_only_the_tombstone_of_a_key_with_parts_reaches_its_elapsed_expiry(is_co
     if is_counter:
         record.add(1)
     dead = tombstone_of(record.stored, 0, 0, now_ms + 99)
-    assert stamp_ms(versions.stamp_max(dead)) == now_ms + 50 * is_counter
+    assert stamp_ms(versions.timestamp_max(dead)) == now_ms + 50 * is_counter
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def test_a_purge_removes_only_a_key_with_nothing_but_its_tombstone(meanwhile):
     assert (cache.tombstones.awaiting_purge, cache.tombstones.awaiting_purge_bytes.total()) == (set(), 0)
     if not meanwhile:
         restarted = EvictionTombstones(cache.store, CounterChild())
-        assert restarted.forgotten[cache.bucket.name] > versions.stamp_max(dead)
+        assert restarted.forgotten[cache.bucket.name] > versions.timestamp_max(dead)
 
 
 def test_a_sweep_takes_pages_and_spares_newer_elements(monkeypatch):
@@ -124,6 +124,6 @@ def test_the_purge_timestamp_stays_strictly_above_each_purged_tombstone():
     cache = LocalCache()
     cache.put("k")
     ((_, _, dead),) = bury(cache)
-    timestamp = cache.tombstones.forgotten[cache.bucket.name] = versions.stamp_max(dead)
+    timestamp = cache.tombstones.forgotten[cache.bucket.name] = versions.timestamp_max(dead)
     cache.tombstones.forget("n1", 1)
     assert cache.tombstones.forgotten[cache.bucket.name] > timestamp

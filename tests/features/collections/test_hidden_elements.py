@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.features.collections import revival, sweeping
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import typed
 from sadik.node.data.pages import page_of
 from tests.node.garbage_collection.crafted import (
@@ -65,7 +65,7 @@ def test_only_the_leader_changes_a_strongly_consistent_bucket(node):
 
 def test_the_elements_of_a_flushed_key_are_left_to_the_full_scan(node):
     key = node.plant(head(30), fields=[string(10)])
-    node.bucket.flushed_at = stamp_at(20)
+    node.bucket.flushed_at = timestamp_at(20)
     clear(node, key)
     assert node.fields()
 
@@ -162,7 +162,7 @@ def test_a_merge_searches_a_limited_number_of_elements(node, searched, revives, 
 def test_a_late_flush_revives_the_keys_whose_elements_it_has_spared(node, value, field, is_strong, revived):
     *_, unreadable = (node.plant(value, key=b"%d" % number, fields=[field]) for number in range(4))
     node.store.engine.unreadable.add(unreadable.digest)
-    node.bucket.flushed_at, node.bucket.is_strong = stamp_at(50), is_strong
+    node.bucket.flushed_at, node.bucket.is_strong = timestamp_at(50), is_strong
     node.reviver.on_bucket(node.bucket.name)
     assert (len(node.shared), node.reviver.step()) == (revived, False)
     # Other changes of the bucket start no search.

@@ -57,7 +57,7 @@ def test_keys_that_exist_stay_although_the_backup_is_ahead_of_the_clock():
             assert await restore_exact(one, sent) == {"keys": 7, "kept": 2, "refused": 0}
             assert await call(one, "n2", "MGET", "{t}a", "{t}b") == b"*2\r\n$3\r\nnew\r\n$3\r\nold\r\n"
             assert await members(one) == [b"new"]
-            restored = max(map(versions.stamp_max, records_at(one, "n1").values()))
+            restored = max(map(versions.timestamp_max, records_at(one, "n1").values()))
             assert await call(one, "n2", "INCR", "n") == b":6\r\n"
             assert await call(one, "n2", "SET", "{t}b", "later") == b"+OK\r\n"
             assert await call(one, "n2", "HSET", "hash", "f", "later") == b":0\r\n"

@@ -45,7 +45,7 @@ async def test_many_pages_that_only_one_node_has_reach_three_replicas(holder, so
         replies = await steps(replicas, after)
         assert Counter(key for replica in replicas for key in replica.staged()) == dict.fromkeys(keys(20), 3)
         assert max(reply.stamp for reply in replies) == max(
-            versions.stamp_max(replicas[holder].entry(key).value) for key in keys(20)
+            versions.timestamp_max(replicas[holder].entry(key).value) for key in keys(20)
         )
 
 

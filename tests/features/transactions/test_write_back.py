@@ -29,7 +29,7 @@ def test_only_unchanged_records_that_still_matter_are_written_back():
         for key in ("live", "changed", "foreign", "flushed", "expired", "deleted", "none")
     }
     records["changed"].changed = records["foreign"].is_foreign = True
-    records["flushed"].flushed_at = versions.stamp_max(records["flushed"].stored)
+    records["flushed"].flushed_at = versions.timestamp_max(records["flushed"].stored)
     assert chosen(records.values()) == [records["live"], records["deleted"]]
 
 

@@ -115,7 +115,7 @@ def test_both_sides_of_a_split_show_in_one_value_before_any_repair() -> None:
             await nodes.cut_off("n3")
             assert await nodes.caller("n1")("SET", "cart", "milk") == OK
             await nodes.heal_behind("n3")
-            actor, timestamp = 5, versions.stamp_max(nodes.holds("n1", b"cart")) + 1
+            actor, timestamp = 5, versions.timestamp_max(nodes.holds("n1", b"cart")) + 1
             nodes.put("n3", b"cart", versions.event(b"", None, actor, timestamp, payload=b"bread"))
             assert await nodes.caller("n3")("GET", "cart") == "bread, milk"
 

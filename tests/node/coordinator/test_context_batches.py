@@ -17,7 +17,7 @@ import pytest
 from sadik.causality.context import decode_hint
 from sadik.commands.execution.context_batches import ContextBatches
 from sadik.errors import SadikError
-from sadik.ids import STAMP_LOGIC_BITS
+from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import batch as columns
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import node_hint
@@ -288,7 +288,7 @@ async def test_a_put_survives_a_flush_that_only_its_context_knows_of(interface):
     async with with_buckets(3, {}) as nodes:
         reader, writer = [await Client(nodes, name, "0", interface).connect() for name in ("n1", "n2")]
         await writer.send(Request("key", "", "flushed"))
-        ahead = (nodes.node("n1").store.clock.wall_ms() + 200) << STAMP_LOGIC_BITS
+        ahead = (nodes.node("n1").store.clock.wall_ms() + 200) << TIMESTAMP_LOGIC_BITS
         nodes.cut("n1")
         nodes.node("n1").buckets.advance_flushed_at(b"0", ahead)
         ((context, *_),) = await reader.send(Request("key", quorum=1))

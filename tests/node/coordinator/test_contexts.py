@@ -8,7 +8,7 @@ import pytest
 
 from sadik.causality.context import decode_whole
 from sadik.errors import InvalidContext
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.members.proof_record import ProofRecord
 from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.coordinator.contexts import Contexts
@@ -21,7 +21,7 @@ KEY = bytes(32)
 
 
 def contexts_of(node, absent=(), forgotten=0, purged=0):
-    proofs = Mock(forgotten=Mock(stamp=stamp_at(forgotten)), purged_here=stamp_at(purged), horizon=0)
+    proofs = Mock(forgotten=Mock(stamp=timestamp_at(forgotten)), purged_here=timestamp_at(purged), horizon=0)
     return Contexts(node.batches, node.store, KEY, Mock(absent=lambda: absent), Purges(node.store, proofs))
 
 
@@ -48,27 +48,27 @@ def test_the_context_of_a_missing_key_covers_the_tombstones_that_may_have_been_p
     node = Scripted()
     record, contexts = record_of(node.store, b"k"), contexts_of(node, forgotten=11, purged=21)
     assert contexts_of(node).encode(record) == b""
-    assert decode_whole(contexts.encode(record), record.digest, KEY)[1] == stamp_at(21) - 1
+    assert decode_whole(contexts.encode(record), record.digest, KEY)[1] == timestamp_at(21) - 1
     node.store.census = Census()
     node.store.census.pin(record.digest)
-    assert decode_whole(contexts.encode(record), record.digest, KEY)[1] == stamp_at(11) - 1
-    node.store.census.purged_before = stamp_at(15)
-    assert decode_whole(contexts.encode(record), record.digest, KEY)[1] == stamp_at(15) - 1
+    assert decode_whole(contexts.encode(record), record.digest, KEY)[1] == timestamp_at(11) - 1
+    node.store.census.purged_before = timestamp_at(15)
+    assert decode_whole(contexts.encode(record), record.digest, KEY)[1] == timestamp_at(15) - 1
 
 
 def test_an_eviction_explains_no_version_that_is_newer_than_the_record():
     node = Scripted()
     purges = Purges(node.store, ProofRecord({}, Mock(), is_founder=True))
-    purges.retentions.append({BUCKET: stamp_at(50) + 1}.copy)
+    purges.retentions.append({BUCKET: timestamp_at(50) + 1}.copy)
     bucket, other = node.store.bucket(BUCKET), node.store.bucket(b"other")
-    assert purges.key_cutoff(bucket, b"", b"", []) == stamp_at(51)
-    assert purges.key_cutoff(bucket, b"", b"", [(1, stamp_at(10)), (2, stamp_at(30) + 5)]) == stamp_at(30)
-    assert purges.key_cutoff(bucket, b"", b"", [(1, stamp_at(70))]) == stamp_at(51)
+    assert purges.key_cutoff(bucket, b"", b"", []) == timestamp_at(51)
+    assert purges.key_cutoff(bucket, b"", b"", [(1, timestamp_at(10)), (2, timestamp_at(30) + 5)]) == timestamp_at(30)
+    assert purges.key_cutoff(bucket, b"", b"", [(1, timestamp_at(70))]) == timestamp_at(51)
     # A node that has joined later knows only the stamp of all caches.
-    node.store.backdating.evicted = stamp_at(60)
+    node.store.backdating.evicted = timestamp_at(60)
     assert purges.key_cutoff(other, b"", b"", []) == 0
     other.evicts = True
-    assert purges.key_cutoff(other, b"", b"", []) == stamp_at(60)
+    assert purges.key_cutoff(other, b"", b"", []) == timestamp_at(60)
 
 
 def test_a_context_does_not_outlive_a_conversion_that_has_rewritten_the_values():

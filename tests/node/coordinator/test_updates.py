@@ -9,7 +9,7 @@ import pytest
 
 from sadik.errors import LimitReached, QuorumMissed, StorageFull
 from sadik.features.transactions.transaction import Transaction
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
@@ -307,7 +307,7 @@ def test_a_key_that_was_written_by_clocks_far_ahead_goes_on_from_there() -> None
             for name in one.names:
                 disk = one.crash(name)
                 await one.restart(name, files=disk)
-            ahead = versions.stamp_max(one.holds("n1", b"set"))
+            ahead = versions.timestamp_max(one.holds("n1", b"set"))
             for number, name in enumerate(one.names):
                 client = one.connect(name)
                 for word in (b"x", b"y"):
@@ -318,9 +318,9 @@ def test_a_key_that_was_written_by_clocks_far_ahead_goes_on_from_there() -> None
             assert await client.call(b"DEL", b"del", b"none") == b":1\r\n"
             assert await one.connect("n1").call(b"EXISTS", b"del") == b":0\r\n"
             await one.settle()
-            assert ahead < versions.stamp_max(one.holds("n1", b"set")) < ahead + 20
+            assert ahead < versions.timestamp_max(one.holds("n1", b"set")) < ahead + 20
             assert await client.call(b"SET", b"other", b"v") == OK
-            assert versions.stamp_max(one.holds("n3", b"other")) < ahead - stamp_at(7_000_000)
+            assert versions.timestamp_max(one.holds("n3", b"other")) < ahead - timestamp_at(7_000_000)
 
             assert await client.call(b"FLUSHDB") == OK
             for name in one.names:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from sadik.causality.clock import HybridClock
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.node.data.fence import STEP, FencedBackdating
 from tests.clocks import NOON, HandClock
 
 ACTOR, OTHER = 7, 8
-NOW, KNOWN = stamp_at(NOON), stamp_at(NOON - 100)
+NOW, KNOWN = timestamp_at(NOON), timestamp_at(NOON - 100)
 
 
 def after_a_change(*clocks_ms: int) -> tuple[FencedBackdating, HandClock, HybridClock]:
@@ -30,7 +30,7 @@ def least(backdating: FencedBackdating, known: int, writer: int = OTHER, *, is_c
 @pytest.mark.parametrize(
     ("known", "expected"),
     [
-        (1, stamp_at(NOON - 3000) + STEP),
+        (1, timestamp_at(NOON - 3000) + STEP),
         (KNOWN, KNOWN + STEP),
         (NOW + 5, NOW + STEP),
         (NOW + STEP, NOW + STEP + 1),
@@ -73,8 +73,8 @@ def test_only_recent_changes_count() -> None:
 
 def test_the_hybrid_clock_passes_the_fastest_clock_within_the_allowed_skew() -> None:
     backdating, _, hybrid = after_a_change(NOON + 400, NOON + 600)
-    backdating.merge_fence(stamp_at(NOON + 600), 1)
-    assert hybrid.last == backdating.fence == stamp_at(NOON + 400) + STEP
+    backdating.merge_fence(timestamp_at(NOON + 600), 1)
+    assert hybrid.last == backdating.fence == timestamp_at(NOON + 400) + STEP
 
 
 def test_a_change_under_a_wrong_clock_leaves_no_trace_after_the_next() -> None:
@@ -90,16 +90,16 @@ def test_a_cache_without_evictions_is_fenced_like_any_bucket() -> None:
 
 def test_a_series_starts_above_the_fence_and_the_evictions_and_within_half_a_second() -> None:
     backdating, _, _ = after_a_change()
-    backdating.evicted = NOW + stamp_at(50)
-    assert backdating.series_earliest(NOW + stamp_at(100), False) == backdating.fence
-    assert backdating.series_earliest(NOW + stamp_at(100), True) == backdating.evicted
-    assert backdating.series_earliest(NOW + stamp_at(900), True) == NOW + stamp_at(400)
+    backdating.evicted = NOW + timestamp_at(50)
+    assert backdating.series_earliest(NOW + timestamp_at(100), False) == backdating.fence
+    assert backdating.series_earliest(NOW + timestamp_at(100), True) == backdating.evicted
+    assert backdating.series_earliest(NOW + timestamp_at(900), True) == NOW + timestamp_at(400)
 
 
 def test_a_series_is_not_backdated_into_a_network_partition() -> None:
     backdating, wall, _ = after_a_change()
     backdating.note_unreachable(2)
-    assert backdating.series_earliest(NOW, False) > NOW + stamp_at(1000)
+    assert backdating.series_earliest(NOW, False) > NOW + timestamp_at(1000)
     for wall.offset_ms in (100, 200):
         backdating.note_unreachable(1)
-    assert backdating.series_earliest(NOW + stamp_at(300), False) == NOW + stamp_at(100)
+    assert backdating.series_earliest(NOW + timestamp_at(300), False) == NOW + timestamp_at(100)

@@ -94,7 +94,7 @@ def test_a_reduced_element_reads_as_before(data: bytes, cleared_at: int) -> None
 
 @given(typed_sets(), st.sampled_from([typed.SET, typed.HASH, typed.SORTED]))
 def test_a_reopened_key_gives_way_to_all_that_is_newer(data: bytes, kind: int) -> None:
-    last = max(versions.stamp_max(data), typed.look(data, 0, NOW).cleared_at)
+    last = max(versions.timestamp_max(data), typed.look(data, 0, NOW).cleared_at)
     deleted = versions.event(data, None, 99, last + 1, flags=versions.TOMBSTONE)
     cleared_at = typed.look(deleted, 0, NOW).cleared_at
     again = reopen(deleted, cleared_at, kind)

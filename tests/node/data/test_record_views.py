@@ -71,7 +71,7 @@ def test_a_rewrite_keeps_the_expiry_of_an_existing_value(store, key, expires_at_
 
 def test_an_emptied_collection_loses_its_expiry(store):
     assert change(store, [b"hash"], "forget_expiry").expires_at_ms == END_MS
-    flushed_at = versions.stamp_max(record_of(store, b"hash", FIELD).stored)
+    flushed_at = versions.timestamp_max(record_of(store, b"hash", FIELD).stored)
     emptied = change(store, [b"hash"], "end_elements", flushed_at)
     assert (emptied.kind, emptied.exists, emptied.expires_at_ms) == (typed.HASH, False, END_MS)
     assert change(store, [b"hash"], "end_elements", flushed_at).stored == emptied.stored
@@ -79,7 +79,7 @@ def test_an_emptied_collection_loses_its_expiry(store):
 
 
 def test_a_hash_whose_fields_have_expired_begins_again_without_its_expiry(store):
-    written = versions.stamp_max(record_of(store, b"hash", FIELD).stored)
+    written = versions.timestamp_max(record_of(store, b"hash", FIELD).stored)
     for expires_at_ms in (NOON + 9, NOON + 5):
         field = change(store, [b"hash", FIELD], "expire_field", expires_at_ms, 0)
         assert (field.element, field.payload, field.expires_at_ms) == (FIELD, b"1", expires_at_ms)

@@ -175,9 +175,9 @@ def test_key_of_a_clock_that_was_ahead_can_be_written() -> None:
     wall.now_ms = NOON
     late = store_of(wall, engine=ahead.engine)
     record = record_of(late, b"k")
-    before = versions.stamp_max(record.stored)
+    before = versions.timestamp_max(record.stored)
     record.put(b"of today")
-    assert (record.payload, versions.stamp_max(record.stored)) == (b"of today", before + 1)
+    assert (record.payload, versions.timestamp_max(record.stored)) == (b"of today", before + 1)
     other = record_of(late, b"other")
     with pytest.raises(SadikError, match="clock"):
         other.put(b"v", covers=[(7, before)])

@@ -9,7 +9,7 @@ import pytest
 from sadik.causality.clock import HybridClock
 from sadik.errors import ClockError
 from sadik.features.keyspace.flushing import highest_timestamps
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.data.timestamps import TimestampBound
@@ -85,7 +85,7 @@ def test_a_flush_from_elsewhere_spares_what_was_written_ahead_of_the_clock_after
     """
     engine, store = run(tmp_path, NOON)
     store.buckets.newest = lambda: store.bound.at_start
-    ahead = stamp_at(NOON + 3_600_000)
+    ahead = timestamp_at(NOON + 3_600_000)
     store.buckets.truncate(b"0", ahead)
     for payload in (b"one", b"two", b"three"):
         put(store, payload)

@@ -7,7 +7,7 @@ from array import array
 
 from sadik.features.collections.revival import Reviver
 from sadik.features.collections.sweeping import CollectionSweeper, HiddenElements
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.data.items import HashedKey, key_bytes
 from sadik.node.garbage_collection.collector import GRACE_MS
@@ -20,7 +20,7 @@ NOW, SKEW, HOUR = 1000, 5, 3_600_000
 
 
 def string(at, expiry=-1):
-    return versions.Value(1000 + at, stamp_at(at), 0, 0, expiry, b"", b"1")
+    return versions.Value(1000 + at, timestamp_at(at), 0, 0, expiry, b"", b"1")
 
 
 def ephemeral(at, expiry):
@@ -37,13 +37,13 @@ def expired(at, expiry):
 
 def head(at, expiry=-1, *, created=None, flushed_at=0, kind=typed.HASH):
     created = 0 if not kind else at if created is None else created
-    payload = typed.head_payload(stamp_at(flushed_at), stamp_at(created), kind)
+    payload = typed.head_payload(timestamp_at(flushed_at), timestamp_at(created), kind)
     return string(at, expiry)._replace(kind=typed.HEAD, payload=payload)
 
 
 def total(at):
     return string(at)._replace(
-        actor=5000 + at, kind=typed.TOTAL, payload=struct.pack("<QQ8x", stamp_at(at), 1)
+        actor=5000 + at, kind=typed.TOTAL, payload=struct.pack("<QQ8x", timestamp_at(at), 1)
     )
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.records import Record
@@ -290,7 +290,7 @@ def test_a_flushed_bucket_is_left_to_compaction_and_new_data_stays() -> None:
 values = st.builds(
     versions.Value,
     actor=st.integers(1, 4),
-    stamp=st.integers(NOON - 5, NOON + 5).map(stamp_at),
+    stamp=st.integers(NOON - 5, NOON + 5).map(timestamp_at),
     flags=st.sampled_from([0, versions.TOMBSTONE]),
     kind=st.just(0),
     expires_at_ms=st.sampled_from([-1, NOON - 1, NOON, NOON + 1]),
@@ -312,14 +312,14 @@ def test_readers_see_no_difference(
         {value.actor: max(v.stamp for v in found if v.actor == value.actor) for value in found}.items()
     )
     stored = versions.encode(entries, ordered)
-    flushed_at = stamp_at(NOON + floor_offset)
+    flushed_at = timestamp_at(NOON + floor_offset)
     left = collect(
         stored,
         entries,
         ordered,
         flushed_at=flushed_at,
         now_ms=NOON,
-        tombstone_horizon=stamp_at(NOON + horizon_offset),
+        tombstone_horizon=timestamp_at(NOON + horizon_offset),
         entry_horizon=0,
     )
     assert versions.newest(left, flushed_at, NOON) == versions.newest(stored, flushed_at, NOON)
@@ -375,7 +375,7 @@ def test_a_hint_now_and_then_does_not_keep_deletes_for_ever() -> None:
     horizon = Horizon(HORIZON_MS, 60_000)
     for minute in range(60):
         look(horizon, minute, waiting=minute % 5 == 0)
-    assert horizon.stamp == stamp_at(NOON + 59 * 60_000 - HORIZON_MS)
+    assert horizon.stamp == timestamp_at(NOON + 59 * 60_000 - HORIZON_MS)
 
 
 def test_nothing_is_forgotten_while_a_node_lacks_what_it_missed() -> None:

@@ -6,7 +6,7 @@ from array import array
 
 import pytest
 
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.node.garbage_collection import collector
 from tests.node.garbage_collection.crafted import (
@@ -111,7 +111,7 @@ def test_records_of_strongly_consistent_buckets_and_retired_spaces_are_not_prune
 def test_a_proven_tombstone_goes_unless_it_hides_elements(values, fields, proven, left):
     node = Replica()
     node.plant(*values, fields=fields)
-    node.store.proven = stamp_at(proven)
+    node.store.proven = timestamp_at(proven)
     scan(node)
     assert len(node.values()) == left
 
@@ -120,7 +120,7 @@ def test_a_proof_purges_the_tombstone_of_an_element_beside_a_recent_value():
     node = Replica()
     for field in (delete(20), string(30)):
         node.plant(head(10), fields=[field])
-    node.store.proven = stamp_at(40)
+    node.store.proven = timestamp_at(40)
     scan(node)
     assert node.fields() == [string(30)]
 
@@ -135,8 +135,8 @@ def test_replicas_can_be_compared_by_age_alone():
 @pytest.mark.parametrize(
     ("value", "fields", "horizon", "stays"),
     [
-        (head(899), [], stamp_at(NOW), False),
-        (head(900), [], stamp_at(NOW), True),
+        (head(899), [], timestamp_at(NOW), False),
+        (head(900), [], timestamp_at(NOW), True),
         (head(949), [], EVERYTHING, False),
         (head(950), [], EVERYTHING, True),
         (head(10), [string(20)], EVERYTHING, True),
@@ -148,7 +148,7 @@ def test_an_empty_collection_goes_at_the_horizon_or_with_a_proof_on_a_single_nod
 ):
     node = Replica(horizon_ms=100)
     node.plant(value, fields=fields)
-    node.store.horizon, node.store.proven = horizon, stamp_at(950)
+    node.store.horizon, node.store.proven = horizon, timestamp_at(950)
     scan(node)
     assert node.values() == [value] * stays
 
@@ -158,7 +158,7 @@ def test_an_old_collection_stays_if_it_was_emptied_recently(field):
     node = Replica()
     node.plant(head(10), fields=[field])
     node.clock.pass_ms(3 * HOUR)
-    node.store.horizon = node.store.proven = stamp_at(3 * HOUR)
+    node.store.horizon = node.store.proven = timestamp_at(3 * HOUR)
     if field.payload:
         node.schedule(node.elements()[0], 50)
         node.collector.expire()

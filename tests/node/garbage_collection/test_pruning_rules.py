@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.features.collections import pruning as collection_pruning
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.node.data import pruning
 from tests.node.garbage_collection.crafted import (
@@ -29,7 +29,7 @@ def decoded(values):
 
 
 def pruned(prune, values, flushed_at, horizon, **options):
-    limits = {"flushed_at": stamp_at(flushed_at), "tombstone_horizon": stamp_at(horizon), "entry_horizon": 0}
+    limits = {"flushed_at": timestamp_at(flushed_at), "tombstone_horizon": timestamp_at(horizon), "entry_horizon": 0}
     return prune(*decoded(values), now_ms=NOW, **limits | options)
 
 
@@ -42,7 +42,7 @@ def pruned(prune, values, flushed_at, horizon, **options):
     ],
 )
 def test_a_proof_must_cover_the_last_time_at_which_a_value_may_have_been_written(value, time):
-    assert pruning.proof_needed(value) == stamp_at(time)
+    assert pruning.proof_needed(value) == timestamp_at(time)
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_an_expiry_is_unconfirmed_until_a_tombstone_replaces_it(value, is_expire
     ],
 )
 def test_the_shortcut_takes_only_a_key_that_has_expired_by_its_only_head(values, flushed_at, left):
-    assert pruning.expired_head(*decoded(values), stamp_at(flushed_at), NOW) == (set_of(*left) or None)
+    assert pruning.expired_head(*decoded(values), timestamp_at(flushed_at), NOW) == (set_of(*left) or None)
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_a_fold_covers_the_totals_up_to_its_stamp_once():
     ],
 )
 def test_an_element_loses_what_is_hidden_or_purgeable(values, left):
-    limits = {"cleared_at": stamp_at(10), "tombstone_horizon": stamp_at(20), "entry_horizon": 0}
+    limits = {"cleared_at": timestamp_at(10), "tombstone_horizon": timestamp_at(20), "entry_horizon": 0}
     stored = collection_pruning.prune_element(*decoded(values), **limits)
     assert (values_of(stored) if stored else None) == left
 
@@ -159,5 +159,5 @@ def test_a_string_keeps_what_is_live_or_may_hide_another_value(values, lww, left
 
 @pytest.mark.parametrize(("ttl", "expiry"), [(None, -1), (50, 60)])
 def test_the_bucket_ttl_of_a_revived_key_counts_from_its_delete(ttl, expiry):
-    stored = collection_pruning.reopen(set_of(delete(10)), stamp_at(10), typed.SET, ttl)
+    stored = collection_pruning.reopen(set_of(delete(10)), timestamp_at(10), typed.SET, ttl)
     assert typed.look(stored, 0, 0)[:2] == (typed.SET, expiry)

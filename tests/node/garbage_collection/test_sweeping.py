@@ -12,7 +12,7 @@ import pytest
 
 from sadik.errors import StorageFull
 from sadik.features.collections.collection_cache import search_elements
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import typed
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
@@ -58,7 +58,7 @@ class Replica:
 
     def prove(self) -> None:
         self.wall.now_ms += 1
-        self.store.proven = stamp_at(self.wall.now_ms)
+        self.store.proven = timestamp_at(self.wall.now_ms)
         self.settle()
 
     def stored(self) -> list[Entry]:
@@ -110,7 +110,7 @@ def test_tombstones_go_below_the_proven_stamp_only(node: Replica) -> None:
     put(node.store, b"early", None)
     node.settle()
     assert len(node.stored()) == 604
-    node.store.proven = stamp_at(node.wall.now_ms)
+    node.store.proven = timestamp_at(node.wall.now_ms)
     node.hdel(b"late")
     put(node.store, b"late", None)
     node.settle()
@@ -121,7 +121,7 @@ def test_tombstones_go_below_the_proven_stamp_only(node: Replica) -> None:
 
 def test_a_restart_and_a_lost_proof_lose_no_work(node: Replica) -> None:
     put(node.store, b"gone", None)
-    node.store.proven = stamp_at(node.wall.now_ms - 1)
+    node.store.proven = timestamp_at(node.wall.now_ms - 1)
     node.settle()
     node.store.proven = 0
     node.collector = collection_collector(node.store)
@@ -238,7 +238,7 @@ def test_an_emptied_collection_shows_what_another_node_adds(node: Replica, age_m
     """The other node has the head, so it sends only the element."""
     node.hset(b"first")
     node.wall.now_ms += age_ms
-    node.store.horizon = stamp_at(node.wall.now_ms - HORIZON_MS)
+    node.store.horizon = timestamp_at(node.wall.now_ms - HORIZON_MS)
     node.hdel(b"first")
     other = Replica(node.wall, actor=12)
     other.take(node.stored())
@@ -255,7 +255,7 @@ def test_an_emptied_collection_goes_at_the_horizon_or_on_a_node_alone(*, is_alon
     node.hset(b"first")
     node.hdel(b"first")
     node.prove()
-    node.store.horizon = EVERYTHING if is_alone else stamp_at(node.wall.now_ms)
+    node.store.horizon = EVERYTHING if is_alone else timestamp_at(node.wall.now_ms)
     node.wall.now_ms += 0 if is_alone else HORIZON_MS
     collect_garbage(node.collector)
     assert not node.stored()
@@ -305,7 +305,7 @@ def test_replicas_that_collect_at_different_moments_show_the_same(seed: int) -> 
                 for one in nodes:
                     while not one.collector.has_cleared(since_ms):
                         one.settle()
-                proven, before = stamp_at(since_ms), node.stored()
+                proven, before = timestamp_at(since_ms), node.stored()
             case "collect":
                 node.store.proven = proven
                 node.settle()

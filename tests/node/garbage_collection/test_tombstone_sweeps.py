@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.node.garbage_collection import sweeping
 from sadik.node.garbage_collection.sifting import sift
 from sadik.node.ranges import LAST_DIGEST
@@ -24,7 +24,7 @@ from tests.node.store import BUCKET
 def sweep(node, proven=None, after=0):
     node.clock.pass_ms(after)
     if proven is not None:
-        node.store.proven = stamp_at(proven)
+        node.store.proven = timestamp_at(proven)
     return count_steps(node.sweeper.step, NOW)
 
 
@@ -85,7 +85,7 @@ def test_purging_an_element_counts_as_a_use_of_a_long_lived_collection(proven, u
     node = Replica()
     key = node.plant(head(10), fields=[delete(50)])
     sweep(node, proven)
-    assert node.sweeper.last_used(key.digest) == stamp_at(used)
+    assert node.sweeper.last_used(key.digest) == timestamp_at(used)
 
 
 def test_sifting_selects_proven_records_and_keys_with_elements():
@@ -94,7 +94,7 @@ def test_sifting_selects_proven_records_and_keys_with_elements():
     node.plant(delete(50), key=b"bare")
     engine = node.store.engine
     page = engine.scan_packed(b"", LAST_DIGEST, 99, 1 << 20, dead=True)
-    arguments = page, engine, node.store.buckets, stamp_at(50)
+    arguments = page, engine, node.store.buckets, timestamp_at(50)
     assert sift(*arguments, set(), set()) == old.digest
     assert sift(*arguments, set(), {BUCKET}) == b"".join(sorted([hiding.digest, old.digest]))
     assert sift(*arguments, {BUCKET}, set()) == page.digests

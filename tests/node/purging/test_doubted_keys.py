@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.members.proof_record import Proof
 from sadik.node.purging import doubted_keys
@@ -42,11 +42,11 @@ def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
         put(store, key, key)
     member.clock.pass_ms(1000)
     if purge == "proof":
-        member.proofs.forgotten = Proof(1, stamp_at(member.clock.wall_ms()))
+        member.proofs.forgotten = Proof(1, timestamp_at(member.clock.wall_ms()))
     elif purge == "eviction":
-        member.participant.purges.retentions.append({BUCKET: stamp_at(member.clock.wall_ms())}.copy)
+        member.participant.purges.retentions.append({BUCKET: timestamp_at(member.clock.wall_ms())}.copy)
     elif purge == "horizon":
-        member.proofs.raise_horizon(stamp_at(member.clock.wall_ms()))
+        member.proofs.raise_horizon(timestamp_at(member.clock.wall_ms()))
     member.clock.pass_ms(1000)
     put(store, b"doubted-new", b"new")
 
@@ -69,10 +69,10 @@ def test_a_single_node_keeps_its_doubted_records():
     """Its horizon lies in the future, but no other replica has the records."""
     member = Member(DoubtingEngine())
     member.view.owners, store = lambda *_: ["n1"], member.store
-    store.horizon = stamp_at(2 * member.clock.wall_ms())
+    store.horizon = timestamp_at(2 * member.clock.wall_ms())
     put(store, b"doubted-1", b"only copy")
     member.clock.pass_ms(1000)
-    member.proofs.forgotten = Proof(1, stamp_at(member.clock.wall_ms()))
+    member.proofs.forgotten = Proof(1, timestamp_at(member.clock.wall_ms()))
 
     async def rest(worked_ns):
         pass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.node.purging.horizon import Horizon
 from tests.clocks import NOON
 
@@ -32,5 +32,5 @@ def test_the_horizon_waits_for_repairs(interval_ms, events, advances):
         now_ms, rounds = NOON + step * STEP_MS, events[: step + 1].count("r")
         if event != "p":
             horizon.look([True, event != "d"], now_ms, rounds, waiting=event == "h")
-        found += "+" if horizon.stamp == stamp_at(now_ms - AGE_MS) else "-"
+        found += "+" if horizon.stamp == timestamp_at(now_ms - AGE_MS) else "-"
     assert found == advances

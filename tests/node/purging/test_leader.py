@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.members.proof_record import Proof
 from sadik.node.purging.leader import PAUSE_S, ProofLeader
 from sadik.node.purging.messages import ProofReply, ProofStep
@@ -71,7 +71,7 @@ def test_a_proof_has_the_next_number_and_lies_behind_the_slowest_clock():
     members.lead(2)
     for node, state in members.states.items():
         last = {request.step.name: request for request in members.requests[node]}
-        assert last["RECORD"].proof == last["FORGET"].proof == Proof(7, stamp_at(8000 - MARGIN_MS))
+        assert last["RECORD"].proof == last["FORGET"].proof == Proof(7, timestamp_at(8000 - MARGIN_MS))
         assert (last["COMPARE"].after, last["RECORD"].after) == (state.rounds, state.wall_ms)
         assert last["FORGET"].epoch == state.epoch
 

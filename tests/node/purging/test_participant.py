@@ -6,7 +6,7 @@ import pytest
 
 from sadik.comms.messages import encode
 from sadik.errors import InvalidRequest, Unavailable
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.members.proof_record import NO_PROOF, Proof
 from sadik.node.buckets.properties import BucketProperties
@@ -16,7 +16,7 @@ from tests.network import run
 from tests.node.purging.members import Member
 from tests.node.store import BUCKET, written_items
 
-PROOF = Proof(1, stamp_at(NOON))
+PROOF = Proof(1, timestamp_at(NOON))
 DISTURBANCES = {
     "request": lambda member: member.ask(ProofStep.SUSPEND, epoch=b""),
     "view": lambda member: member.on_view(member.view),
@@ -92,7 +92,7 @@ def with_old_record():
     member = Member()
     ((item,),) = written_items(member.store, keys=1)
     member.clock.pass_ms(1000)
-    return member, versions.stamp_max(item[2]), lambda: run(member.participant.outdated_since(NOON))(item)
+    return member, versions.timestamp_max(item[2]), lambda: run(member.participant.outdated_since(NOON))(item)
 
 
 @pytest.mark.parametrize("later", [0, 1])

@@ -22,7 +22,7 @@ from sadik.commands.core.lookups import uncounted
 from sadik.commands.handlers.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS, stored_payload
 from sadik.errors import SadikError
 from sadik.features.transactions.interface import THIS_NODE
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.members.view import View
@@ -114,7 +114,7 @@ def _max_clear_timestamp(call: Call, collection: kernel.CollectionIndex) -> int:
     if not call.transaction.asks:
         return _TIMESTAMP_MAX
     # Writes of other nodes that are newer than this may still be in flight.
-    latest = stamp_at(call.now_ms - call.server.in_flight_ms)
+    latest = timestamp_at(call.now_ms - call.server.in_flight_ms)
     view = call.server.node.batches.view
     if call.is_nested or not (all(view.up) and view.layout.is_settled):
         return 0

@@ -96,7 +96,7 @@ def _begin(call: Call, step: ImportStep, kind: int, has_items: bool) -> int:
         call.transaction.learn_timestamps(owner)
         if not keeps_old_elements:
             owner.delete()
-    return owner.dot_source.timestamp_above(versions.stamp_max(owner.stored)) if keeps_old_elements else 0
+    return owner.dot_source.timestamp_above(versions.timestamp_max(owner.stored)) if keeps_old_elements else 0
 
 
 def _resume(call: Call, step: ImportStep) -> int:

@@ -20,7 +20,7 @@ from sadik.features.collections.stream_records import (
     encode_numbers,
     numbers_in,
 )
-from sadik.ids import STAMP_LOGIC_BITS
+from sadik.ids import TIMESTAMP_LOGIC_BITS
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import resp, typed
 from sadik.node.data.records import Record
@@ -34,7 +34,7 @@ def is_settled(call: Call, key_record: Record, written_ms: int) -> bool:
     if not call.transaction.asks:
         return True
     store = call.transaction.store
-    proven_ms = max(store.proven, store.horizon) >> STAMP_LOGIC_BITS
+    proven_ms = max(store.proven, store.horizon) >> TIMESTAMP_LOGIC_BITS
     return not key_record.is_foreign and written_ms + call.server.in_flight_ms < proven_ms
 
 

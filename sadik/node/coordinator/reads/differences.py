@@ -21,7 +21,7 @@ from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
 from sadik.env.policy_guard import PolicyGuard
 from sadik.errors import ProtocolError, Unavailable
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum, versions
 from sadik.members.view import View
@@ -131,7 +131,7 @@ class DivergentReads:
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
             return 0
-        return stamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1)
+        return timestamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1)
 
     def answer_direct(self, pending: PendingBatch, runs: list[int]) -> None:
         """Compute the results of the direct reads in these decided runs (``direct_reads.py``)."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 from array import array
 from typing import Final
 
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.node.buckets.bucket import ELEMENTS, Bucket
@@ -86,7 +86,7 @@ def choose(
             if kinds[i] & _WRITES or (coordination[i] == _OTHER and local_status[i] != _ABSENT):
                 chosen = []
         if chosen and pending.fetched is None:
-            pending.fetched, pending.applied_at = {}, stamp_at(store.clock.wall_ms())
+            pending.fetched, pending.applied_at = {}, timestamp_at(store.clock.wall_ms())
         for i in chosen:
             coordination[i] = columns.HERE_BLIND
         first = stop

@@ -195,7 +195,7 @@ class _Read:
             return self.is_counted()
         written = self._batch.set(self.write)
         if self._write_kind == columns.SET:
-            return versions.stamp_max(written) > self._hidden_through
+            return versions.timestamp_max(written) > self._hidden_through
         remaining = versions.merge(
             self._pending_batch.merged.get(self._i) or self._pending_batch.after(self._i), written
         )
@@ -252,7 +252,7 @@ def _visible_set(pending: PendingBatch, i: int) -> bytes:
     if latest < i or not (last := pending.batch.set(latest)) or versions.merge(merged, last) != merged:
         return merged
     own = pending.after(i)
-    newest = versions.stamp_max(own)
+    newest = versions.timestamp_max(own)
     later = {(version.actor, version.stamp) for version in versions.decode(last)[1] if version.stamp > newest}
     entries, values = versions.decode(merged)
     if pending.batch.kinds[i] == columns.CONTEXT_GET:

@@ -15,7 +15,7 @@ import numpy as np
 
 from sadik.env.policy_guard import PolicyGuard
 from sadik.errors import SadikError, StorageError
-from sadik.ids import NodeId, stamp_at
+from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.members.view import View
@@ -117,7 +117,7 @@ def merge_differences(
             if merged != known or (known and pending.bucket(i).flushed_at > flushed_at[i]):
                 pending.merged[i] = merged
                 # Advance the hybrid clock, because a write that follows the read needs a higher timestamp.
-                if (timestamp := versions.stamp_max(remote_set)) <= store.hybrid.limit():
+                if (timestamp := versions.timestamp_max(remote_set)) <= store.hybrid.limit():
                     store.hybrid.advance(timestamp)
         remote_sets[i] = remote_set if readable else None
         is_counted[position] = readable
@@ -138,7 +138,7 @@ def _differs_by_own_writes(
     Args:
         before: The local version set before the batch.
     """
-    actor, reach = store.actor, stamp_at(store.backdating.reach_ms)
+    actor, reach = store.actor, timestamp_at(store.backdating.reach_ms)
     if (before or applied_at) and typed.is_ahead(remote_set, before, actor, applied_at, reach):
         return True
     is_behind = in_flight_since > 0 and typed.is_ahead(before, remote_set, actor, in_flight_since, reach)
@@ -158,7 +158,7 @@ def _proves_stale(pending: PendingBatch, i: int, late: bytes, known: bytes) -> b
     returned = pending.shown.setdefault(i, known)
     if returned is None or not late:
         return False
-    newest = versions.stamp_max(returned) if returned else 0
+    newest = versions.timestamp_max(returned) if returned else 0
     entries, values = versions.decode(late)
     series = {value.actor for value in values if value.kind == typed.TOTAL}
     if not any(

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from sadik.api.http.protocol import bodies
 from sadik.api.http.protocol.limits import METADATA_BYTES_MAX
 from sadik.errors import CorruptRecord, InvalidRequest, LimitReached
-from sadik.ids import stamp_at
+from sadik.ids import timestamp_at
 from sadik.kernels import versions
 
 token = st.text("abcXYZ09-_.!~", min_size=1, max_size=12)
@@ -29,7 +29,7 @@ fields = st.dictionaries(token.map(str.lower), text, max_size=5)
 def value(
     payload: bytes, metadata: bytes = b"", *, actor: int = 7, ms: int = 1000, expires: int = -1
 ) -> versions.Value:
-    return versions.Value(actor, stamp_at(ms), 0, 0, expires, metadata, payload)
+    return versions.Value(actor, timestamp_at(ms), 0, 0, expires, metadata, payload)
 
 
 @given(st.builds("{}/{}".format, token, token), fields)

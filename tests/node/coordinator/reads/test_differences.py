@@ -47,7 +47,7 @@ def test_each_replica_that_is_behind_is_repaired_and_counted_by_its_fault(caplog
     assert read(node, NEW, OLD, b"", None, r=4) == {"own": 1, "stale": 1, "missing": 1, "unreadable": 1}
     assert [kind for _, kind, *_ in node.peers.sent] == 3 * [Kind.SETS]
     assert node.store.engine.get(item_of(1, NEW)[0]) == NEW
-    assert node.store.hybrid.last >= versions.stamp_max(NEW)
+    assert node.store.hybrid.last >= versions.timestamp_max(NEW)
     assert [(repair.node == ME, repair.is_missing) for repair in policy.offered] == [
         (True, True),
         (False, False),
@@ -74,7 +74,7 @@ def test_flushed_and_expired_values_are_not_repaired():
     node = Scripted(n=5)
     expired = versions.replace(b"", versions.ephemeral(1), EPOCH_MS - 9 << 16, 0, 0, EPOCH_MS, b"", b"v")
     assert read(node, expired, b"", b"", b"") == {}
-    node.store.buckets.advance_flushed_at(b"0", versions.stamp_max(NEW))
+    node.store.buckets.advance_flushed_at(b"0", versions.timestamp_max(NEW))
     assert read(node, NEW, OLD, OLD, OLD) == {}
 
 
