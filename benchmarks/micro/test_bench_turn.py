@@ -32,7 +32,7 @@ from sadik.members.layout_node import LayoutNode
 from sadik.members.view import View
 from sadik.metrics.registry import Registry
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator, read_batch_of
 from sadik.node.data.items import WRITE, hash_names
 from sadik.node.data.store import Store
@@ -108,7 +108,7 @@ class Node:
             "instruments": instruments,
         }
         stand_in = FallbackCoordinator(self.store, hints, hint_sync, entropy)
-        self.batches = Batches(
+        self.batches = BatchCoordinator(
             node=me,
             config=NodeConfig(),
             view=view,

@@ -34,7 +34,7 @@ from sadik.node.barrier import Barrier
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.cluster_state import ClusterState
-from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.batches import TICK_MS, BatchCoordinator
 from sadik.node.coordinator.context_operations import ContextOperations
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.coordinator.embedded.coordinator import Coordinator
@@ -221,7 +221,7 @@ class Node:
         offset_max_ms, key = config.limits.clock_offset_max_ms, context_key(self.identity.cluster_id)
         self.health = NodeHealth(self.id, store, offset_max_ms, members.health)
         self.fallback = FallbackCoordinator(store, hints, self.hint_sync, self.entropy)
-        self.batches = batches = Batches(
+        self.batches = batches = BatchCoordinator(
             node=self.id,
             config=config,
             store=store,

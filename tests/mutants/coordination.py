@@ -14,7 +14,7 @@ from sadik.kernels import quorum
 from sadik.kernels.buffers import Buffer
 from sadik.node import node as assembly
 from sadik.node.coordinator import batches, pending_batch, refusals
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch, ReplicaRequest
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.sizes import QuorumSizes
@@ -26,8 +26,8 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
     """riak_kv#1046. The answer to a forwarded write is lost, and a second node coordinates the write again.
     So one write has two dots, and is its own sibling."""
 
-    def start(self: Batches, **parts: Any) -> None:
-        Batches.__init__(self, **parts)
+    def start(self: BatchCoordinator, **parts: Any) -> None:
+        BatchCoordinator.__init__(self, **parts)
         unanswered: Any = self.quorums.unanswered
         give_up = unanswered.give_up
 
@@ -42,7 +42,7 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
 
         unanswered.give_up = repeat
 
-    with overridden(assembly, "Batches", __init__=start):
+    with overridden(assembly, "BatchCoordinator", __init__=start):
         yield
 
 
@@ -131,16 +131,16 @@ def a_fallback_counts_as_a_primary() -> Iterator[None]:
 def a_node_without_the_key_votes() -> Iterator[None]:
     """A read goes through a node that holds no replica of the key. The node counts its own empty copy towards
     R."""
-    route = Batches.route
+    route = BatchCoordinator.route
 
-    def vote(self: Batches, pending_batch: PendingBatch, source: int) -> int:
+    def vote(self: BatchCoordinator, pending_batch: PendingBatch, source: int) -> int:
         found = route(self, pending_batch, source)
         if source == quorum.READER:
             places = pending_batch.batch.places
             places[:] = places.replace(bytes((columns.HERE_BLIND,)), bytes((columns.HERE,)))
         return found
 
-    with overridden(assembly, "Batches", route=vote):
+    with overridden(assembly, "BatchCoordinator", route=vote):
         yield
 
 
@@ -152,9 +152,9 @@ def a_node_without_the_key_votes() -> Iterator[None]:
 def properties_are_looked_up_once() -> Iterator[None]:
     """A coordinator remembers the R and W of a bucket until the layout changes, or a node goes down or comes
     up. A raised R or W has no effect until then."""
-    route = Batches.route
+    route = BatchCoordinator.route
 
-    def remembered(self: Batches, pending_batch: PendingBatch, source: int) -> int:
+    def remembered(self: BatchCoordinator, pending_batch: PendingBatch, source: int) -> int:
         known: dict[Any, Any] = self.__dict__.setdefault("known", {})
         batch, spans = pending_batch.batch, pending_batch.batch.spans
         batch.spans = []
@@ -168,7 +168,7 @@ def properties_are_looked_up_once() -> Iterator[None]:
         batch.spans = spans
         return found
 
-    with overridden(assembly, "Batches", route=remembered):
+    with overridden(assembly, "BatchCoordinator", route=remembered):
         yield
 
 

@@ -123,7 +123,7 @@ def a_copy_replaces_newer_values() -> Iterator[None]:
 def a_step_is_reported_while_older_batches_are_under_way() -> Iterator[None]:
     """A node reports that it acts by the new layout as soon as it knows that layout. A write that it sent
     before goes only to the old replicas."""
-    with overridden(assembly, "Batches", oldest_view=lambda self: self.view.number):
+    with overridden(assembly, "BatchCoordinator", oldest_view=lambda self: self.view.number):
         yield
 
 

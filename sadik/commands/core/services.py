@@ -25,7 +25,7 @@ from sadik.features.transactions.calls import CommandForwarder
 from sadik.features.transactions.interface import Replication
 from sadik.node.barrier import Barrier
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.coordinator.reads.prefetch import Prefetcher
 from sadik.node.coordinator.resume_guard import ResumeGuard
@@ -127,7 +127,7 @@ class NodeServices(Protocol):
     store: Store
     buckets: BucketRegistry
     peers: Peers
-    batches: Batches
+    batches: BatchCoordinator
     routing: Routing
     contexts: Contexts
     health: NodeHealth

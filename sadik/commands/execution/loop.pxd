@@ -8,7 +8,7 @@ from sadik.commands.core.job cimport Job, Pipeline
 from sadik.commands.core.session cimport Session
 from sadik.commands.core.values cimport size_of
 from sadik.env.clock cimport monotonic_ns
-from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.batches cimport BatchCoordinator
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 from sadik.features.collections.remote_copies cimport RemoteCopies
@@ -26,7 +26,7 @@ cdef class TransactionLoop:
     cdef public list runs
     cdef object _server, _bucket, _options, _resume, _replication, _state, _sent
     cdef object _ordered
-    cdef Batches _batches
+    cdef BatchCoordinator _batches
     cdef BatchStore _store
     cdef int64_t _deadline_ns
     cdef dict _holders

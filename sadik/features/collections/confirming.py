@@ -13,7 +13,7 @@ from functools import partial
 from sadik.errors import SadikError
 from sadik.kernels import batch as columns
 from sadik.node.buckets.registry import Bucket
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.reads.read_repair import repair_local_replica
 from sadik.node.coordinator.updates import NewerSets
@@ -35,7 +35,7 @@ class ExpiryConfirmer:
     partitioned site may be extending the key's TTL.
     """
 
-    def __init__(self, batches: Batches, store: Store) -> None:
+    def __init__(self, batches: BatchCoordinator, store: Store) -> None:
         self._batches = batches
         self._store = store
 

@@ -44,7 +44,7 @@ from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import versions
 from sadik.node.buckets.registry import Bucket
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.reads.read_repair import repair_local_replica
 from sadik.node.data import amounts
 from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, encode_items
@@ -137,7 +137,7 @@ class CollectionReader(Feature):
     """Reads whole collections from a quorum of replicas, and serves such reads of other nodes."""
 
     def __init__(
-        self, batches: Batches, store: Store, cache: CollectionCache, hints: HintStore, peers: Peers
+        self, batches: BatchCoordinator, store: Store, cache: CollectionCache, hints: HintStore, peers: Peers
     ) -> None:
         self._batches = batches
         self._store = store

@@ -27,7 +27,7 @@ from sadik.errors import SadikError
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.stream_records import GROUPS, backlog_of
 from sadik.ids import NodeId
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.routing import Routing
 from sadik.node.data.items import BucketName, CollectionKind, HashedKey, token_of
 from sadik.node.data.store import Store
@@ -76,7 +76,7 @@ class Watches(Feature):
     """The watches of this node's clients, and those that this node keeps as a coordinator."""
 
     def __init__(
-        self, batches: Batches, routing: Routing, store: Store, peers: Peers, local: LocalCollections
+        self, batches: BatchCoordinator, routing: Routing, store: Store, peers: Peers, local: LocalCollections
     ) -> None:
         self._batches = batches
         self._routing = routing

@@ -36,7 +36,7 @@ from sadik.features.events.expiry_checks import ExpiredRecord, ExpiryChecks
 from sadik.ids import NodeId, is_node_majority
 from sadik.kernels import digest
 from sadik.node.buckets.registry import Bucket
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.routing import Routing
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.garbage_collection.collector import GRACE_MS
@@ -102,7 +102,7 @@ class Endings(Feature):
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         routing: Routing,
         peers: Peers,
         clock: Clock,

@@ -31,7 +31,7 @@ from sadik.kernels import typed, versions
 from sadik.members.rebalancing_reports import RebalancingReports
 from sadik.members.view import NO_NODE
 from sadik.node.buckets.quorum_names import name_of
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
@@ -61,7 +61,7 @@ class BucketRequests:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         store: Store,
         peers: Peers,
         hints: HintStore,

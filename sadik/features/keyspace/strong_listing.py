@@ -24,7 +24,7 @@ from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import Term, outcome_of
 from sadik.ids import NodeId
 from sadik.members.view import NO_NODE, View
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.data.store import Store
 from sadik.node.keyspace.listing import BucketLister, Found, NodeList
 from sadik.node.keyspace.messages import ListingGaps, ScanRequest
@@ -37,7 +37,7 @@ class StrongLister(BucketLister):
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         store: Store,
         exact: StrongService,
         peers: Peers,

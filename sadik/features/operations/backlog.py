@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from sadik.kernels import quorum
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.repair.hints.store import HintStore
 
 
@@ -21,7 +21,7 @@ class Backlog(NamedTuple):
     lag_ms: int = 0
 
 
-def backlogs(batches: Batches, hints: HintStore, wall_ms: int) -> dict[str, Backlog]:
+def backlogs(batches: BatchCoordinator, hints: HintStore, wall_ms: int) -> dict[str, Backlog]:
     """Return the backlog of each other site of the layout. Cost: O(requests in flight)."""
     view, now_ns = batches.view, batches.now_ns()
     unsent = [

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t
 from sadik.comms.messages cimport decoded
 from sadik.comms.peers cimport Peers
 from sadik.env.clock cimport monotonic_ns
-from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.batches cimport BatchCoordinator
 from sadik.features.collections.remote_copies cimport SentFingerprints
 
 
@@ -15,7 +15,7 @@ cdef class _CallsMessage:
 
 
 cdef class CommandForwarder:
-    cdef Batches _batches
+    cdef BatchCoordinator _batches
     cdef readonly Peers _peers
     cdef readonly set under_way
     cdef object _clock, _number, _waiting
@@ -28,6 +28,6 @@ cdef class CommandForwarder:
 
 @cython.final
 cdef class CallService:
-    cdef Batches _batches
+    cdef BatchCoordinator _batches
     cdef public object run_calls, return_calls
     cdef object _clock, _resume_guard

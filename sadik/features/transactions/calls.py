@@ -25,7 +25,7 @@ from sadik.errors import Misrouted
 from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
 from sadik.features.transactions.conditions import Condition
 from sadik.ids import NodeId
-from sadik.node.coordinator.batches import TICK_MS, TIMEOUT_MS_MAX, Batches
+from sadik.node.coordinator.batches import TICK_MS, TIMEOUT_MS_MAX, BatchCoordinator
 from sadik.node.coordinator.embedded.older_nodes import Write, Written
 from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.data.items import BucketName
@@ -124,7 +124,7 @@ class CommandForwarder:
         under_way: The numbers of the unanswered messages, both in flight and waiting to be sent.
     """
 
-    def __init__(self, batches: Batches, peers: Peers) -> None:
+    def __init__(self, batches: BatchCoordinator, peers: Peers) -> None:
         self._batches, self._clock = batches, batches.health.clock
         self._peers = peers
         self.under_way: set[int] = set()
@@ -194,7 +194,7 @@ class CallService:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         peers: Peers,
         resume_guard: ResumeGuard,
         *,

@@ -3,7 +3,7 @@ cimport cython
 from sadik.comms.peers cimport Peers
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.buckets.bucket cimport Bucket
-from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.batches cimport BatchCoordinator
 from sadik.node.coordinator.pending_batch cimport PendingBatch
 from sadik.node.coordinator.updates cimport Updates
 from sadik.node.data.records cimport Record
@@ -33,7 +33,7 @@ cdef class PendingReads:
 
 cdef class QuorumReplication:
     cdef readonly object route, step_group, part_group
-    cdef Batches _batches
+    cdef BatchCoordinator _batches
     cdef Updates _updates
     cdef BucketQuorums _last_quorums
     cdef object _collections, _fallback, _store, _hints, _local

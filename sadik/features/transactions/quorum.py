@@ -35,7 +35,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
 from sadik.node.buckets.bucket import Bucket
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.reads.read_repair import repair_local_replica
@@ -78,7 +78,7 @@ class QuorumReplication:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         routing: Routing,
         collections: CollectionReader,
         fallback: FallbackCoordinator,

@@ -2,7 +2,7 @@ cimport cython
 
 from sadik.kernels.native cimport digest
 from sadik.node.buckets.bucket cimport Bucket
-from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.batches cimport BatchCoordinator
 
 
 cdef int _ANY_NODE, _REPLICA, _LIST_READER, _COORDINATOR, _ONE_NODE
@@ -20,7 +20,7 @@ cdef class BucketRoutes:
 
 @cython.final
 cdef class RouteCache:
-    cdef Batches _batches
+    cdef BatchCoordinator _batches
     cdef object _routing
     cdef dict _by_bucket
     cdef BucketRoutes _last

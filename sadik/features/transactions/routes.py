@@ -17,7 +17,7 @@ from sadik.kernels import digest
 from sadik.members.view import NO_NODE
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import are_updates_anywhere
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.routing import Routes, Routing
 from sadik.node.quorums.options import RequestOptions
 
@@ -69,7 +69,7 @@ class BucketRoutes:
 class RouteCache:
     """Caches the choices of ``Routing``."""
 
-    def __init__(self, batches: Batches, routing: Routing) -> None:
+    def __init__(self, batches: BatchCoordinator, routing: Routing) -> None:
         self._batches = batches
         self._routing = routing
         self._by_bucket: dict[bytes, BucketRoutes] = {}

@@ -14,7 +14,7 @@ from sadik.errors import SadikError, Unavailable
 from sadik.features.transactions.transaction import Transaction
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, versions
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.updates import Failures, by_key
 from sadik.node.data.items import is_flushed_or_expired
@@ -37,7 +37,7 @@ def records_to_write_back(transaction: Transaction) -> list[Record]:
 
 
 def write_back(
-    batches: Batches,
+    batches: BatchCoordinator,
     store: Store,
     records: list[Record],
     options: RequestOptions | None,

@@ -15,7 +15,7 @@ cdef int64_t _TIMEOUT_MS_MAX
 cdef object _CLIENT, _PEER, _ASKED
 
 
-cdef class Batches:
+cdef class BatchCoordinator:
     cdef readonly QuorumTracker quorums
     cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, tag, protocol
     cdef readonly bint is_alone, has_earlier

@@ -86,7 +86,7 @@ _CROSS_SITE: Final = quorum.CROSS_SITE
 _HAS_UPDATES: Final = quorum.HAS_UPDATES
 
 
-class Batches:
+class BatchCoordinator:
     """Coordinates batches: it routes their operations, applies them locally, and replicates them.
 
     Attributes:

@@ -16,7 +16,7 @@ from sadik.errors import InvalidContext
 from sadik.kernels import typed, versions
 from sadik.members.membership import Membership
 from sadik.node.buckets.bucket import Bucket
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.routing import node_hint
 from sadik.node.data.census import marked_foreign
 from sadik.node.data.purges import Purges
@@ -32,7 +32,7 @@ class Contexts:
     """
 
     def __init__(
-        self, batches: Batches, store: Store, key: bytes, members: Membership, purges: Purges
+        self, batches: BatchCoordinator, store: Store, key: bytes, members: Membership, purges: Purges
     ) -> None:
         self._batches, self._store, self._key, self._members = batches, store, key, members
         self._purges, self._hint = purges, node_hint(batches.node)

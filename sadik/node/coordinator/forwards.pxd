@@ -6,7 +6,7 @@ from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native cimport frames, packets
 from sadik.kernels.native.batch cimport Batch
 from sadik.metrics.children cimport CounterChild
-from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.batches cimport BatchCoordinator
 from sadik.node.coordinator.pending_batch cimport PendingBatch
 
 cdef int _FORWARD_REPLY
@@ -15,7 +15,7 @@ cdef object _PEER
 
 @cython.final
 cdef class ForwardService:
-    cdef Batches _batches
+    cdef BatchCoordinator _batches
     cdef object _clock, _resume_guard
     cdef list _waiting
     cdef dict _awaited
@@ -24,7 +24,7 @@ cdef class ForwardService:
 
     cdef _run_waiting(self)
     @cython.locals(
-        batches=Batches, batch=Batch, pending=PendingBatch, now_ns=int64_t, layouts=list, timeouts_ms=list,
+        batches=BatchCoordinator, batch=Batch, pending=PendingBatch, now_ns=int64_t, layouts=list, timeouts_ms=list,
         frame=frames.Frame, timeout_ms=int64_t, number=Py_ssize_t
     )
     cdef _run(self, list messages, bint is_stale=*, bytes quorums=*)

@@ -26,7 +26,7 @@ from sadik.errors import Misrouted, ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.refusals import encode_failures, leave
 from sadik.node.coordinator.resume_guard import ResumeGuard
@@ -45,7 +45,7 @@ class ForwardService:
     """Coordinates the operations that other nodes forward, and sends the results back."""
 
     def __init__(
-        self, batches: Batches, peers: Peers, resume_guard: ResumeGuard, instruments: CoordinatorInstruments
+        self, batches: BatchCoordinator, peers: Peers, resume_guard: ResumeGuard, instruments: CoordinatorInstruments
     ) -> None:
         self._batches = batches
         self._peers, self._resume_guard = peers, resume_guard

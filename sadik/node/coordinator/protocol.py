@@ -29,7 +29,7 @@ class BucketProtocol:
         raise InvalidRequest(_MISSING)
 
     def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
-        """Run some operations here, and pass their results to ``Batches.take_local_answers``."""
+        """Run some operations here, and pass their results to ``BatchCoordinator.take_local_answers``."""
         raise InvalidRequest(_MISSING)
 
     def leader(self, bucket: bytes, key: bytes) -> NodeId | None:

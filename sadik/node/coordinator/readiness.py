@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import quorum_sizes_of
 
@@ -11,7 +11,7 @@ from sadik.node.quorums.sizes import quorum_sizes_of
 class Readiness:
     """Checks that a node can reach its quorums. ``is_open`` is True between the node's start and stop."""
 
-    def __init__(self, batches: Batches, buckets: BucketRegistry) -> None:
+    def __init__(self, batches: BatchCoordinator, buckets: BucketRegistry) -> None:
         self._batches, self._buckets = batches, buckets
         self.is_open = self._was_ready = False
 

@@ -26,7 +26,7 @@ from sadik.comms.transport import Identity
 from sadik.config import ClusterConfig
 from sadik.errors import SadikError
 from sadik.ids import NodeId, is_node_majority
-from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.batches import TICK_MS, BatchCoordinator
 from sadik.node.coordinator.touched import ConflictsRequest
 
 STALL_NS: Final = 250_000_000
@@ -41,9 +41,9 @@ PROBE: Final = encode(ConflictsRequest(b"", 0))
 
 
 class ResumeGuard:
-    """Detects pauses of this process. The request path consults it only past ``Batches.awake_until_ns``."""
+    """Detects pauses of this process. The request path consults it only past ``BatchCoordinator.awake_until_ns``."""
 
-    def __init__(self, config: ClusterConfig, batches: Batches, peers: Peers) -> None:
+    def __init__(self, config: ClusterConfig, batches: BatchCoordinator, peers: Peers) -> None:
         self._probed_ns = 0
         self._batches, self._peers, self._now_ns = batches, peers, batches.now_ns
         self._timeout_ms = config.peer_timeout_ms

@@ -3,7 +3,7 @@ cimport cython
 from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native cimport replica
 from sadik.kernels.native.batch cimport Batch
-from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.batches cimport BatchCoordinator
 from sadik.node.coordinator.pending_batch cimport PendingBatch
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
@@ -23,20 +23,20 @@ cdef class PendingCommit:
 
 
 cdef class Updates:
-    cdef Batches _batches
+    cdef BatchCoordinator _batches
     cdef BatchStore _store
     cdef object _refused, _fallback, _hints
 
-    @cython.locals(batches=Batches, pending=PendingBatch)
+    @cython.locals(batches=BatchCoordinator, pending=PendingBatch)
     cpdef ask(self, Batch batch, deadline_ns, options, then, bint is_update=*)
     @cython.locals(newer_sets=dict, is_view_changed=bint)
     cpdef _on_read(self, PendingBatch pending, view, on_read, batch, runs)
     cpdef run(self, PendingBatch part, Batch question)
-    @cython.locals(batches=Batches, batch=Batch)
+    @cython.locals(batches=BatchCoordinator, batch=Batch)
     cpdef _run(self, PendingBatch part, routes, PendingBatch quorum_read, dict newer_sets)
     cpdef read(self, list records, options, deadline_ns, then, refuse, bint is_update=*)
     @cython.locals(
-        batches=Batches, commit=PendingCommit, pending=PendingBatch, batch=Batch, part=list,
+        batches=BatchCoordinator, commit=PendingCommit, pending=PendingBatch, batch=Batch, part=list,
         pending_batches=list,
         route_flags=int, number=Py_ssize_t
     )

@@ -48,7 +48,7 @@ from sadik.node.repair.hints.store import HintStore
 from sadik.storage.engine import ERROR
 
 if TYPE_CHECKING:
-    from sadik.node.coordinator.batches import Batches
+    from sadik.node.coordinator.batches import BatchCoordinator
 
 NewerSets = dict[int, bytes]
 """By index of a read, a version set that the local replica may lack. It is empty for an unreadable record."""
@@ -99,7 +99,7 @@ class Updates:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         store: Store,
         hints: HintStore,
         fallback: FallbackCoordinator,

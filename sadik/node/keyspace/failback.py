@@ -27,7 +27,7 @@ from sadik.env.backoff import Backoff
 from sadik.errors import SadikError
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.keyspace.messages import PauseRequest
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.takeover.service import Takeover
@@ -42,7 +42,7 @@ class Failback(BackgroundWorker):
     """Runs the hand-over of each bucket in which this node has the lowest name of the returning nodes."""
 
     def __init__(
-        self, batches: Batches, buckets: BucketRegistry, takeover: Takeover, pauses: WritePauses
+        self, batches: BatchCoordinator, buckets: BucketRegistry, takeover: Takeover, pauses: WritePauses
     ) -> None:
         super().__init__("failback")
         self._batches, self._buckets, self._takeover, self._pauses = batches, buckets, takeover, pauses

@@ -29,7 +29,7 @@ from sadik.kernels import typed, versions
 from sadik.members.view import NO_NODE, View
 from sadik.node.background import read_cached
 from sadik.node.buckets.registry import Bucket
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.data.items import HashedKey, digest_in_bucket
 from sadik.node.data.store import Store
 from sadik.node.data.trees import digest_range
@@ -100,7 +100,7 @@ class BucketLister:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         store: Store,
         peers: Peers,
         is_complete: Callable[[], bool],

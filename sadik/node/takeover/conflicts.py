@@ -26,7 +26,7 @@ from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.node.coordinator import refusals
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.touched import ConflictsRequest, keys_of
@@ -41,7 +41,7 @@ class EarlierUpdates:
         on_checked: Called when a batch has been validated and its client replies are released.
     """
 
-    def __init__(self, batches: Batches, peers: Peers, on_checked: Callable[[], None]) -> None:
+    def __init__(self, batches: BatchCoordinator, peers: Peers, on_checked: Callable[[], None]) -> None:
         self._batches = batches
         self._peers = peers
         self._on_checked = on_checked

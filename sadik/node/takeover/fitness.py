@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.load import LoadMonitor
 from sadik.node.takeover.absence import OVERLOADED, SLOW
 
@@ -28,7 +28,7 @@ class Fitness:
         is_slow: This node is starved of CPU time while most of its peers keep up.
     """
 
-    def __init__(self, batches: Batches, load: LoadMonitor) -> None:
+    def __init__(self, batches: BatchCoordinator, load: LoadMonitor) -> None:
         self.refill = Refill.NONE
         self.is_slow = False
         self._batches, self._load = batches, load

@@ -28,7 +28,7 @@ from sadik.env.awaiting import until
 from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.members.membership import Membership
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.hooks import Feature
 from sadik.node.takeover.service import Takeover
 
@@ -42,7 +42,7 @@ class HandOver:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         takeover: Takeover,
         features: Sequence[Feature],
         members: Membership,

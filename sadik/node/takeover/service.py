@@ -27,7 +27,7 @@ from sadik.members.persistence import reading
 from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.resume_guard import PROBE, TICK_NS, ResumeGuard
 from sadik.node.coordinator.routing import Routes, RoutingInputs, RoutingMode
@@ -90,7 +90,7 @@ class Takeover:
         config: ClusterConfig,
         *,
         backdating: FencedBackdating,
-        batches: Batches,
+        batches: BatchCoordinator,
         buckets: BucketRegistry,
         hints: HintStore,
         members: Membership,

@@ -19,7 +19,7 @@ from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.metrics.registry import Registry
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator, read_batch_of
 from sadik.node.data.items import Item
 from sadik.node.health import NodeHealth
@@ -107,7 +107,7 @@ class Scripted:
         self.hints = HintStore(kept, clock, bytes_max=16 << 20, age_ms=1 << 30)
         self.instruments = CoordinatorInstruments(Registry(process=False))
         hint_sync = SyncService(kept, worker, clock, "never", 1000)
-        self.batches = Batches(
+        self.batches = BatchCoordinator(
             node=ME,
             config=NodeConfig(),
             store=store,
@@ -141,7 +141,7 @@ class Scripted:
         self.batches.on_tick(self.batches.now_ns())
 
 
-def coordinator(others: Any, policy: Any = None) -> Batches:
+def coordinator(others: Any, policy: Any = None) -> BatchCoordinator:
     """One of five nodes, with an empty disk."""
     return Scripted(peers=others, policy=policy).batches
 
@@ -181,7 +181,7 @@ def value_of(batch: columns.Batch, index: int) -> bytes:
     return bytes(batch.values[start : start + length])
 
 
-def key_elsewhere(batches: Batches) -> int:
+def key_elsewhere(batches: BatchCoordinator) -> int:
     """A key that another node coordinates."""
     view = batches.view
     places = selection.coordinators(view.targets(3))

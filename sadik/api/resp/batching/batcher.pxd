@@ -1,7 +1,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.batches cimport BatchCoordinator
 from sadik.api.resp.batching.batch_window cimport BatchWindow
 from sadik.api.resp.batching.pipelines cimport Pipelines
 from sadik.commands.monitoring.instruments cimport RespInstruments
@@ -30,7 +30,7 @@ cdef class Batcher:
     cdef public object on_answered, _clock, _operations_max, _bytes_max, _run_operations_max
     cdef public Py_ssize_t _value_bytes_max
     cdef public bint _loading
-    cdef public Batches _batches
+    cdef public BatchCoordinator _batches
     cdef public object _submit
     cdef BatchStore _store
     cdef object _readiness, _resume_guard

@@ -50,7 +50,7 @@ from sadik.errors import ProtocolError
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 from sadik.node.buckets.registry import Bucket
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.resume_guard import STALL_NS, ResumeGuard
 from sadik.node.data.store import Store
@@ -103,7 +103,7 @@ class Batcher:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         peers: Peers,
         readiness: Readiness,
         store: Store,

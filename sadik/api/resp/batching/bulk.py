@@ -10,7 +10,7 @@ from sadik.commands.core.values import Failure, Reply
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.quorums.options import ANY_ORDER
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ async def _run(server: Services, session: Session, batch: columns.Batch) -> list
     return [*(reply for _, reply in leftovers.answers(replies[:cut])), *replies[cut:]]
 
 
-async def answered(batches: Batches, batch: columns.Batch) -> None:
+async def answered(batches: BatchCoordinator, batch: columns.Batch) -> None:
     """Run a batch whose operations are answered together."""
 
     def submit(done: Callable[[None], None]) -> None:

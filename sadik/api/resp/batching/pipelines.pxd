@@ -1,7 +1,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.batches cimport BatchCoordinator
 from sadik.api.resp.batching.batch_window cimport BatchWindow
 from sadik.commands.core.command cimport Command
 from sadik.commands.execution.executor cimport Executor
@@ -43,7 +43,7 @@ cdef class Pipelines:
     cdef HistogramChild _latency
     cdef CounterChild _bytes_out
     cdef Py_ssize_t _reply_bytes_max
-    cdef Batches _batches
+    cdef BatchCoordinator _batches
 
     @cython.locals(
         pipeline=Pipeline, client=PipelineClient, round_=PipelineRound, pipelines=list, session=Session,

@@ -28,7 +28,7 @@ from sadik.config import NodeConfig
 from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.errors import ProtocolError
 from sadik.kernels import resp
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 
 _COMMANDS_MAX: Final = 2048
 """The most commands of all connections in one round. They take about ten milliseconds."""
@@ -86,7 +86,7 @@ class Pipelines:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         executor: Executor,
         pubsub: PubSub,
         instruments: RespInstruments,

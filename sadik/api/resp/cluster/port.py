@@ -32,7 +32,7 @@ from sadik.features.consistent.service import StrongService
 from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.routing import RoutingRule
 from sadik.settings import Address
 
@@ -78,7 +78,7 @@ class ClusterPort:
         is_local: Only clients on this machine reach the address.
     """
 
-    def __init__(self, batches: Batches, buckets: BucketRegistry, exact: StrongService, clock: Clock) -> None:
+    def __init__(self, batches: BatchCoordinator, buckets: BucketRegistry, exact: StrongService, clock: Clock) -> None:
         self.address: Address | None = None
         self.is_local = False
         self._machine = ""

@@ -26,7 +26,7 @@ from sadik.features.access.permissions import Permission
 from sadik.features.events.notices import FOLLOW_MS, ChangeNotice, ChangeNotices
 from sadik.features.limit_hits import LimitHits
 from sadik.features.transactions.calls import CallOrigin
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.store import Store
 
@@ -142,7 +142,7 @@ class TrackingTable:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         limit_hits: LimitHits,
         notices: ChangeNotices,
         peers: Peers,

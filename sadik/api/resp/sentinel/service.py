@@ -45,7 +45,7 @@ from sadik.features.access.permissions import User
 from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.routing import Routing
 from sadik.node.quorums.sizes import quorum_sizes_of
@@ -112,7 +112,7 @@ class Sentinel:
 
     def __init__(
         self,
-        batches: Batches,
+        batches: BatchCoordinator,
         buckets: BucketRegistry,
         limits: TimeLimits,
         readiness: Readiness,

@@ -16,7 +16,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import contexts
 from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.writes import encode_put
 from sadik.node.quorums.options import RequestOptions
@@ -46,7 +46,7 @@ class Written(Packed, frozen=True):
 class OlderNodes:
     """Sends and answers WRITE messages."""
 
-    def __init__(self, batches: Batches, routing: Routing, buckets: BucketRegistry, peers: Peers) -> None:
+    def __init__(self, batches: BatchCoordinator, routing: Routing, buckets: BucketRegistry, peers: Peers) -> None:
         self._batches, self._routing, self._buckets, self._peers = batches, routing, buckets, peers
 
     def forward(

@@ -24,7 +24,7 @@ from sadik.env.tracebacks import drop_traceback
 from sadik.errors import CorruptRecord, InvalidRequest, Misrouted, SadikError, Unavailable
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
-from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.batches import TICK_MS, BatchCoordinator
 from sadik.node.coordinator.embedded.older_nodes import OlderNodes
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.readiness import Readiness
@@ -57,7 +57,7 @@ class RequestBatcher:
     """Collects requests until the end of the turn. ``pending`` holds the futures that are unresolved."""
 
     def __init__(
-        self, batches: Batches, store: Store, readiness: Readiness, older: OlderNodes, prefetcher: Prefetcher
+        self, batches: BatchCoordinator, store: Store, readiness: Readiness, older: OlderNodes, prefetcher: Prefetcher
     ) -> None:
         self._prefetcher = prefetcher
         self._fetches: set[asyncio.Task[None]] = set()

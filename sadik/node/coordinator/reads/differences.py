@@ -50,7 +50,7 @@ class DivergentReads:
     """Merges divergent replies to reads, and starts read repair.
 
     Args:
-        run: ``Batches.run``.
+        run: ``BatchCoordinator.run``.
         keep_hint: Merges a version set into the hints that this node stores as a fallback.
     Attributes:
         large_buckets: By bucket, the monotonic time until which direct reads are avoided, because its replies
