@@ -37,7 +37,7 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
                 return
             part = self._sub_batch(asked.pending, asked.index)
             part.deadline_ns = self.deadline_ns()
-            asked.pending.open -= 1
+            asked.pending.outstanding -= 1
             self.run(part, quorum.CLIENT)
 
         unanswered.give_up = repeat

@@ -100,7 +100,7 @@ def test_what_others_have_sent_counts_while_the_last_one_has_not_answered() -> N
             theirs = {
                 id(one): len(one)
                 for pending in pending_batches.quorums.in_flight
-                for sets in (pending.merged, *pending.theirs.values())
+                for sets in (pending.merged, *pending.remote_sets.values())
                 for one in sets.values()
                 if one
             }

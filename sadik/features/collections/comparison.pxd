@@ -34,7 +34,7 @@ cdef class CollectionComparison:
     cdef object reference, fingerprint, record, done, fail
     cdef bytes digest
     cdef CacheEntry cached
-    cdef Py_ssize_t need, open
+    cdef Py_ssize_t need, outstanding
     cdef bint is_same, is_ended, has_miss
     cdef tuple nodes
 

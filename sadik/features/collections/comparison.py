@@ -143,7 +143,7 @@ class CollectionComparison:
         self.digest = reference[0]
         self.cached = cached
         self.need = need
-        self.nodes, self.open = nodes, len(nodes)
+        self.nodes, self.outstanding = nodes, len(nodes)
         self.fingerprint, self.record = (
             self.cached.collection.fingerprint,
             self.cached.collection.record_print,
@@ -244,14 +244,14 @@ class CollectionComparer:
 
     def _count(self, comparison: CollectionComparison, is_known: bool) -> None:
         """Count one node's answer, and end the comparison once its result is known."""
-        comparison.open -= 1
+        comparison.outstanding -= 1
         comparison.need -= is_known
         comparison.has_miss |= not is_known
         self._end_if_decided(comparison)
 
     def _end_if_decided(self, comparison: CollectionComparison) -> None:
         if not comparison.is_ended and (
-            comparison.need <= 0 or comparison.open < comparison.need or self._is_stalled(comparison)
+            comparison.need <= 0 or comparison.outstanding < comparison.need or self._is_stalled(comparison)
         ):
             comparison.is_ended = True
             if comparison.need <= 0 and self._cache.get(comparison.digest) is not None:

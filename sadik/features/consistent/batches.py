@@ -171,13 +171,13 @@ class StrongBatches:
             self._instruments.refused.value += not isinstance(error, Misrouted)
         # Mark the batch as slow, so that other clients do not wait for an election.
         pending.is_cross_site = True
-        pending.open += 1
+        pending.outstanding += 1
         self._end(pending, index, sub_batch)
 
     def _run_here(self, term: Term, pending: PendingBatch, index: bytes) -> None:
         sub_batch = pending.batch.pick(index)
         sub_batch.link()
-        pending.open += 1
+        pending.outstanding += 1
         try:
             self._apply(term, sub_batch)
         except SadikError as error:

@@ -237,7 +237,7 @@ class QuorumReplication:
         self._peers.hold()
         try:
             if transaction.uncompared:
-                pending.open += len(transaction.uncompared)
+                pending.outstanding += len(transaction.uncompared)
                 bucket = transaction.bucket
                 quorum_sizes = self._sizes_for(bucket, options)
                 covered = self._collections.compare(
@@ -247,7 +247,7 @@ class QuorumReplication:
                 if transaction.copies.asks == 1:
                     pending.records = _uncovered(pending.records, covered)
             if pending.records:
-                pending.open += 1
+                pending.outstanding += 1
                 then = partial(self._take_records, pending, deadline_ns)
                 self._updates.read(pending.records, given, deadline_ns, then, pending.refuse, is_update)
         finally:

@@ -459,7 +459,7 @@ class BatchCoordinator:
         """Route misrouted operations again, as one sub-batch, so that those on one key keep their order."""
         misrouted, self.quorums.misrouted = self.quorums.misrouted, []
         for pending, index in misrouted:
-            pending.open -= 1
+            pending.outstanding -= 1
             if now_ns >= pending.deadline_ns:
                 self.quorums.decide(pending, pending.tally.finish(index))
                 continue
@@ -482,7 +482,7 @@ class BatchCoordinator:
             batch, [batch.count], done, monotonic_ns(self._store.clock), pending.deadline_ns, pending.options
         )
         part.is_part = True
-        pending.open += 1
+        pending.outstanding += 1
         return part
 
     def take_local_answers(self, pending: PendingBatch, index: bytes, answers: bytes) -> None:

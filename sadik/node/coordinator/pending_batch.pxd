@@ -8,10 +8,10 @@ from sadik.kernels.native.quorum cimport Tally
 @cython.final
 cdef class PendingBatch:
     cdef public Batch batch
-    cdef public object stops, done, options, stored, applied_at, deferred, shown
+    cdef public object stops, done, options, stored, applied_at, deferred, returned_sets
     cdef public bint is_counted, is_fallback, is_cross_site, is_part, is_internal, are_updates
-    cdef public Py_ssize_t open, size
-    cdef public dict fetched, merged, theirs
+    cdef public Py_ssize_t outstanding, size
+    cdef public dict fetched, merged, remote_sets
     cdef public list answered, reasons, held_runs
     cdef public object routes
     cdef public Tally tally

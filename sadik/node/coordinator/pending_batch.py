@@ -60,7 +60,7 @@ class PendingBatch:
         is_part: This is a sub-batch. Its results are copied into its parent, and only the parent retries
             misrouted operations.
         is_internal: No client receives the results of the reads, so they are not recomputed after a merge.
-        open: The number of outstanding requests to other nodes and to the local disk, plus unfinished
+        outstanding: The number of outstanding requests to other nodes and to the local disk, plus unfinished
             sub-batches. The batch is released at 0.
         size: The estimated memory of the batch, in bytes.
         deferred: Hedged reads that have not been sent yet.
@@ -68,9 +68,9 @@ class PendingBatch:
             no direct reads.
         merged: By index of a read, its local version set merged with all replies. It has an entry only if the
             local result may be out of date.
-        shown: For the stale-read metric: by index of a read with a late reply, the version set that its
+        returned_sets: For the stale-read metric: by index of a read with a late reply, the version set that its
             client saw. The entry becomes None once the read has been counted as stale.
-        theirs: By node and index of a read, that node's version set if it differs from the local one, or None
+        remote_sets: By node and index of a read, that node's version set if it differs from the local one, or None
             if the node cannot read it. Read repair uses this.
         answered: (node, packed indices) of the primaries that have replied to reads, in order of arrival.
         reasons: (node, reason) for each node that failed, for the client's error message.
@@ -100,12 +100,12 @@ class PendingBatch:
         self.stored: ReadBatch | None = None
         self.applied_at = 0
         self.is_fallback = self.is_cross_site = self.is_part = self.is_internal = self.are_updates = False
-        self.open = self.size = 0
+        self.outstanding = self.size = 0
         self.deferred: DeferredReads | None = None
         self.fetched: dict[int, bytes] | None = None
         self.merged: dict[int, bytes] = {}
-        self.shown: dict[int, bytes | None] | None = None
-        self.theirs: dict[NodeId, dict[int, bytes | None]] = {}
+        self.returned_sets: dict[int, bytes | None] | None = None
+        self.remote_sets: dict[NodeId, dict[int, bytes | None]] = {}
         self.answered: list[tuple[NodeId, bytes]] = []
         self.reasons: list[tuple[str, str]] = []
         self.routes: Routes | None = None

@@ -26,7 +26,7 @@ reply or is abandoned (``unanswered.py``). Read repair runs at that point.
 Invariants:
 
 - Each request is counted exactly once, because it is removed from ``asked`` first. Later replies are ignored.
-- A batch is not released while ``PendingBatch.open`` is above 0. Code that may complete a request
+- A batch is not released while ``PendingBatch.outstanding`` is above 0. Code that may complete a request
   synchronously increments it temporarily, to keep the batch alive.
 - A primary that is down, or does not acknowledge a version set, gets a hint.
 
@@ -262,15 +262,15 @@ class QuorumTracker:
             if share_kind == _FORWARD and number == len(nodes):
                 # The bucket's own protocol runs these operations. If it answers synchronously, that must not
                 # release the batch.
-                pending.open += 1
+                pending.outstanding += 1
                 self._run_protocol(pending, index)
-                pending.open -= 1
+                pending.outstanding -= 1
                 continue
             if share_kind == _FORWARD and peers.is_silent(nodes[number]):
                 self.unanswered.hold_back(pending, index)
                 continue
             request = peers.next_request()
-            pending.open += 1
+            pending.outstanding += 1
             if share_kind == _DISK:
                 self.asked[request] = ReplicaRequest(
                     pending, share_kind, self._node, None, sets, index, now_ns
@@ -332,10 +332,10 @@ class QuorumTracker:
             return False
         self._instruments.remote_reads.value += sum(len(share[4]) // 4 for share in deferred.shares)
         # A share that cannot be sent fails synchronously, which must not release the batch.
-        pending.open += 1
+        pending.outstanding += 1
         self._send(pending, deferred.nodes, deferred.shares, 0)
-        pending.open -= 1
-        return pending.open > 0
+        pending.outstanding -= 1
+        return pending.outstanding > 0
 
     # Count.
 
@@ -421,7 +421,7 @@ class QuorumTracker:
         wanted = pending.tally.undecided(index)
         if failures := packets.take_answers(pending.batch, index, payload, wanted):
             index = self._take_failures(pending, node, index, wanted, failures)
-        pending.open -= 1
+        pending.outstanding -= 1
         self.decide(pending, pending.tally.finish(index))
 
     def _take_failures(
@@ -438,7 +438,7 @@ class QuorumTracker:
         if not misrouted or pending.is_part:
             return index
         self.misrouted.append((pending, array("i", misrouted).tobytes()))
-        pending.open += 1
+        pending.outstanding += 1
         return array("i", sorted({*memoryview(index).cast("i").tolist()}.difference(misrouted))).tobytes()
 
     def settle(self, request: ReplicaRequest, is_counted: bytes | None) -> None:
@@ -449,7 +449,7 @@ class QuorumTracker:
                 it counts for all.
         """
         pending = request.pending
-        pending.open -= 1
+        pending.outstanding -= 1
         runs = pending.tally.settle(request.index, request.sets, is_counted)
         if is_counted is not None and pending.deferred is not None and 0 in is_counted:
             self.send_deferred_reads(pending)
@@ -464,12 +464,12 @@ class QuorumTracker:
         if self._waits(pending) or self.in_flight.pop(pending, None) is None:
             return
         self.bytes_held -= pending.size
-        if pending.theirs:
+        if pending.remote_sets:
             self.differences.repair(pending, self.view)
 
     def _waits(self, pending: PendingBatch) -> bool:
         """Return True if more replies will come. This sends the deferred reads if they are still needed."""
-        return pending.open > 0 or (pending.deferred is not None and self.send_deferred_reads(pending))
+        return pending.outstanding > 0 or (pending.deferred is not None and self.send_deferred_reads(pending))
 
     def _answer(self, pending: PendingBatch, runs: list[int]) -> None:
         """Finalize the results and errors of decided runs, record the metrics, and deliver the runs."""

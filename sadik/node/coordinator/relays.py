@@ -81,7 +81,7 @@ def encode_relay_request(
     relayed: list[RelayedSets] = []
     for (share_kind, number, _, sets, index), positions in others:
         request = peers.next_request()
-        pending.open += 1
+        pending.outstanding += 1
         asked[request] = ReplicaRequest(
             pending, share_kind, nodes[number], None, sets, index, pending.started_ns, node
         )

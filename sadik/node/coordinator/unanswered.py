@@ -101,9 +101,9 @@ class UnansweredRequests:
         for i in memoryview(index).cast("i"):
             pending.batch.status[i] = columns.AGAIN
         # The batch's remaining shares are not sent yet, so it must not be released.
-        pending.open += 1
+        pending.outstanding += 1
         self._quorums.decide(pending, pending.tally.finish(index))
-        pending.open -= 1
+        pending.outstanding -= 1
 
     def hedge_slow_reads(self, now_ns: int, scheduled: Collection[int]) -> None:
         """Hedge the forwarded reads that take longer than usual, except those that a policy has scheduled."""
@@ -132,7 +132,7 @@ class UnansweredRequests:
             sent: False if the request never left this node, so that it certainly had no effect.
         """
         pending, node, index = request.pending, request.node, request.index
-        pending.open -= 1
+        pending.outstanding -= 1
         text = f"node {node}: {reason}"
         # A second coordinator might apply a write twice, so its outcome stays unknown.
         outcome_unknown = Unavailable(f"{text}; may have been applied", maybe_applied=True)

@@ -15,7 +15,7 @@ cdef int _MISROUTED, _NO_QUORUM, _HERE, _END
 @cython.final
 cdef class PendingCommit:
     cdef dict failures
-    cdef Py_ssize_t open
+    cdef Py_ssize_t outstanding
     cdef object _done
 
     cpdef on_answered(self, list records, Batch batch, runs)

@@ -75,12 +75,12 @@ class PendingCommit:
     """Waits until each batch of one commit has reached its quorum or failed, and then calls ``done``.
 
     Attributes:
-        open: The number of unanswered batches, plus one until all have been sent.
+        outstanding: The number of unanswered batches, plus one until all have been sent.
     """
 
     def __init__(self, done: Callable[[Failures], None]) -> None:
         self.failures: Failures = {}
-        self.open = 1
+        self.outstanding = 1
         self._done = done
 
     def on_answered(self, records: list[Record], batch: columns.Batch, runs: Sequence[int]) -> None:
@@ -89,8 +89,8 @@ class PendingCommit:
         self.count()
 
     def count(self) -> None:
-        self.open -= 1
-        if not self.open:
+        self.outstanding -= 1
+        if not self.outstanding:
             self._done(self.failures)
 
 
@@ -338,7 +338,7 @@ class Updates:
                 for _, rest in pending_batches[number:]:
                     commit.failures.update(by_key(rest, unknown))
                 break
-            commit.open += 1
+            commit.outstanding += 1
             batches.ask(pending, ticket)
         commit.count()
         return None

@@ -174,13 +174,13 @@ class DivergentReads:
                 if not is_made:
                     text = "the collection was deleted, and could not be made again; may have been applied"
                     refusals.end(batch, i + 1, Unavailable(text, maybe_applied=True))
-            pending.open -= 1
+            pending.outstanding -= 1
             decide(pending, runs)
 
         def done(answered: columns.Batch, _: Sequence[int]) -> None:
             end(is_made=not answered.errors)
 
-        pending.open += 1
+        pending.outstanding += 1
         if pending.is_fallback:
             # At a fallback, only a command handler can create a collection. Once the hints contain the
             # tombstone, the client's retry reaches the handler.

@@ -160,7 +160,7 @@ def _fail(pending: PendingBatch, direct: list[int]) -> None:
     status = pending.batch.status
     unreadable = {
         i
-        for remote_sets in pending.theirs.values()
+        for remote_sets in pending.remote_sets.values()
         for i, version_set in remote_sets.items()
         if version_set is None
     }

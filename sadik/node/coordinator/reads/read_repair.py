@@ -79,7 +79,7 @@ def merge_differences(
     indices = np.frombuffer(index, np.int32).tolist()
     is_counted = bytearray(b"\1") * len(indices)
     undecided = pending.tally.undecided(index)
-    remote_sets = pending.theirs.setdefault(node, {})
+    remote_sets = pending.remote_sets.setdefault(node, {})
     flushed_at, last_write = (
         memoryview(pending.batch.flushed_at).cast("Q"),
         memoryview(pending.batch.latest).cast("i"),
@@ -153,9 +153,9 @@ def _proves_stale(pending: PendingBatch, i: int, late: bytes, known: bytes) -> b
     Each actor's vector clock entry is checked separately, so a write that began after the read does not mask
     an earlier write of another actor. Increments prove nothing, because their dots are backdated.
     """
-    if pending.shown is None:
-        pending.shown = {}
-    returned = pending.shown.setdefault(i, known)
+    if pending.returned_sets is None:
+        pending.returned_sets = {}
+    returned = pending.returned_sets.setdefault(i, known)
     if returned is None or not late:
         return False
     newest = versions.timestamp_max(returned) if returned else 0
@@ -165,7 +165,7 @@ def _proves_stale(pending: PendingBatch, i: int, late: bytes, known: bytes) -> b
         newest < timestamp < pending.applied_at for actor, timestamp in entries if actor not in series
     ):
         return False
-    pending.shown[i] = None
+    pending.returned_sets[i] = None
     return True
 
 
@@ -227,7 +227,7 @@ def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_S
     answered = [(node, set(np.frombuffer(index, np.int32).tolist())) for node, index in pending.answered]
     # Repair each record once, although a pipeline of INCR has many reads of it.
     handled: set[tuple[bytes, bytes | None]] = set()
-    for i in sorted({i for remote_sets in pending.theirs.values() for i in remote_sets}):
+    for i in sorted({i for remote_sets in pending.remote_sets.values() for i in remote_sets}):
         digest = batch.digest(i)
         repair_key = digest, pending.merged.get(i)
         if repair_key in handled or (last_write[i] >= 0 and batch.status[last_write[i]] == columns.OK):
@@ -251,7 +251,7 @@ def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_S
         for node, asked in answered:
             if i not in asked:
                 continue
-            remote_set = pending.theirs.get(node, {}).get(i, base)
+            remote_set = pending.remote_sets.get(node, {}).get(i, base)
             if remote_set is None:
                 yield _StaleCopy(i, node, item, "unreadable")
             elif not is_obsolete and versions.fingerprint(digest, remote_set) != fingerprint:

@@ -42,7 +42,7 @@ def test_a_stand_in_is_not_repaired_for_keys_that_it_is_asked_for_in_anothers_pl
     batch.spans = [BatchSpan(0, 2, bucket, True)]
     pending = PendingBatch(batch, [2], lambda batch, runs: None, 0, 0)
     pending.merged = {0: SET, 1: SET}
-    pending.theirs = {other: {0: b"", 1: b""}}
+    pending.remote_sets = {other: {0: b"", 1: b""}}
     pending.answered = [(other, array("i", (0,)).tobytes())]
     counted: Any = {what: SimpleNamespace(value=0) for what in ("unreadable", "stale", "missing", "own")}
     own, stale = find_stale(pending, view, counted, 0)
