@@ -99,7 +99,7 @@ cdef class Batch:
         columns[:] = [
             <PyObject*>self.kinds, <PyObject*>self.digests, <PyObject*>self.name_starts, <PyObject*>self.name_lengths,
             <PyObject*>self.payload_starts, <PyObject*>self.payload_lengths, <PyObject*>self.ttl_ms, <PyObject*>self.commands,
-            <PyObject*>self.previous, <PyObject*>self.latest, <PyObject*>self.places, <PyObject*>self.spaces,
+            <PyObject*>self.previous, <PyObject*>self.latest, <PyObject*>self.routing, <PyObject*>self.spaces,
             <PyObject*>self.flushed_at, <PyObject*>self.newest_only, <PyObject*>self.flags, <PyObject*>self.status,
             <PyObject*>self.value_starts, <PyObject*>self.value_lengths, <PyObject*>self.set_offsets,
             <PyObject*>self.before, <PyObject*>self.after, <PyObject*>self.due, <PyObject*>self.values,
@@ -281,7 +281,7 @@ cdef class Batch:
         bytes_hint = min(max(self.used, <Py_ssize_t>BYTES_MIN, bytes_hint - bytes_hint // 8), <Py_ssize_t>BYTES_HINT_MAX)
         self.previous = column(4 * count)
         self.latest = column(4 * count)
-        self.places = zeros(count)
+        self.routing = zeros(count)
         self.spaces = zeros(4 * count)
         self.flushed_at = zeros(8 * count)
         self.newest_only = zeros(count)
@@ -386,7 +386,7 @@ cdef class Batch:
         cdef Py_ssize_t i
         self.check()
         for i in range(self.count):
-            if <unsigned char>PyByteArray_AS_STRING(self.places)[i] == place:
+            if <unsigned char>PyByteArray_AS_STRING(self.routing)[i] == place:
                 return True
         return False
 
@@ -499,7 +499,7 @@ cdef class Batch:
         if (
             PyByteArray_GET_SIZE(self.previous) < 4 * count
             or PyByteArray_GET_SIZE(self.latest) < 4 * count
-            or PyByteArray_GET_SIZE(self.places) < count
+            or PyByteArray_GET_SIZE(self.routing) < count
             or PyByteArray_GET_SIZE(self.spaces) < 4 * count
             or PyByteArray_GET_SIZE(self.flushed_at) < 8 * count
             or PyByteArray_GET_SIZE(self.newest_only) < count

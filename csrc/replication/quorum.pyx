@@ -255,7 +255,7 @@ cdef class Tally:
         require(table, "table")
         cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests)
         cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(self.batch.kinds)
-        cdef uint8_t* places = <uint8_t*>PyByteArray_AS_STRING(self.batch.places)
+        cdef uint8_t* routing = <uint8_t*>PyByteArray_AS_STRING(self.batch.routing)
         cdef Py_ssize_t i, partition
         cdef const uint16_t* owners
         cdef const uint16_t* asked
@@ -282,16 +282,16 @@ cdef class Tally:
         elif table.next_n:
             self.count_sets(BASE_SETS)
         for i in range(first, stop):
-            if places[i] == AT_END:
+            if routing[i] == AT_END:
                 continue
             if is_updated(&self.held, digests + 16 * i):
-                places[i] = AT_END
+                routing[i] = AT_END
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = AGAIN_STATUS
                 continue
             write = kinds[i] & WRITE_BITS != 0
             updates = table.updaters != NULL and (are_updates or is_updated(&self.updated, digests + 16 * i))
             if self.has_read_quorum and not write:
-                places[i] = AT_HERE
+                routing[i] = AT_HERE
                 continue
             replies = self.replies + i * self.sets
             partition = table.partition(digests + 16 * i)
@@ -317,35 +317,35 @@ cdef class Tally:
                 ) == MOST_SITES
             bit = 0
             if lacks_quorum:
-                places[i], bit = AT_END, FOUND_NO_QUORUM
+                routing[i], bit = AT_END, FOUND_NO_QUORUM
             elif source == FROM_READER:
                 own = has(owners, table.n, table.me) or has(asked, table.n, table.me)
-                places[i] = AT_HERE if own else AT_HERE_BLIND
+                routing[i] = AT_HERE if own else AT_HERE_BLIND
             elif source == FROM_FALLBACK or source == FROM_ASKED:
-                places[i] = AT_HERE
+                routing[i] = AT_HERE
             elif coordinator != table.me:
                 if source == FROM_PEER:
-                    places[i], bit = AT_END, FOUND_MISROUTED
+                    routing[i], bit = AT_END, FOUND_MISROUTED
                 else:
-                    places[i] = AT_OTHER
+                    routing[i] = AT_OTHER
             elif has(owners, table.n, table.me):
-                places[i] = AT_HERE
+                routing[i] = AT_HERE
             else:
-                places[i], bit = AT_FALLBACK, FOUND_FALLBACKS
+                routing[i], bit = AT_FALLBACK, FOUND_FALLBACKS
             if is_updated(&self.asking, digests + 16 * i):
-                if places[i] == AT_HERE:
+                if routing[i] == AT_HERE:
                     if table.nodes > 1:
-                        places[i] = AT_ASKING
-                elif places[i] != AT_OTHER:
+                        routing[i] = AT_ASKING
+                elif routing[i] != AT_OTHER:
                     # The handler repeats the whole command, so its later operations must not run either.
                     mark(&self.held, digests + 16 * i)
-                    places[i] = AT_END
+                    routing[i] = AT_END
                     (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = AGAIN_STATUS
                     continue
             bits |= bit
-            if updates and write and places[i] == AT_HERE:
+            if updates and write and routing[i] == AT_HERE:
                 bits |= FOUND_UPDATES
-            if places[i] == AT_END:
+            if routing[i] == AT_END:
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = FAILED_STATUS
             elif farthest > 0:
                 bits |= FOUND_CROSS_SITE
@@ -356,7 +356,7 @@ cdef class Tally:
     cpdef list ask(self, bint pending=False):
         cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests)
         cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(self.batch.kinds)
-        cdef const uint8_t* places = <const uint8_t*>PyByteArray_AS_STRING(self.batch.places)
+        cdef const uint8_t* routing = <const uint8_t*>PyByteArray_AS_STRING(self.batch.routing)
         cdef const uint8_t* status = <const uint8_t*>PyByteArray_AS_STRING(self.batch.status)
         cdef const int64_t* made = <const int64_t*>PyByteArray_AS_STRING(self.batch.set_offsets)
         cdef const uint16_t* owners
@@ -384,10 +384,10 @@ cdef class Tally:
         try:
             for first, stop, table in self.tables:
                 for i in range(first, stop):
-                    if places[i] == AT_END or places[i] == AT_FALLBACK or places[i] == AT_ASKING:
+                    if routing[i] == AT_END or routing[i] == AT_FALLBACK or routing[i] == AT_ASKING:
                         continue
                     partition = table.partition(digests + 16 * i)
-                    if places[i] == AT_OTHER:
+                    if routing[i] == AT_OTHER:
                         self.add(slots, nodes, TO_FORWARD, self.coordinator_of(i, table, partition), -1, 0, i)
                         continue
                     write = kinds[i] & WRITE_BITS != 0
@@ -406,7 +406,7 @@ cdef class Tally:
                     if next_n:
                         next_owners = table.next_primaries + partition * next_n
                         next_asked = table.next_reachable + partition * next_n
-                    if places[i] == AT_HERE:
+                    if routing[i] == AT_HERE:
                         own = has(owners, table.n, table.me)
                         sets = IN_ALL | (IN_PRIMARIES if own else 0)
                         if next_n and has(next_asked, next_n, table.me):
@@ -590,7 +590,7 @@ cdef class Tally:
 
     cdef int look(self, Py_ssize_t i, Py_ssize_t run) except -1:
         """Decide an operation if its replies allow it. Only `finish` decides forwarded operations."""
-        cdef int place = (<uint8_t*>PyByteArray_AS_STRING(self.batch.places))[i]
+        cdef int place = (<uint8_t*>PyByteArray_AS_STRING(self.batch.routing))[i]
         cdef int outcome
         if self.state[i] == DECIDED or place == AT_OTHER or place == AT_FALLBACK or place == AT_ASKING:
             return 0
@@ -624,7 +624,7 @@ cdef class Tally:
                 if not 0 <= i < self.count:
                     raise IndexError(f"there is no operation {i}")
                 run = self.run_of(i, run)
-                (<uint8_t*>PyByteArray_AS_STRING(self.batch.places))[i] = AT_END
+                (<uint8_t*>PyByteArray_AS_STRING(self.batch.routing))[i] = AT_END
                 self.look(i, run)
         finally:
             PyBuffer_Release(&view)

@@ -126,7 +126,7 @@ cdef class Stored:
         check_offsets(work.stored_offsets, work.count, self.views[1].len, "stored offsets")
         work.data = batch.text()
         work.kinds = <const uint8_t*>PyByteArray_AS_STRING(batch.kinds)
-        work.places = <uint8_t*>PyByteArray_AS_STRING(batch.places)
+        work.routing = <uint8_t*>PyByteArray_AS_STRING(batch.routing)
         work.digests = <const uint8_t*>PyByteArray_AS_STRING(batch.digests)
         work.previous = <const int32_t*>PyByteArray_AS_STRING(batch.previous)
         work.payload_starts = <const int64_t*>PyByteArray_AS_STRING(batch.payload_starts)
@@ -206,18 +206,18 @@ cpdef look(Batch batch, stored):
     cdef Stored source = Stored()
     cdef Work work
     cdef Py_ssize_t i
-    cdef uint8_t* places
+    cdef uint8_t* routing
     cdef Set current
     source.open(stored, batch, &work)
-    places = <uint8_t*>PyByteArray_AS_STRING(batch.places)
+    routing = <uint8_t*>PyByteArray_AS_STRING(batch.routing)
     for i in range(work.count):
         work.before[i] = work.after[i] = 0
-        if places[i] != AT_HERE:
+        if routing[i] != AT_HERE:
             continue
         if open_stored(work.stored_status, work.stored, work.stored_offsets, i, &current):
             work.before[i] = work.after[i] = fingerprint_of(work.digests + 16 * i, &current)
         else:
-            places[i] = AT_HERE_BLIND
+            routing[i] = AT_HERE_BLIND
 
 
 cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stored, stored_offsets):

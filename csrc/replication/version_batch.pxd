@@ -80,7 +80,7 @@ cdef struct Slot:
 
 cdef struct Work:
     Py_ssize_t count
-    uint8_t* places
+    uint8_t* routing
     const uint8_t* digests
     const uint8_t* kinds
     const int32_t* previous
@@ -636,9 +636,9 @@ cdef inline int run(Work* work, run_context, list answers) except -1:
         work.before[i] = work.after[before] if before >= 0 else fingerprint_of(work.digests + 16 * i, &source)
         work.after[i] = work.before[i]
         work.due[i] = -1
-        if work.places[i] == AT_HERE and is_updated(&asking, work.digests + 16 * i) and not is_blocked(work, i):
-            work.places[i] = AT_ASKING
-        if work.places[i] != AT_HERE:
+        if work.routing[i] == AT_HERE and is_updated(&asking, work.digests + 16 * i) and not is_blocked(work, i):
+            work.routing[i] = AT_ASKING
+        if work.routing[i] != AT_HERE:
             # Later operations on this address see the version set that this one would have seen.
             work.slots[i].origin = origin
             continue
@@ -658,7 +658,7 @@ cdef inline int run(Work* work, run_context, list answers) except -1:
                 if not asking.some:
                     memset(asking.marks, 0, sizeof(asking.marks))
                 mark(&asking, work.digests + 16 * i)
-                work.places[i] = AT_ASKING
+                work.routing[i] = AT_ASKING
             work.slots[i].origin = origin
             work.key_status = status
             work.key_token = load64(work.digests + 16 * i)

@@ -25,7 +25,7 @@ FILLED = {
 LINKED = {
     "previous": "i",
     "latest": "i",
-    "places": "B",
+    "routing": "B",
     "spaces": "I",
     "flushed_at": "Q",
     "newest_only": "B",

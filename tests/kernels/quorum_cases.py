@@ -79,8 +79,8 @@ def do_own_part(batch: Any, refused: set[int]) -> None:
     """The own replica's part between ``route`` and ``ask``: a set for each write, but for those refused."""
     offsets = [0]
     for i in range(batch.count):
-        done = i not in refused and batch.places[i] == columns.HERE
-        if i in refused and batch.places[i] == columns.HERE:
+        done = i not in refused and batch.routing[i] == columns.HERE
+        if i in refused and batch.routing[i] == columns.HERE:
             batch.status[i] = columns.LIMIT if batch.kinds[i] else columns.AGAIN
         offsets.append(offsets[-1] + (batch.kinds[i] and done))
     batch.sets[:] = b"s" * offsets[-1]
@@ -129,7 +129,7 @@ def check_kernels_count_alike(view, case, sites, by_site, me, source, are_update
             numbers = (tally.missed, tally.reads, tally.writes, tally.waiting)
             lacking = [tally.lacking(i) for i in range(batch.count)]
             marks = tally.undecided(int32(range(batch.count)))
-            seen = (numbers, lacking, marks, bytes(batch.status), bytes(batch.places))
+            seen = (numbers, lacking, marks, bytes(batch.status), bytes(batch.routing))
             if tally is tallies[0]:
                 first = seen
         assert seen == first

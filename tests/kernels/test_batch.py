@@ -337,7 +337,7 @@ def test_searches_of_places_and_deadlines(twin: Any) -> None:
     batch = linked(twin, bytes((twin.GET, twin.SET)), bytes(32))
     assert not batch.has_place(twin.END)
     assert not batch.has_due(0, 2**63 - 1)
-    batch.places[1], batch.due[8:] = twin.END, (7).to_bytes(8, "little")
+    batch.routing[1], batch.due[8:] = twin.END, (7).to_bytes(8, "little")
     assert batch.has_place(twin.END)
     assert [batch.has_due(*times) for times in ((0, 6), (7, 7), (8, 9))] == [False, True, False]
 

@@ -137,7 +137,7 @@ def test_shares_are_the_replicas_of_the_table(twin, view, case):
         for i, partition in enumerate(case.partitions):
             write = case.kinds[i]
             done = batch.set(i) if write else batch.status[i] == columns.OK
-            if batch.places[i] != columns.HERE or not done:
+            if batch.routing[i] != columns.HERE or not done:
                 assert not asked[i]
                 continue
             wanted = {pair for pair in view.pairs(partition) if write or pair[1] != NO_NODE}
@@ -159,7 +159,7 @@ def test_operations_are_decided_by_enough_replies_and_at_once(twin, view, case, 
     if me == NO_NODE:
         return
     batch, tally, _ = started(twin, view, case, me, twin.CLIENT)
-    mine = [i for i in range(batch.count) if batch.places[i] == columns.HERE]
+    mine = [i for i in range(batch.count) if batch.routing[i] == columns.HERE]
     shares = tally.ask(pending)
     told = tally.take()
     # By operation: nodes that have it, and those that may still say so, each with the one in whose place.
@@ -204,7 +204,7 @@ def test_operations_are_decided_by_enough_replies_and_at_once(twin, view, case, 
             have[i] |= pairs if one else set()
         told += tally.settle(int32(index), sets, bytes(good))
     others = [index for what, _, _, _, index in shares if what == twin.FORWARD]
-    others.append(int32([i for i in range(batch.count) if batch.places[i] == columns.FALLBACK]))
+    others.append(int32([i for i in range(batch.count) if batch.routing[i] == columns.FALLBACK]))
     for index in others:
         told += tally.finish(index)
         told += tally.finish(index)
@@ -244,7 +244,7 @@ def test_a_write_that_cannot_reach_the_next_replicas_is_refused_before_anything_
         batch, _, found = started(twin, view, case, 0, twin.CLIENT)
         refused = next_quorums != (1, 1)
         assert found == (twin.NO_QUORUM if refused else 0)
-        assert list(batch.places) == [columns.END if refused else columns.HERE, columns.HERE]
+        assert list(batch.routing) == [columns.END if refused else columns.HERE, columns.HERE]
 
 
 def simple(
@@ -278,7 +278,7 @@ def test_an_operation_with_a_final_status_stays_as_it_is(twin):
     """Refused before it was routed: nobody is asked, and its run is told."""
     table, batch = simple(twin, [1, 0])
     tally = twin.Tally(batch, [1, 2])
-    batch.places[0], batch.status[0] = columns.END, columns.AGAIN
+    batch.routing[0], batch.status[0] = columns.END, columns.AGAIN
     assert tally.route(0, 2, table, 3, 3, 0, 0, twin.CLIENT, False) == 0
     assert {share[4] for share in tally.ask()} == {int32([1])}
     assert (tally.take(), batch.status[0], tally.waiting) == ([0], columns.AGAIN, 1)
@@ -487,7 +487,7 @@ def test_all_operations_on_a_key_wait_with_its_update(twin):
     ):
         batch, tally = with_update(twin, kinds)
         assert tally.route(0, 4, table_of_three(twin, me), 2, 2, 0, 0, source, False) == 0
-        assert list(batch.places) == [place] * 3 + [columns.HERE]
+        assert list(batch.routing) == [place] * 3 + [columns.HERE]
         asked = [(what, node) for what, node, *_ in tally.ask()]
         assert asked == ([(twin.FORWARD, 0)] if place == columns.OTHER else [])
         assert (tally.take(), tally.finish(int32([0, 1, 2]))) == ([], [0])
@@ -506,7 +506,7 @@ def test_a_key_with_two_kinds_of_writes_on_one_address_asks_first(twin):
             tally.route(0, 4, table_of_three(twin, 1, 1), 2, 2, 0, 0, twin.CLIENT, False) & ~twin.HAS_UPDATES
             == 0
         )
-        assert list(batch.places) == [place] * 3 + [columns.HERE]
+        assert list(batch.routing) == [place] * 3 + [columns.HERE]
 
 
 @TWINS
@@ -520,7 +520,7 @@ def test_all_operations_on_a_key_go_to_its_coordinator_with_a_delete(twin):
         batch, tally = with_update(twin, (columns.GET, columns.DELETE))
         found = tally.route(0, 3, table_of_three(twin, me), 2, 2, 0, 0, source, False)
         assert found == (twin.HAS_UPDATES if place == columns.HERE else 0)
-        assert list(batch.places) == [place] * 2 + [columns.HERE]
+        assert list(batch.routing) == [place] * 2 + [columns.HERE]
 
 
 @TWINS
@@ -533,7 +533,7 @@ def test_an_update_is_held_back_without_a_coordinator_and_at_the_wrong_one(twin)
     ):
         batch, tally = with_update(twin, (columns.GET, columns.DELETE))
         tally.route(0, 3, table_of_three(twin, 1, updater), 2, 2, 0, 0, source, False)
-        assert list(batch.places) == [columns.END if is_held else columns.HERE] * 2 + [columns.HERE]
+        assert list(batch.routing) == [columns.END if is_held else columns.HERE] * 2 + [columns.HERE]
         assert [status == columns.AGAIN for status in batch.status] == [is_held, is_held, False]
 
 
@@ -561,7 +561,7 @@ def test_an_update_that_no_primary_can_take_runs_by_itself(twin):
     """The write cannot get its quorum."""
     batch, tally = with_update(twin, [columns.APPEND])
     tally.route(0, 2, table_of_three(twin, 0), 2, 4, 0, 0, twin.CLIENT, False)
-    assert (batch.places[0], batch.status[0]) == (columns.END, columns.AGAIN)
+    assert (batch.routing[0], batch.status[0]) == (columns.END, columns.AGAIN)
 
 
 @TWINS

@@ -214,7 +214,7 @@ def test_only_what_is_coordinated_here_is_done(twin):
     held = versions.event(b"", None, 9, 5, payload=b"held")
     batch = batch_of(twin, [put(b"a"), get(), put(b"b", 1), get(1)])
     for place in (columns.OTHER, columns.END, columns.FALLBACK, columns.HERE_BLIND):
-        batch.places[0] = batch.places[1] = place
+        batch.routing[0] = batch.routing[1] = place
         batch.status[0] = batch.status[1] = columns.FAILED
         twin.apply(batch, read_for([0, 0, 1, 1], [(STORED, held), (ABSENT, b"")]), 1, 10, 100, 0)
         assert list(batch.status) == [columns.FAILED, columns.FAILED, columns.OK, columns.OK]
@@ -469,11 +469,11 @@ def test_a_look_takes_fingerprints_and_marks_what_cannot_be_read(twin):
     """The own copy counts for a read only if there is one."""
     held = [(STORED, written(1, 10, b"a")), (ABSENT, b""), (ERROR, b""), (STORED, b"garbage")]
     batch = batch_of(twin, [get(key % 3) for key in range(5)])
-    batch.places[4] = columns.HERE_BLIND
+    batch.routing[4] = columns.HERE_BLIND
     twin.look(batch, read_for([0, 1, 2, 3, 0], held))
     first = versions.fingerprint(bytes(16), held[0][1])
     assert items_of(batch.before, "Q", 5) == items_of(batch.after, "Q", 5) == [first, 0, 0, 0, 0]
-    assert list(batch.places) == [columns.HERE] * 2 + [columns.HERE_BLIND] * 3
+    assert list(batch.routing) == [columns.HERE] * 2 + [columns.HERE_BLIND] * 3
 
 
 @pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])

@@ -21,7 +21,7 @@ from sadik.kernels.reference import replica as reference
 from tests.kernels.typed_cases import NOW, timestamp, typed_sets
 from tests.kernels.version_cases import sets
 
-COLUMNS = ("places", "status", "values", "sets", "set_offsets", "before", "after", "due", "flags")
+COLUMNS = ("routing", "status", "values", "sets", "set_offsets", "before", "after", "due", "flags")
 KEY = digest.address_name(b"b", b"k")
 NAMES = [KEY, *(digest.element_name(b"b", b"k", kind, b"e") for kind in (1, 2, 3))]
 GET, SET, LOOK, DELETE, ADD, LOOK_AT_KEY, MAKE = (
@@ -139,12 +139,12 @@ def test_a_new_collection_waits_for_the_other_replicas():
     """So do the later operations on its key. Earlier ones, and those on a known collection, are done."""
     operations = [(0, GET, b""), *FIRST_ELEMENT, (0, GET, b"")]
     batch = applied(native_batch, native, operations, [b""] * 4, asks=True)
-    assert list(batch.places) == [native_batch.HERE] + [native_batch.ASKING] * 5
+    assert list(batch.routing) == [native_batch.HERE] + [native_batch.ASKING] * 5
     assert not batch.sets
     batch = applied(
         native_batch, native, FIRST_ELEMENT, [head(typed.HASH, timestamp(0)), b"", b"", b""], asks=True
     )
-    assert set(batch.places) == {native_batch.HERE}
+    assert set(batch.routing) == {native_batch.HERE}
     assert batch.set(3)
 
 

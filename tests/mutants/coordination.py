@@ -136,7 +136,7 @@ def a_node_without_the_key_votes() -> Iterator[None]:
     def vote(self: BatchCoordinator, pending_batch: PendingBatch, source: int) -> int:
         found = route(self, pending_batch, source)
         if source == quorum.READER:
-            places = pending_batch.batch.places
+            places = pending_batch.batch.routing
             places[:] = places.replace(bytes((columns.HERE_BLIND,)), bytes((columns.HERE,)))
         return found
 
@@ -185,7 +185,7 @@ def the_first_of_several_coordinators_answers_for_all() -> Iterator[None]:
 
     class Early(quorum.Tally):
         def finish(self, index: Buffer) -> list[int]:
-            others = np.flatnonzero(np.frombuffer(self.batch.places, np.uint8) == columns.OTHER)
+            others = np.flatnonzero(np.frombuffer(self.batch.routing, np.uint8) == columns.OTHER)
             return super().finish(
                 np.union1d(np.frombuffer(index, np.int32), others).astype(np.int32).tobytes()
             )

@@ -38,7 +38,7 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
         times, links = memoryview(batch.ttl_ms).cast("q"), memoryview(batch.previous).cast("i")
         now_ms = self.clock.wall_ms()
         for index in range(stored.taken):
-            if (batch.kinds[index], batch.places[index], times[index]) != (columns.SET, columns.HERE, -1):
+            if (batch.kinds[index], batch.routing[index], times[index]) != (columns.SET, columns.HERE, -1):
                 continue
             if links[index] >= 0:
                 times[index] = times[links[index]]

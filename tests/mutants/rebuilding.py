@@ -166,15 +166,15 @@ def a_write_is_stored_before_it_is_routed() -> Iterator[None]:
     that nothing was done."""
 
     def apply(batch: columns.Batch, *arguments: Any) -> int:
-        places = bytes(batch.places)
+        places = bytes(batch.routing)
         refused = [
             i for i in range(batch.count) if (places[i], batch.status[i]) == (columns.END, columns.FAILED)
         ]
         for index in refused:
-            batch.places[index] = columns.HERE
+            batch.routing[index] = columns.HERE
         last = replica.apply(batch, *arguments)
         for index in refused:
-            batch.places[index], batch.status[index] = columns.END, columns.FAILED
+            batch.routing[index], batch.status[index] = columns.END, columns.FAILED
         return last
 
     with replaced(batch_store, "replica", Shim(replica, apply=apply)):

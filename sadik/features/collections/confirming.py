@@ -75,7 +75,7 @@ class ExpiryConfirmer:
         self, keys: list[HashedKey], done: Confirmed, pending: PendingBatch, remote_sets: NewerSets
     ) -> None:
         batch = pending.batch
-        answered = {i for i in range(len(keys)) if i not in batch.errors and batch.places[i] != columns.END}
+        answered = {i for i in range(len(keys)) if i not in batch.errors and batch.routing[i] != columns.END}
         items = [(keys[i].digest, keys[i].name, stored) for i, stored in remote_sets.items() if stored]
         if items and not repair_local_replica(self._store, items):
             answered -= remote_sets.keys()

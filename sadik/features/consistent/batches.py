@@ -18,7 +18,7 @@ from sadik.errors import Misrouted, QuorumMissed, SadikError, StorageError, Unav
 from sadik.features.consistent import expiry, voting
 from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
-from sadik.features.consistent.places import PartitionRoute
+from sadik.features.consistent.partition_routes import PartitionRoute
 from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import LEADER_CHANGED, Term, outcome_of
 from sadik.features.consistent.voting import INCOMPLETE, INTACT
@@ -99,7 +99,7 @@ def leave_to_handlers(pending: PendingBatch, span: BatchSpan) -> None:
                 batch.kinds[first:stop].translate(None, _READS) if span.first <= first < span.stop else b""
             )
             if writes and (0 < commands[first] >> 8 < stop - first or columns.CONTEXT_PUT in writes):
-                batch.places[first:stop] = bytes((columns.END,)) * (stop - first)
+                batch.routing[first:stop] = bytes((columns.END,)) * (stop - first)
                 batch.status[first:stop] = bytes((columns.AGAIN,)) * (stop - first)
     if columns.LOOK in batch.kinds:
         for i in [i for i in range(span.first, span.stop) if commands[i] in _TIMES_LEFT]:
@@ -148,7 +148,7 @@ class StrongBatches:
         for span in batch.spans:
             if (bucket := self._strong.buckets.get(span.bucket.name)) is None:
                 continue
-            routes = bucket.places()
+            routes = bucket.routes()
             own = chosen if len(batch.spans) == 1 else [i for i in chosen if span.first <= i < span.stop]
             terms = [routes[partitions[i]] for i in own]
             refused = array("i")

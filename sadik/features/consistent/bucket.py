@@ -35,7 +35,7 @@ from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.leaders import with_common_leaders
 from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, Join, Message, NoLeader
 from sadik.features.consistent.openings import OpenedPartitions
-from sadik.features.consistent.places import PartitionRoute, PartitionRoutes
+from sadik.features.consistent.partition_routes import PartitionRoute, PartitionRoutes
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import DOUBTED, INTACT, Ballot, Copy, Position

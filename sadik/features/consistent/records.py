@@ -269,7 +269,7 @@ class StrongRecords:
     ) -> LeaderReply:
         if (bucket := self._buckets.get(request.bucket)) is None:
             raise Unavailable("the bucket has just become plain; nothing was done")
-        route = bucket.places(is_passed=is_passed)[request.partition]
+        route = bucket.routes(is_passed=is_passed)[request.partition]
         if route is None:
             raise no_leader(bucket, request.partition)
         if isinstance(route, Term):

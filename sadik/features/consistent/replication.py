@@ -92,7 +92,7 @@ class StrongReplication(Feature):
     # Routes.
 
     def state(self, bucket: Bucket) -> object:
-        return self._buckets[bucket.name].places(), bucket.is_paused, bucket.is_sealed, bucket.conversion
+        return self._buckets[bucket.name].routes(), bucket.is_paused, bucket.is_sealed, bucket.conversion
 
     def is_local(self, bucket: Bucket) -> bool:
         return False
@@ -106,7 +106,7 @@ class StrongReplication(Feature):
         ):
             return None
         # A node that forwarded the command may not have known the leader, so route it again.
-        route = strong_bucket.places(is_passed=is_sent)[partition]
+        route = strong_bucket.routes(is_passed=is_sent)[partition]
         if route is None:
             raise no_leader(strong_bucket, partition)
         return None if isinstance(route, Term) else route
@@ -125,7 +125,7 @@ class StrongReplication(Feature):
 
     def part_group(self, bucket: Bucket, key: bytes) -> Hashable:
         partition = self._partition_of(bucket, key)
-        route = self._buckets[bucket.name].places()[partition]
+        route = self._buckets[bucket.name].routes()[partition]
         return partition if route is None else (route,)
 
     def is_one_part(self, bucket: Bucket) -> bool:
@@ -165,7 +165,7 @@ class StrongReplication(Feature):
             record.dot_source, record.is_foreign = record.owner.dot_source, record.owner.is_foreign
         else:
             partition = strong_bucket.hard_state.partition_of(record.digest)
-            route = strong_bucket.places()[partition]
+            route = strong_bucket.routes()[partition]
             is_away = isinstance(options, HomePartitionOptions) and options.partition != partition
             is_copied = record.digest in transaction.copies.asked
             record.dot_source = route if isinstance(route, Term) and not (is_away or is_copied) else COPIED

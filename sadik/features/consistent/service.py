@@ -233,7 +233,7 @@ class StrongService(Feature):
         by_term: dict[Term, list[Entry]] = {}
         for entry in entries:
             bucket = self.buckets[entry.name[1 : 1 + entry.name[0]]]
-            if isinstance(route := bucket.places()[bucket.hard_state.partition_of(entry.digest)], Term):
+            if isinstance(route := bucket.routes()[bucket.hard_state.partition_of(entry.digest)], Term):
                 by_term.setdefault(route, []).append(entry)
         return sum(expiry.collect(term, records, now_ms) for term, records in by_term.items())
 

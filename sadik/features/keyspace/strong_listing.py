@@ -19,7 +19,7 @@ import numpy as np
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import result_of
 from sadik.errors import ProtocolError, Unavailable
-from sadik.features.consistent.places import PartitionRoute
+from sadik.features.consistent.partition_routes import PartitionRoute
 from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import Term, outcome_of
 from sadik.ids import NodeId

@@ -270,7 +270,7 @@ class QuorumReplication:
         for i, record in enumerate(records):
             if i in batch.errors and not asks_again:
                 copies.failed[record.digest] = batch.errors[i]
-            if i in batch.errors or batch.places[i] == columns.END:
+            if i in batch.errors or batch.routing[i] == columns.END:
                 continue
             copies.asked.add(record.digest)
             if i in remote_sets:

@@ -32,7 +32,7 @@ cdef enum:
     CLOCK_STATUS = 4
     FAILED_STATUS = 5
 
-    # Values of the column `places`: where an operation is coordinated.
+    # Values of the column `routing`: where an operation is coordinated.
     AT_HERE = 0
     AT_OTHER = 1
     AT_END = 2
@@ -62,7 +62,7 @@ cdef class Batch:
     cdef Py_ssize_t room                # operations allocated in the columns that `record` fills
     cdef readonly object data           # a bytearray while it is being filled, or a packet's bytes
     cdef readonly bytearray kinds, digests, name_starts, name_lengths, payload_starts, payload_lengths, ttl_ms, commands
-    cdef readonly bytearray previous, latest, places, spaces, flushed_at, newest_only, flags
+    cdef readonly bytearray previous, latest, routing, spaces, flushed_at, newest_only, flags
     cdef readonly bytearray status, value_starts, value_lengths, set_offsets, before, after, due
     cdef readonly bytearray sets, values
     cdef public list spans

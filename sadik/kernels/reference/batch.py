@@ -128,7 +128,7 @@ CLOCK: Final = 4
 FAILED: Final = 5
 """The operation has failed, and ``Batch.errors`` has the reason."""
 
-# Values of the column ``places``, which routing fills: the node that coordinates an operation.
+# Values of the column ``routing``, which routing fills: the node that coordinates an operation.
 HERE: Final = 0
 """This node coordinates, and holds a replica. This is also the value before routing."""
 OTHER: Final = 1
@@ -208,7 +208,7 @@ class Batch:
         previous: int32: the index of the last earlier write to the same address, -1 for none.
         latest: int32: the index of the batch's last write to the same address, possibly this operation; -1
             for none.
-        places: uint8: where the operation is coordinated, such as HERE or OTHER.
+        routing: uint8: where the operation is coordinated, such as HERE or OTHER.
         status: uint8: the outcome, such as OK or NOTHING.
         spaces: uint32: the storage space, which tells the engine the bucket of a record.
         flushed_at: uint64: the bucket's flush timestamp.
@@ -245,7 +245,7 @@ class Batch:
         self.kinds, self.digests, self.ttl_ms, self.commands = (bytearray() for _ in range(4))
         self.name_starts, self.name_lengths = bytearray(), bytearray()
         self.payload_starts, self.payload_lengths = bytearray(), bytearray()
-        self.previous, self.latest, self.places, self.status = (bytearray() for _ in range(4))
+        self.previous, self.latest, self.routing, self.status = (bytearray() for _ in range(4))
         self.spaces, self.flushed_at, self.newest_only, self.flags = (bytearray() for _ in range(4))
         self.value_starts, self.value_lengths, self.values = bytearray(), bytearray(), bytearray()
         self.set_offsets, self.sets = bytearray(), bytearray()
@@ -371,7 +371,7 @@ class Batch:
                 writes[self.digest(i)] = i
         self.previous = column_of("i", previous)
         self.latest = column_of("i", (writes.get(self.digest(i), -1) for i in range(count)))
-        self.places, self.newest_only = bytearray(count), bytearray(count)
+        self.routing, self.newest_only = bytearray(count), bytearray(count)
         self.flags, self.status = bytearray(count), bytearray(count)
         self.spaces, self.flushed_at = bytearray(4 * count), bytearray(8 * count)
         self.value_starts, self.value_lengths = bytearray(8 * count), bytearray(8 * count)
@@ -431,8 +431,8 @@ class Batch:
                 put(self.ttl_ms, "q", i, ttl_ms)
 
     def has_place(self, place: int) -> bool:
-        """Whether some operation has this value in the column ``places``."""
-        return place in self.places[: self.count]
+        """Whether some operation has this value in the column ``routing``."""
+        return place in self.routing[: self.count]
 
     def has_contexts(self) -> bool:
         """Return True if the batch has a CONTEXT_GET or CONTEXT_PUT."""

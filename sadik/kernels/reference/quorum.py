@@ -287,15 +287,15 @@ class Tally:
         self._tables.append((first, stop, table))
         self._least_quorum = min(self._least_quorum, r, w, next_w)
         for i in range(first, stop):
-            if batch.places[i] == END:
+            if batch.routing[i] == END:
                 continue
             if mark_of(batch.digest(i)) in self._held:
-                batch.places[i], batch.status[i] = END, AGAIN
+                batch.routing[i], batch.status[i] = END, AGAIN
                 continue
             write = bool(batch.kinds[i] & WRITES)
             updates = bool(table._updaters) and (are_updates or mark_of(batch.digest(i)) in self._updated)
             if self._has_read_quorum and not write:
-                batch.places[i] = HERE
+                batch.routing[i] = HERE
                 continue
             need, partition = self._counts[i].needed, table._partition(batch.digest(i))
             coordinator, view = self._coordinator_of(i, table), table if write else table._for_reads
@@ -311,9 +311,9 @@ class Tally:
                 elif place not in (HERE, OTHER):
                     # The handler repeats the whole command, so its later operations must not run either.
                     self._held.add(mark_of(batch.digest(i)))
-                    batch.places[i], batch.status[i] = END, AGAIN
+                    batch.routing[i], batch.status[i] = END, AGAIN
                     continue
-            batch.places[i] = place
+            batch.routing[i] = place
             bits |= bit | HAS_UPDATES * (updates and write and place == HERE)
             if place == END:
                 batch.status[i] = FAILED
@@ -366,9 +366,9 @@ class Tally:
         """The nodes that operation ``i`` involves, and the replica sets in which each one's answer counts."""
         batch, count, me = self.batch, self._counts[i], table.me
         partition = table._partition(batch.digest(i))
-        if batch.places[i] in (END, FALLBACK, ASKING):
+        if batch.routing[i] in (END, FALLBACK, ASKING):
             return []
-        if batch.places[i] == OTHER:
+        if batch.routing[i] == OTHER:
             return [(FORWARD, self._coordinator_of(i, table), -1, 0)]
         write = bool(batch.kinds[i] & WRITES)
         table = table if write else table._for_reads
@@ -383,7 +383,7 @@ class Tally:
         shares = []
         owners, asked = table._replicas[partition]
         next_owners, next_asked = table._next_replicas[partition] if write else _NO_NODES
-        if batch.places[i] == HERE:
+        if batch.routing[i] == HERE:
             # A fallback stored the write as a hint, so it is no primary even among the next replicas.
             is_primary = me in owners
             own_sets = ALL | PRIMARIES * is_primary
@@ -464,7 +464,7 @@ class Tally:
     def _decide(self, i: int) -> None:
         """Decide an operation if that can be done."""
         count = self._counts[i]
-        place = self.batch.places[i]
+        place = self.batch.routing[i]
         if count.decided or place in (OTHER, FALLBACK, ASKING):
             return
         outcome = place == END or has_quorum(count.needed, count.received, count.outstanding)
@@ -488,7 +488,7 @@ class Tally:
         """Decide operations whose statuses were set elsewhere; returns the runs that are decided now."""
         for i in numbers(index, "i"):
             self.batch._check_index(i)
-            self.batch.places[i] = END
+            self.batch.routing[i] = END
             self._decide(i)
         return self.take()
 

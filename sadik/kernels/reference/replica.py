@@ -280,9 +280,9 @@ def apply(
         put(batch.after, "Q", i, fingerprint(batch.digest(i), current or b""))
         put(batch.due, "q", i, -1)
         key_hash = batch.digest(i)[4:6]
-        if batch.places[i] == HERE and mark_of(batch.digest(i)) in asking and key_hash not in blocked:
-            batch.places[i] = ASKING
-        if batch.places[i] != HERE:
+        if batch.routing[i] == HERE and mark_of(batch.digest(i)) in asking and key_hash not in blocked:
+            batch.routing[i] = ASKING
+        if batch.routing[i] != HERE:
             continue
         if batch.kinds[i] & columns.CONTEXTS:
             grows = batch.kinds[i] == columns.CONTEXT_PUT or before >= 0
@@ -323,7 +323,7 @@ def apply(
                 status = columns.AGAIN
             if status == columns.NOTHING and asks and has_make:
                 asking.add(mark_of(batch.digest(i)))
-                batch.places[i] = ASKING
+                batch.routing[i] = ASKING
             key = _CollectionKey(status, view, batch.digest(i)[:8])
         elif status == columns.OK and batch.kinds[i] in ((CLAIM,) if exists else (GET, LOOK, DELETE)):
             status = columns.NOTHING
@@ -657,12 +657,12 @@ def look(batch: Batch, stored: Stored) -> None:
     An operation whose set is unreadable gets the place HERE_BLIND.
     """
     for i, stored_set in enumerate(_stored_sets(batch, stored)):
-        is_local = batch.places[i] == HERE
+        is_local = batch.routing[i] == HERE
         stored_print = fingerprint(batch.digest(i), stored_set) if is_local and stored_set is not None else 0
         put(batch.before, "Q", i, stored_print)
         put(batch.after, "Q", i, stored_print)
         if is_local and stored_set is None:
-            batch.places[i] = HERE_BLIND
+            batch.routing[i] = HERE_BLIND
 
 
 def compare_batch(

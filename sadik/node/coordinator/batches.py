@@ -6,7 +6,7 @@ ticket.
 
 - *Route*: one of the key's primaries coordinates each operation. If that is another node, the operation is
   forwarded to it, except for ``direct_reads.py``. An operation that cannot reach its quorum with the live
-  nodes is rejected immediately. The column ``Batch.places`` records who coordinates each operation.
+  nodes is rejected immediately. The column ``Batch.routing`` records who coordinates each operation.
 - *Apply*: the local replica executes its operations before anything is sent.
 - *Ask*: ``quorum_tracker.py`` sends each node its share, counts the replies, and answers the clients.
 
@@ -491,5 +491,5 @@ class BatchCoordinator:
 
 
 def _indices_where(batch: columns.Batch, coordination: int) -> bytes:
-    """Return the packed int32 indices of the operations that have this value in ``Batch.places``."""
-    return array("i", [i for i in range(batch.count) if batch.places[i] == coordination]).tobytes()
+    """Return the packed int32 indices of the operations that have this value in ``Batch.routing``."""
+    return array("i", [i for i in range(batch.count) if batch.routing[i] == coordination]).tobytes()

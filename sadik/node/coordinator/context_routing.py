@@ -57,6 +57,6 @@ def withhold_contexts(batch: columns.Batch) -> None:
     The first such operation, and all operations after it, get the status AGAIN.
     """
     for index in range(batch.count):
-        if batch.kinds[index] & columns.CONTEXTS and batch.places[index] == columns.OTHER:
+        if batch.kinds[index] & columns.CONTEXTS and batch.routing[index] == columns.OTHER:
             refusals.leave(batch, index)
             return

@@ -86,8 +86,8 @@ class FallbackCoordinator(DotSource):
         timestamp_last = replica.apply(
             batch, stored, self.actor, first, limit, now_ms, asks=True, run_context=run
         )
-        for i in range(batch.count) if columns.ASKING in batch.places else ():
-            if batch.places[i] == columns.ASKING:
+        for i in range(batch.count) if columns.ASKING in batch.routing else ():
+            if batch.routing[i] == columns.ASKING:
                 end(batch, i, None)
         if not timestamp_last:
             return 0
@@ -104,7 +104,7 @@ class FallbackCoordinator(DotSource):
                     ticket = max(ticket, self._keep(view, batch.digest(i), batch.name(i), new_set, targets))
                 except (StorageError, LimitReached) as error:
                     # A version set that this node could not store must not be sent to other nodes.
-                    batch.places[i] = columns.END
+                    batch.routing[i] = columns.END
                     batch.status[i] = columns.FAILED
                     batch.errors[i] = drop_traceback(error)
             elif previous_write[i] in batch.errors:
@@ -146,14 +146,14 @@ class FallbackCoordinator(DotSource):
             self._hints.sets_for(digests[: len(sets)], limit) if self._hints.has_sets else [b""] * len(sets)
         )
         merged_sets: list[bytes] = []
-        for coordination, local, hinted in zip(batch.places, sets, hinted_sets, strict=False):
+        for coordination, local, hinted in zip(batch.routing, sets, hinted_sets, strict=False):
             if coordination != columns.HERE or local is None:
                 merged_sets.append(b"")
             else:
                 merged_sets.append(versions.merge(local, hinted) if local and hinted else local or hinted)
         read_batch = read_batch_of(merged_sets)
         for i in range(read_batch.taken):
-            if sets[i] is None and batch.places[i] == columns.HERE:
+            if sets[i] is None and batch.routing[i] == columns.HERE:
                 read_batch.status[i] = ERROR
         return read_batch
 

@@ -85,14 +85,14 @@ def _replica_set_name(set_bit: int, view: View) -> str:
 
 def refuse(batch: columns.Batch, error: SadikError) -> None:
     """Fail all operations of a batch with the same error."""
-    batch.places[:] = bytes((columns.END,)) * batch.count
+    batch.routing[:] = bytes((columns.END,)) * batch.count
     batch.status[:] = bytes((columns.FAILED,)) * batch.count
     batch.errors = dict.fromkeys(range(batch.count), drop_traceback(error))
 
 
 def end(batch: columns.Batch, index: int, error: SadikError | None) -> None:
     """End an operation before it runs: with an error, or with the status AGAIN if ``error`` is None."""
-    batch.places[index] = columns.END
+    batch.routing[index] = columns.END
     batch.status[index] = columns.AGAIN if error is None else columns.FAILED
     if error is not None:
         batch.errors[index] = error
@@ -101,7 +101,7 @@ def end(batch: columns.Batch, index: int, error: SadikError | None) -> None:
 def leave(batch: columns.Batch, first: int) -> None:
     """Leave the operations from ``first`` on to the slow path, for example if the batch is too large."""
     count = batch.count - first
-    batch.places[first:] = bytes((columns.END,)) * count
+    batch.routing[first:] = bytes((columns.END,)) * count
     batch.status[first:] = bytes((columns.AGAIN,)) * count
     previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
     for index in range(first):
@@ -131,7 +131,7 @@ def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_for
     previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
     for index in range(batch.count if batch.writes else 0):
         # ``Batch.latest`` must point to a write that stays in the batch.
-        while latest[index] >= 0 and batch.places[latest[index]] == columns.END:
+        while latest[index] >= 0 and batch.routing[latest[index]] == columns.END:
             latest[index] = previous_write[latest[index]]
     return b"".join(
         [bytes(len(digest)) if skips else digest for digest, skips in zip(digests, is_cold, strict=True)]
@@ -148,7 +148,7 @@ def leave_unbatched(batch: columns.Batch, is_of_clients: bool) -> None:
     for span in batch.spans:
         is_resolved = is_of_clients and span.bucket.properties.resolver
         if is_resolved and not min(batch.kinds[span.first : span.stop]) & columns.CONTEXTS:
-            batch.places[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
+            batch.routing[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
         if span.bucket.is_paused if is_of_clients else span.bucket.is_sealed:
             leave(batch, span.first)
@@ -164,7 +164,7 @@ def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
     drop_traceback(error)
     failed = []
     retries_deletes = isinstance(error, StorageFull) and any(
-        batch.places[index] == columns.HERE
+        batch.routing[index] == columns.HERE
         and batch.kinds[index] & columns.WRITES
         and not is_delete(batch, index)
         for index in range(batch.count)
@@ -172,7 +172,7 @@ def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
     batch.drop_sets()
     previous_write = memoryview(batch.previous).cast("i")
     for index in range(batch.count):
-        if batch.places[index] != columns.HERE:
+        if batch.routing[index] != columns.HERE:
             continue
         if retries_deletes and is_delete(batch, index):
             batch.status[index] = columns.AGAIN

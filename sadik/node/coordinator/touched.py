@@ -82,7 +82,7 @@ class TouchedKeys:
     def note_batch(self, batch: columns.Batch) -> None:
         """Log the keys that this node coordinates in a routed batch."""
         keys = memoryview(batch.digests).cast("Q")[: 2 * batch.count : 2]
-        self.note(array("Q", compress(keys, batch.places.translate(_IS_COORDINATED))).tobytes())
+        self.note(array("Q", compress(keys, batch.routing.translate(_IS_COORDINATED))).tobytes())
 
     def among(self, node: NodeId, keys: bytes) -> bytes:
         """Return those of ``keys`` that this node may have used since a peer last confirmed its view."""

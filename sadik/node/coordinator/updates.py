@@ -147,7 +147,7 @@ class Updates:
     def _uses_hints(self, batch: columns.Batch) -> bool:
         """Return True if a batch reads a key that may have hints here, or is not replicated here."""
         for i in range(batch.count):
-            if batch.places[i] != _HERE:
+            if batch.routing[i] != _HERE:
                 return True
         return self._hints.has_sets and self._hints.may_have_sets(batch.digests[: 16 * batch.count])
 
@@ -347,7 +347,7 @@ class Updates:
         """Write the records to the engine, or to the hints; returns the ticket."""
         batch = pending.batch
         if pending.is_fallback:
-            batch.places[:] = bytes((columns.HERE,)) * batch.count
+            batch.routing[:] = bytes((columns.HERE,)) * batch.count
             return self._fallback.keep(records, self._batches.view)
         return self._store.commit_batch(batch, records)
 

@@ -296,7 +296,7 @@ class BatchStore(RecordOwner):
         Args:
             stored: The result of ``read`` for this batch.
             asks: Operations that would create a collection need a quorum read first. They are skipped, and
-                marked as ASKING in ``Batch.places``.
+                marked as ASKING in ``Batch.routing``.
             has_asked: The keys were just read from a quorum, so updates are backdated (``timestamps.py``).
         Returns:
             The ticket of the write; 0 if nothing was stored.

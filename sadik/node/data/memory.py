@@ -61,7 +61,7 @@ class MemoryLimit:
 
     def refuse_growth(self, batch: columns.Batch) -> None:
         """Raise ``MemoryFull`` if a batch adds data here. Puts with a context check the limit themselves."""
-        for kind, coordination in zip(batch.kinds[: batch.count], batch.places, strict=False):
+        for kind, coordination in zip(batch.kinds[: batch.count], batch.routing, strict=False):
             if (
                 coordination == columns.HERE
                 and kind & columns.WRITES

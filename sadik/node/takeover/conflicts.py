@@ -150,7 +150,7 @@ def _updates_of(batch: columns.Batch) -> Iterable[int]:
     writes = [
         i
         for i in range(batch.count)
-        if batch.kinds[i] & columns.WRITES and batch.places[i] == columns.HERE and batch.set(i)
+        if batch.kinds[i] & columns.WRITES and batch.routing[i] == columns.HERE and batch.set(i)
     ]
     keys = keys_of(batch).tolist()
     updated = {keys[i] for i in range(batch.count) if batch.kinds[i] in _UPDATING}

@@ -150,7 +150,7 @@ class StrongBucketChecks:
             return
         for partition, wanted in enumerate(next(iter(buckets.values())).wanted):
             live = [buckets[name] for name in wanted if name in buckets]
-            terms = [role for bucket in live if isinstance(role := bucket.places()[partition], Term)]
+            terms = [role for bucket in live if isinstance(role := bucket.routes()[partition], Term)]
             if len(terms) != 1:
                 yield f"partition {partition} has {len(terms)} owners among {', '.join(wanted)}"
             else:

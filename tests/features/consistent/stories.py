@@ -56,7 +56,7 @@ def is_at_rest(one, under_load=False):
     buckets = {name: bucket_at(one, name) for name in one.lives}
     for partition, wanted in enumerate(next(iter(buckets.values())).wanted):
         live = [buckets[name] for name in wanted if name in buckets]
-        terms = [place for bucket in live if isinstance(place := bucket.places()[partition], Term)]
+        terms = [place for bucket in live if isinstance(place := bucket.routes()[partition], Term)]
         if len(terms) != 1 or (wanted[0] in buckets and terms[0] not in buckets[wanted[0]].terms):
             return False
         voters = terms[0].cursor.voters

@@ -212,7 +212,7 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
             one.crash(one.names[0])
             await one.pass_s(1)
             assert all(
-                bucket.places()[at] not in (None, "n1")
+                bucket.routes()[at] not in (None, "n1")
                 for bucket in buckets
                 for at in range(len(bucket.roles))
             )

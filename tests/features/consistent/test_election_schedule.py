@@ -103,7 +103,7 @@ def test_a_node_holds_few_elections_at_once_and_each_bucket_gets_its_turn():
 
             def are_served():
                 at_once.update(sum(len(bucket.elections) for bucket in buckets) for buckets in nodes)
-                return all(None not in bucket.places() for buckets in nodes for bucket in buckets)
+                return all(None not in bucket.routes() for buckets in nodes for bucket in buckets)
 
             await one.wait_until(are_served, within_s=3)
             assert max(at_once) == 4

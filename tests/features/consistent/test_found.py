@@ -196,7 +196,7 @@ def test_no_request_goes_to_a_replica_that_has_only_a_link(monkeypatch):
             with monkeypatch.context() as patch:
                 patch.setattr(bucket.sessions.peers, "is_up", lambda node: True)
                 bucket.on_change()
-                assert bucket.places()[partition_of(one, b"k")] == second
+                assert bucket.routes()[partition_of(one, b"k")] == second
 
     run(story())
 

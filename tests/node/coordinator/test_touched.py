@@ -39,6 +39,6 @@ def test_all_keys_conflict_once_the_record_overflows():
 
 def test_forwarded_and_refused_operations_touch_nothing():
     touched, batch = lagging(), flight_of((SET, b"a"), (SET, b"b"), (SET, b"c")).batch
-    batch.places[:3] = bytes((columns.OTHER, columns.HERE, columns.END))
+    batch.routing[:3] = bytes((columns.OTHER, columns.HERE, columns.END))
     touched.note_batch(batch)
     assert touched.among("n2", b"".join(batch.digest(i)[:8] for i in range(3))) == batch.digest(1)[:8]

@@ -111,7 +111,7 @@ def test_lost_hints_are_all_counted_and_logged_once_for_each_outage(caplog):
 def test_a_delete_is_retried_alone_only_if_other_writes_have_needed_the_room(kind, other, status):
     batch = batch_of([(columns.DELETE, 1), (other, 2)])
     batch.link()
-    batch.places[:2] = 2 * bytes((columns.HERE,))
+    batch.routing[:2] = 2 * bytes((columns.HERE,))
     refusals.fail_writes(batch, kind("no"))
     assert batch.status[0] == status
 

@@ -220,5 +220,5 @@ def _increment_reads(pending: PendingBatch) -> list[int]:
         for span in batch.spans
         if not are_updates_anywhere(span.bucket.properties)
         for i in range(span.first + 1, span.stop)
-        if batch.kinds[i - 1 : i + 1] == pair and batch.places[i] == columns.HERE
+        if batch.kinds[i - 1 : i + 1] == pair and batch.routing[i] == columns.HERE
     ]

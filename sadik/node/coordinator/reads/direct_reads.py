@@ -68,7 +68,7 @@ def choose(
     ):
         return
     coordination, kinds, digests, local_status = (
-        batch.places,
+        batch.routing,
         batch.kinds,
         batch.digests,
         bytes(pending.stored.status),
@@ -116,7 +116,7 @@ def take_first_answers(pending: PendingBatch, index: bytes, differences: Differe
     Returns:
         The entries that still need a merge: those that differ from the base, and those of other reads.
     """
-    fetched, coordination = pending.fetched, pending.batch.places
+    fetched, coordination = pending.fetched, pending.batch.routing
     assert fetched is not None
     differing, cursor = [], 0
     for position, i in enumerate(memoryview(index).cast("i").tolist()):
@@ -137,7 +137,7 @@ def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
     assert fetched is not None
     chosen = []
     for run in runs:
-        direct = [i for i in pending.operations(run) if batch.places[i] == columns.HERE_BLIND]
+        direct = [i for i in pending.operations(run) if batch.routing[i] == columns.HERE_BLIND]
         if columns.FAILED in [batch.status[i] for i in direct]:
             _fail(pending, direct)
         else:

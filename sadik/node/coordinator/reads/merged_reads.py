@@ -209,7 +209,7 @@ class _Read:
 def _is_answered_read(batch: columns.Batch, i: int) -> bool:
     """True for a read that the local replica has answered."""
     is_read = not batch.kinds[i] & columns.WRITES
-    return is_read and batch.places[i] == columns.HERE and batch.status[i] <= columns.NOTHING
+    return is_read and batch.routing[i] == columns.HERE and batch.status[i] <= columns.NOTHING
 
 
 def _series_begins(stored: bytes) -> int:

@@ -8,7 +8,7 @@ from copy import deepcopy
 import pytest
 
 from sadik.features.consistent.hard_state import stored_states
-from sadik.features.consistent.places import PartitionRoutes
+from sadik.features.consistent.partition_routes import PartitionRoutes
 from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
 from tests.node.cluster import run
 
@@ -58,8 +58,8 @@ def test_routes_stay_the_same_object_while_no_place_changes():
     async def story():
         async with exact_cluster(4) as one:
             bucket = bucket_at(one, "n1")
-            before = bucket.places()
+            before = bucket.routes()
             bucket.on_cluster_change()
-            assert bucket.places() is before
+            assert bucket.routes() is before
 
     run(story())
