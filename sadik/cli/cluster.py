@@ -379,7 +379,7 @@ def repair(session: CliSession, partition: int | None, everywhere: bool) -> int:
     --all repairs every node. After startup a node must build its Merkle trees, and the command waits until
     they are ready. Exits with 1 if some replicas could not be compared.
     """
-    running = session.everybody().keys() if everywhere else ()
+    running = session.all_remotes().keys() if everywhere else ()
 
     def ask(remote: Remote) -> Document:
         return asyncio.run(_repair(session, remote, partition, running))
@@ -409,7 +409,7 @@ def _show_each(
         session.show(document, *render(document))
         return [document]
     documents = []
-    for name, remote in session.everybody().items():
+    for name, remote in session.all_remotes().items():
         documents.append({"node": name, **ask(remote)})
         if not session.as_json:
             session.show(documents[-1], f"{name}:", *render(documents[-1]))

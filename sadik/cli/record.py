@@ -87,7 +87,7 @@ def record(session: CliSession, file: str, time_text: str, bytes_text: str, proc
     path = Path(file)
     with _new_file(path), _interruptions() as interrupted:
         members = whole_nodes.processes(session.remote.get("/v1/members")["members"])
-        nodes = session.everybody(members)
+        nodes = session.all_remotes(members)
         if missing := sorted(
             {member["node"] for member in members if member["state"] in ("suspect", "dead")} - {*nodes}
         ):

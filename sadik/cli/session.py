@@ -95,7 +95,7 @@ class CliSession:
         """Whether the answer goes to a terminal, and not to a program."""
         return not self.as_json and sys.stdout.isatty()
 
-    def everybody(self, members: Iterable[Mapping[str, Any]] | None = None) -> dict[str, Remote]:
+    def all_remotes(self, members: Iterable[Mapping[str, Any]] | None = None) -> dict[str, Remote]:
         """A ``Remote`` for each member that is alive or suspect, by name.
 
         Args:

@@ -238,7 +238,7 @@ class Layout:
         return self.before if self.before is not None and self.step == COPYING else self
 
     @property
-    def everybody(self) -> tuple[NodeId, ...]:
+    def all_nodes(self) -> tuple[NodeId, ...]:
         """The nodes of this layout and of ``before``, sorted."""
         return self.names if self.before is None else tuple(sorted({*self.names, *self.before.names}))
 

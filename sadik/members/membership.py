@@ -238,7 +238,7 @@ class Membership:
         """
         if self.state.layout.number_of(self.me) >= 0:
             raise InvalidRequest(f"node {self.me} is in the layout: plan its leave and commit that first")
-        if self.me in self.state.layout.everybody:
+        if self.me in self.state.layout.all_nodes:
             raise InvalidRequest(f"the data of node {self.me} is still being copied to others")
         self._own.depart()
         self._apply_changes()
@@ -747,7 +747,7 @@ class Membership:
         if layout is not self.state.layout:
             # Other nodes may be steps ahead by now, so a node that returns must not enter the old view.
             heard &= {node for node, is_up in zip(self.view.nodes, self.view.up, strict=True) if is_up}
-        up = tuple(name == self.me or name in heard for name in layout.everybody)
+        up = tuple(name == self.me or name in heard for name in layout.all_nodes)
         zone = layout.zones.get(self.me, self.facts.zone)
         nearest = nearest_first(zone, self._transport.statistics, layout, self.view.site_names)
         if layout is self.view.layout and up == self.view.up and nearest == self.view.site_names:

@@ -36,7 +36,7 @@ class PreferenceBuilder:
 
     def is_usable(self, layout: Layout) -> bool:
         """Whether a layout can be used now. If not, its lists are being made from now on."""
-        if layout.partitions * len(layout.everybody) <= AT_ONCE_MAX or layout is self._ordered:
+        if layout.partitions * len(layout.all_nodes) <= AT_ONCE_MAX or layout is self._ordered:
             return True
         if layout is not self._wanted:
             self._wanted = layout

@@ -124,7 +124,7 @@ class View:
         """
         self.number = number
         self.layout = layout
-        self.nodes = layout.everybody
+        self.nodes = layout.all_nodes
         self.me = self.nodes.index(me) if me in self.nodes else -1
         self.up = tuple([name == me or name in up for name in self.nodes])
         self.down = frozenset(self.nodes).difference(compress(self.nodes, self.up))
@@ -213,7 +213,7 @@ def orders_of(layout: Layout) -> tuple[Order, Order | None]:
     """
     if layout.before is None:
         return layout.order, None
-    numbers = {name: number for number, name in enumerate(layout.everybody)}
+    numbers = {name: number for number, name in enumerate(layout.all_nodes)}
     orders = {}
     for side in (layout, layout.before):
         orders[side] = np.array([numbers[name] for name in side.names], dtype=np.uint16)[side.order]
@@ -231,7 +231,7 @@ def _order_by_site(layout: Layout, copies: str, *, then: bool) -> tuple[Order, i
     side = sides[then and layout.before is not None]
     assert side is not None
     order, count = order_by_site(side, copies)
-    numbers = {name: number for number, name in enumerate(layout.everybody)}
+    numbers = {name: number for number, name in enumerate(layout.all_nodes)}
     renumbered = np.array([numbers[name] for name in side.names], dtype=np.uint16)[order]
     renumbered.flags.writeable = False
     return renumbered, count
@@ -254,10 +254,10 @@ def order_by(layout: Layout, copies: Copies, *, then: bool = False) -> tuple[Ord
 def _make_targets(
     layout: Layout, up: tuple[bool, ...], me: int, sites: tuple[int, ...], copies: Copies, also: Copies
 ) -> Targets:
-    targets = _targets_of(*order_by(layout, copies), layout.everybody, up, me, sites)
+    targets = _targets_of(*order_by(layout, copies), layout.all_nodes, up, me, sites)
     if layout.before is None:
         return targets
-    second = _targets_of(*order_by(layout, also, then=True), layout.everybody, up, me, sites)
+    second = _targets_of(*order_by(layout, also, then=True), layout.all_nodes, up, me, sites)
     if targets.n == second.n and _have_same_replicas(layout, copies, also):
         return targets
     return replace(targets, also=second)

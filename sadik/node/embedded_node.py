@@ -202,7 +202,7 @@ class EmbeddedNode(Node):
 
     async def _leave_if_removed(self) -> None:
         """End the membership of a removed node, because tombstones accumulate while a member is down."""
-        is_removed = self._was_in_layout and self.id not in self.members.state.layout.everybody
+        is_removed = self._was_in_layout and self.id not in self.members.state.layout.all_nodes
         if (
             is_removed
             and not self.members.fault

@@ -80,5 +80,5 @@ def test_an_address_at_which_another_node_answers_is_not_used():
     session = CliSession(Forwarded(), as_json=False)
     members = [{"node": name, "state": "alive"} for name in ("n1", "n2")]
     for answering, cluster_id, is_relayed in (("n1", "ours", False), ("n2", "ours", True), ("n1", "x", True)):
-        with patch.object(CliSession, "everybody", return_value={answering: Forwarded()}):
+        with patch.object(CliSession, "all_remotes", return_value={answering: Forwarded()}):
             assert access_to(session, members, cluster_id).is_relayed == is_relayed

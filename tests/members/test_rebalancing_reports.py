@@ -43,23 +43,23 @@ def reports_of(layout: Layout, *nodes: NodeId, unlinked: tuple[NodeId, ...] = ()
 def test_step_waits_for_every_node_that_is_there() -> None:
     layout = joined()
     assert (
-        waits_for(layout, RebalancingReports(), layout.everybody, THREE)
+        waits_for(layout, RebalancingReports(), layout.all_nodes, THREE)
         == "no node has applied the layout yet"
     )
-    assert "n002" in waits_for(layout, reports_of(layout, N0, N1, N9), layout.everybody, THREE)
-    assert waits_for(layout, reports_of(layout, N0, N1, N2, N9), layout.everybody, THREE) == ""
+    assert "n002" in waits_for(layout, reports_of(layout, N0, N1, N9), layout.all_nodes, THREE)
+    assert waits_for(layout, reports_of(layout, N0, N1, N2, N9), layout.all_nodes, THREE) == ""
     assert "no node" in waits_for(
-        layout.advanced(), reports_of(layout, N0, N1, N2, N9), layout.everybody, THREE
+        layout.advanced(), reports_of(layout, N0, N1, N2, N9), layout.all_nodes, THREE
     )
 
 
 def test_step_does_not_wait_for_a_node_without_any_link() -> None:
     layout = joined()
-    assert waits_for(layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.everybody, THREE) == ""
+    assert waits_for(layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.all_nodes, THREE) == ""
     # One that still hears it might be asked together with it.
     partly = reports_of(layout, N0, N1, unlinked=(N2,))
     partly.put(RebalancingReport(N9, 1, 1, layout.mark))
-    assert "n002" in waits_for(layout, partly, layout.everybody, THREE)
+    assert "n002" in waits_for(layout, partly, layout.all_nodes, THREE)
 
 
 def test_step_does_not_wait_for_nodes_that_hear_each_other_at_most() -> None:
@@ -76,27 +76,27 @@ def test_step_does_not_wait_for_nodes_that_hear_each_other_at_most() -> None:
         for pair in combinations(layout.names, 2)
         if not any({*pair} <= them for them in replicas.values())
     )
-    reports = reports_of(layout, *({*layout.everybody} - {acted, late}), unlinked=(acted, late))
+    reports = reports_of(layout, *({*layout.all_nodes} - {acted, late}), unlinked=(acted, late))
     reports.put(RebalancingReport(acted, 1, 1, layout.mark))
-    assert waits_for(layout, reports, layout.everybody, THREE) == ""
+    assert waits_for(layout, reports, layout.all_nodes, THREE) == ""
     # Two that might answer requests among themselves.
     acted, late = next(
         pair for pair in combinations(layout.names, 2) if any({*pair} <= them for them in replicas.values())
     )
-    reports = reports_of(layout, *({*layout.everybody} - {acted, late}), unlinked=(acted, late))
+    reports = reports_of(layout, *({*layout.all_nodes} - {acted, late}), unlinked=(acted, late))
     reports.put(RebalancingReport(acted, 1, 1, layout.mark))
-    assert "most replicas" in waits_for(layout, reports, layout.everybody, THREE)
+    assert "most replicas" in waits_for(layout, reports, layout.all_nodes, THREE)
 
 
 def test_step_waits_where_a_quorum_may_be_among_those_away() -> None:
     """Two of three replicas could go on by the step before, without anybody here."""
     layout = joined()
     assert "most replicas" in waits_for(
-        layout, reports_of(layout, N0, N9, unlinked=(N1, N2)), layout.everybody, THREE
+        layout, reports_of(layout, N0, N9, unlinked=(N1, N2)), layout.all_nodes, THREE
     )
     # Of buckets with one copy each node that is away may hold the only one.
     assert "most replicas" in waits_for(
-        layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.everybody, ONE
+        layout, reports_of(layout, N0, N1, N9, unlinked=(N2,)), layout.all_nodes, ONE
     )
 
 

@@ -168,8 +168,8 @@ def test_writes_reach_both_layouts_while_data_moves(
     """Reads ask one layout, the earlier one until all replicas are whole; writes need the other as well."""
     before = layout_of(first, 16, replicas)
     layout = moving(before, layout_of(second, 16, replicas))
-    up = data.draw(st.sets(st.sampled_from(layout.everybody)))
-    me = data.draw(st.sampled_from(layout.everybody))
+    up = data.draw(st.sets(st.sampled_from(layout.all_nodes)))
+    me = data.draw(st.sampled_from(layout.all_nodes))
     while not layout.is_settled:
         reads, writes = (before, layout) if layout.step == COPYING else (layout, before)
         view = View(1, layout, me, up)

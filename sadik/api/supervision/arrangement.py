@@ -75,7 +75,7 @@ class Arrangement:
         members, me = self._members, self._members.me
         if me not in members.present():
             return
-        own_processes = [name for name in members.state.layout.everybody if node_of(name) == me]
+        own_processes = [name for name in members.state.layout.all_nodes if node_of(name) == me]
         self.needed = {*range(1, self._wanted + 1), *map(process_number, own_processes)}
         self._remove_spare()
         self._report_wait(await self._commit())

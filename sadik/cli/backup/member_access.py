@@ -58,7 +58,7 @@ class MemberAccess:
 def access_to(session: CliSession, members: Parts, cluster_id: str) -> MemberAccess:
     """Use the members' own addresses, or fall back to relaying if any of them fails."""
     try:
-        remotes = session.everybody(members)
+        remotes = session.all_remotes(members)
         obstacle = next(
             filter(None, (_identity_mismatch(*named_remote, cluster_id) for named_remote in remotes.items())),
             "",

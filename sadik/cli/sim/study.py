@@ -299,7 +299,7 @@ def _ask_nodes(address: str, studies: Sequence[Study], shared: dict[str, Any]) -
     session = CliSession.of({**shared, "address": address})
     headers = {"Accept": "text/plain"}
     return b"".join(
-        remote.ask("GET", "/metrics", headers=headers).body for remote in session.everybody().values()
+        remote.ask("GET", "/metrics", headers=headers).body for remote in session.all_remotes().values()
     )
 
 

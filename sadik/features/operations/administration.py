@@ -373,7 +373,7 @@ class Administration:
         layout, node = self._members.state.layout, node_of(self._members.me)
         if node in layout.names:
             raise InvalidRequest(f"node {node} is in the layout: plan its leave and commit that first")
-        if node in layout.everybody:
+        if node in layout.all_nodes:
             raise InvalidRequest(f"the data of node {node} is still being copied to others")
         if hint_count := self._hints.statistics().present:
             raise InvalidRequest(

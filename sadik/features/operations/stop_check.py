@@ -144,7 +144,7 @@ def losses(
     Cost: for each distinct set of reachable nodes, two views of the layout (1 ms each for 1024 partitions and
         5 nodes) and 0.1 ms for each bucket.
     """
-    stopping = {name for name in layout.everybody if node in (name, node_of(name))}
+    stopping = {name for name in layout.all_nodes if node in (name, node_of(name))}
     # Counting the others as down already would hide a loss that they cause together with this node.
     gone = stopping if stopping.isdisjoint(up) else stopping.union(also_stopping)
     reachable = [
@@ -153,7 +153,7 @@ def losses(
     ]
     unharmed = dict(buckets)
     at_best = dict(
-        _quorums(stopping, layout, layout.everybody, (), unharmed.items() if only_temporary else ())
+        _quorums(stopping, layout, layout.all_nodes, (), unharmed.items() if only_temporary else ())
     )
     behind, not_voting = {*behind} - stopping, {*not_voting} - stopping
     for nodes in dict.fromkeys([frozenset(up), *reachable]):

@@ -235,7 +235,7 @@ class RebalancingService(BackgroundWorker):
             given_up: These nodes will cease to be members, so nothing waits for their data.
         """
         members, before = self._members, layout.before
-        unlinked = {*layout.everybody} - {members.me, *members.linked()}
+        unlinked = {*layout.all_nodes} - {members.me, *members.linked()}
         if before is None or not unlinked:
             return ""
         down, changes = members.absent() - {*given_up}, self._changes(layout)

@@ -149,7 +149,7 @@ class Operators:
             node = self._cluster.up()[0].node
             state, layout = node.members.state, node.members.state.layout
             number = self._names.index(name)
-            if name not in layout.everybody:
+            if name not in layout.all_nodes:
                 if not node.peers.is_up(NodeId(name)):
                     node.administration.remove(name)
                     self._history.add(Removed(name, self._now_ms()))

@@ -19,8 +19,8 @@ DEFAULT = BucketProperties()
 
 def seen(layout: Layout, *down: int, buckets: tuple[BucketProperties, ...] = ()) -> DataHealth:
     """What the first node sees while others are down."""
-    up = {name for number, name in enumerate(layout.everybody) if number not in down}
-    view = View(1, layout, layout.everybody[0], up)
+    up = {name for number, name in enumerate(layout.all_nodes) if number not in down}
+    view = View(1, layout, layout.all_nodes[0], up)
     return health_of(view, [(one, b"%d" % number) for number, one in enumerate(buckets)])
 
 
@@ -80,7 +80,7 @@ def test_writes_ask_both_sides_while_data_moves() -> None:
     state.stage(LayoutChange("join", NodeId(new.node), new.capacity, new.host, new.zone))
     state.committed(state.plan())
     assert state.layout.step == COPYING
-    number = state.layout.everybody.index(new.node)
+    number = state.layout.all_nodes.index(new.node)
     found = seen(state.layout, number, buckets=(BucketProperties(w=3),))
     assert found.reads_refused == 0
     assert 0 < found.without_quorum < 64
@@ -99,5 +99,5 @@ def test_live_replicas_are_told_only_if_all_keys_have_as_many(
     nodes: int, up: int, copies: tuple[int, ...], expected: tuple[int, int] | None
 ) -> None:
     layout = layout_of(nodes_of(nodes))
-    view = View(1, layout, layout.everybody[0], set(layout.everybody[:up]))
+    view = View(1, layout, layout.all_nodes[0], set(layout.all_nodes[:up]))
     assert live_replicas_of(view, [(BucketProperties(n=n), b"%d" % n) for n in copies]) == expected

@@ -27,7 +27,7 @@ def lost(
     bucket: BucketProperties = DEFAULT,
 ) -> str:
     """What the stop of a node takes from a bucket; nodes are numbers of ``layout.everybody``."""
-    names = layout.everybody
+    names = layout.all_nodes
     up = [name for number, name in enumerate(names) if number not in down]
     late = [names[number] for number in behind]
     return dict(losses(names[node], layout, up, late, [(b"b", bucket)])).get(b"b", "")
@@ -36,7 +36,7 @@ def lost(
 def test_nodes_that_stop_together_count_as_one_stop() -> None:
     """If the others counted as down already, the last of them would seem to make nothing worse."""
     layout = layout_of(nodes_of(3))
-    node, *others = names = layout.everybody
+    node, *others = names = layout.all_nodes
     buckets = [(b"b", BucketProperties(w=1, r=1))]
     assert not dict(losses(node, layout, names, (), buckets, also_stopping=others[:1]))
     assert dict(losses(node, layout, names, (), buckets, also_stopping=others))
@@ -144,7 +144,7 @@ def test_while_data_moves_the_new_replicas_count_for_writes() -> None:
     old = layout_of(nodes_of(3))
     fresh = tuple(LayoutNode(NodeId(f"m{number}"), "", "", 100) for number in range(3))
     new = replace(layout_of(fresh), version=2, step=COPYING, before=old)
-    assert new.everybody[0] == "m0"
+    assert new.all_nodes[0] == "m0"
     assert lost(new, 0) == ""
     assert lost(new, 0, down=[1]) == "1 live new replica (it needs 2)"
     assert lost(new, 0, bucket=BucketProperties(w=1, pw=3)) == "2 live new primary replicas (it needs 3)"
@@ -190,7 +190,7 @@ def test_against_the_rules_written_out(nodes: tuple[LayoutNode, ...], data: st.D
 def test_a_loss_without_a_temporary_part_remains_when_all_nodes_are_back(data: st.DataObject) -> None:
     """And a healthy cluster has no temporary loss, so a wait ends."""
     layout = layout_of(nodes_of(data.draw(st.integers(1, 5))))
-    names, size = layout.everybody, st.integers(1, 3)
+    names, size = layout.all_nodes, st.integers(1, 3)
     bucket = BucketProperties(n=data.draw(size), w=data.draw(size), pw=data.draw(st.integers(0, 3)))
     down, behind = (data.draw(st.sets(st.sampled_from(names))) - {names[0]} for _ in range(2))
 

@@ -307,18 +307,18 @@ class Exchanges(BackgroundWorker):
             self._wake.clear()
             lost = self._hints.losses != self._losses_repaired
             if not self._wanted and (self._interval_ms or lost or self._lacks_data):
-                await self._run_round(None, requested=not self.is_complete, everybody=lost)
+                await self._run_round(None, requested=not self.is_complete, all_peers=lost)
             while self._wanted:
                 self._wake.clear()
                 await self._run_round(self._wanted.pop(0), requested=True)
 
-    async def _run_round(self, partition: int | None, *, requested: bool, everybody: bool = False) -> None:
+    async def _run_round(self, partition: int | None, *, requested: bool, all_peers: bool = False) -> None:
         """Run one round: an exchange with each peer in turn, then the repair of unreadable records.
 
         Args:
             partition: The only partition to compare, or None for all.
             requested: Include all peers, even those for which hints are waiting.
-            everybody: Include the peers with smaller ids too, and compare all shared partitions with remote
+            all_peers: Include the peers with smaller ids too, and compare all shared partitions with remote
                 sites.
         """
         self._running = True
@@ -327,7 +327,7 @@ class Exchanges(BackgroundWorker):
         self._errors = []
         self._resumed_ns = self._clock.monotonic_ns()
         self._requested_ns = self._resumed_ns if requested and partition is None else None
-        everybody |= requested
+        all_peers |= requested
         losses, gaps, failures = self._hints.losses, self._gaps, self._failures
         view = self._view
         self.rounds_begun += 1
@@ -335,17 +335,17 @@ class Exchanges(BackgroundWorker):
         down = () if view is None else view.down
         try:
             for node in _nearest_first(view) if view is not None and view.me >= 0 else ():
-                if node == self._me or not (everybody or node > self._me):
+                if node == self._me or not (all_peers or node > self._me):
                     continue
                 if requested or node not in self._hints.waiting or node in down:
-                    await self._exchange(node, partition, everybody=everybody)
+                    await self._exchange(node, partition, all_peers=all_peers)
                     continue
                 has_all = False
-                if everybody:
+                if all_peers:
                     self._note_error(node, "is being sent its hints")
-            await self._guard(self._me, self._repair_unreadable(whole=everybody and partition is None))
+            await self._guard(self._me, self._repair_unreadable(whole=all_peers and partition is None))
             self._rounds += 1
-            if everybody and partition is None and not self._errors and not self._round.unbuilt:
+            if all_peers and partition is None and not self._errors and not self._round.unbuilt:
                 self.whole_rounds += 1
                 self.is_empty &= gaps != self._gaps
                 self._losses_repaired, self._gaps_filled = losses, gaps
@@ -384,12 +384,12 @@ class Exchanges(BackgroundWorker):
                 await self.accept_lost_regions()
                 log.warning("what could not be read is given up: all other nodes have been compared with")
 
-    async def _exchange(self, node: NodeId, partition: int | None, *, everybody: bool) -> None:
+    async def _exchange(self, node: NodeId, partition: int | None, *, all_peers: bool) -> None:
         view = self._view
         if view is None or node not in view.nodes:  # The layout has changed since the round began.
             return
         if not view.up[view.nodes.index(node)]:
-            if everybody:
+            if all_peers:
                 self._note_error(node, "is down")
             return
         self._peer = node
@@ -399,7 +399,7 @@ class Exchanges(BackgroundWorker):
             MerkleComparison,
             self._local_replica,
             shared=lambda n: [
-                p for p in shared_partitions(view, node, n, whole=everybody) if partition in (None, p)
+                p for p in shared_partitions(view, node, n, whole=all_peers) if partition in (None, p)
             ],
             progress=self._round,
             call=partial(self._call, node, layout=view.layout.mark),
