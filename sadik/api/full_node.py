@@ -110,7 +110,7 @@ class FullNode(Node):
 
     def _add_transactions(self) -> None:
         self.forwarder = CommandForwarder(self.batches, self.peers)
-        self.barrier.track(lambda: self.forwarder.under_way)
+        self.barrier.track(lambda: self.forwarder.in_flight)
         self.one_coordinator = OneCoordinator(self.members, self.buckets, self.clock.monotonic_ns)
         self._quorum_replication = QuorumReplication(
             self.batches,

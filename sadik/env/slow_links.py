@@ -117,19 +117,19 @@ class SlowLinks(HostNames):
 
     async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, site: str) -> None:
         loop = asyncio.get_running_loop()
-        under_way: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
+        in_flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
 
         async def take() -> None:
             with suppress(OSError):
                 while chunk := await reader.read(_CHUNK_BYTES):
-                    await under_way.put((loop.time(), chunk))
-            await under_way.put((loop.time(), b""))
+                    await in_flight.put((loop.time(), chunk))
+            await in_flight.put((loop.time(), b""))
 
         taking = loop.create_task(take())
         try:
             with suppress(OSError):
                 while True:
-                    sent_s, chunk = await under_way.get()
+                    sent_s, chunk = await in_flight.get()
                     await asyncio.sleep(sent_s + self._plan.far_ms / 2000 - loop.time())
                     await self._until_open(site)
                     if not chunk or writer.is_closing():

@@ -66,7 +66,7 @@ class Barrier:
         self._commands.append(work)
 
     @contextmanager
-    def under_way(self) -> Iterator[None]:
+    def in_flight(self) -> Iterator[None]:
         """Make barriers wait for work that sends version sets without a batch, such as a restore."""
         self._held.add(token := object())
         try:
@@ -75,7 +75,7 @@ class Barrier:
             self._held.remove(token)
 
     async def requests_ended(self, timeout_ms: int) -> bool:
-        """Wait until all requests and ``under_way`` blocks that exist now have ended; False on a timeout."""
+        """Wait until all requests and ``in_flight`` blocks that exist now have ended; False on a timeout."""
         return await _ended([*self._senders, *self._commands], timeout_ms)
 
     async def drain(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:

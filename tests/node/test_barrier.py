@@ -89,7 +89,7 @@ def test_requests_include_batches_commands_and_registered_work():
             work.add("request")
             assert not await node.barrier.requests_ended(10)
             work.clear()
-        with node.barrier.under_way():
+        with node.barrier.in_flight():
             assert not await node.barrier.requests_ended(10)
         assert await node.barrier.requests_ended(10)
 

@@ -242,8 +242,8 @@ class Administration:
             raise InvalidRequest(
                 f"the plan has changed since {plan_name}: it is {plan.name} now; look at it again"
             )
-        if plan.changes and (under_way := await self._in_flight()):
-            raise InvalidRequest(f"{under_way}. Commit when that is over")
+        if plan.changes and (in_flight := await self._in_flight()):
+            raise InvalidRequest(f"{in_flight}. Commit when that is over")
         if refusal := self._require_replicas(plan, force=force).refusal:
             raise InvalidRequest(refusal)
         if plan.shortages and not force:

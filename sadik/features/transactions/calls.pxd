@@ -17,7 +17,7 @@ cdef class _CallsMessage:
 cdef class CommandForwarder:
     cdef BatchCoordinator _batches
     cdef readonly Peers _peers
-    cdef readonly set under_way
+    cdef readonly set in_flight
     cdef object _clock, _number, _waiting
 
     cdef _send(self, _CallsMessage message)

@@ -121,13 +121,13 @@ class CommandForwarder:
     """Forwards commands to other nodes.
 
     Attributes:
-        under_way: The numbers of the unanswered messages, both in flight and waiting to be sent.
+        in_flight: The numbers of the unanswered messages, both in flight and waiting to be sent.
     """
 
     def __init__(self, batches: BatchCoordinator, peers: Peers) -> None:
         self._batches, self._clock = batches, batches.health.clock
         self._peers = peers
-        self.under_way: set[int] = set()
+        self.in_flight: set[int] = set()
         self._number = count().__next__
         self._waiting: deque[_CallsMessage] = deque()
 
@@ -154,8 +154,8 @@ class CommandForwarder:
         self._send(_CallsMessage(node, payload, timeout_ms, done, self._number()))
 
     def _send(self, message: _CallsMessage) -> None:
-        self.under_way.add(message.number)
-        if len(self.under_way) > _CALLS_MAX:
+        self.in_flight.add(message.number)
+        if len(self.in_flight) > _CALLS_MAX:
             self._waiting.append(message)
         else:
             self._begin(message)
@@ -177,7 +177,7 @@ class CommandForwarder:
         if isinstance(outcome, Misrouted) and monotonic_ns(self._clock) + TICK_MS * 1_000_000 < deadline_ns:
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._attempt, message, deadline_ns)
             return
-        self.under_way.remove(message.number)
+        self.in_flight.remove(message.number)
         if self._waiting:
             self._begin(self._waiting.popleft())
         message.done(outcome)

@@ -141,7 +141,7 @@ class WritePauses(Feature):
         for name in names:
             if self._buckets.get(name).stops_writes:
                 raise being_converted(name)
-        with self._barrier.under_way():
+        with self._barrier.in_flight():
             yield
 
     # For the node that changes a bucket.

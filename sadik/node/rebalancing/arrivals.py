@@ -30,7 +30,7 @@ class _StoredShare(msgspec.Struct, array_like=True, frozen=True):
     """The stored form of an ``ShareProgress``. Partitions are uint16 each."""
 
     copied: bytes
-    under_way: dict[int, bytes]
+    in_flight: dict[int, bytes]
     compared: dict[str, bytes]
 
 
@@ -44,20 +44,20 @@ class ShareProgress:
 
     Attributes:
         copied: The partitions of which all pages have arrived.
-        under_way: By partly copied partition, the digest up to which its pages have arrived.
+        in_flight: By partly copied partition, the digest up to which its pages have arrived.
         compared: By old replica, the partitions whose Merkle tree comparison with it is complete.
     """
 
     def __init__(self) -> None:
         self.copied: set[int] = set()
-        self.under_way: dict[int, bytes] = {}
+        self.in_flight: dict[int, bytes] = {}
         self.compared: dict[NodeId, set[int]] = {}
 
     def finish(self, partitions: Iterable[int]) -> None:
         """Note that all pages of some partitions have arrived."""
         for partition in partitions:
             self.copied.add(partition)
-            self.under_way.pop(partition, None)
+            self.in_flight.pop(partition, None)
 
 
 class CopyProgressStore:
@@ -110,7 +110,7 @@ class CopyProgressStore:
         shares = {
             n: _StoredShare(
                 pack(sorted(share.copied), 2),
-                share.under_way,
+                share.in_flight,
                 {node: pack(sorted(partitions), 2) for node, partitions in share.compared.items()},
             )
             for n, share in self._shares.items()
@@ -125,6 +125,6 @@ class CopyProgressStore:
         for n, kept in stored.shares.items():
             share = self._shares[n] = ShareProgress()
             share.copied.update(unpack(kept.copied, 2))
-            share.under_way.update(kept.under_way)
+            share.in_flight.update(kept.in_flight)
             for node, partitions in kept.compared.items():
                 share.compared[NodeId(node)] = set(unpack(partitions, 2))

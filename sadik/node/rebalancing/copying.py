@@ -204,7 +204,7 @@ class PartitionFetcher:
                 self._note_failure(node, error)
 
     async def _copy_group(self, node: NodeId, n: Copies, share: ShareProgress, partitions: list[int]) -> None:
-        after = share.under_way.get(partitions[0], b"")
+        after = share.in_flight.get(partitions[0], b"")
         while partitions:
             page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, 2), after))
             after = page.last
@@ -212,7 +212,7 @@ class PartitionFetcher:
             share.finish(done)
             partitions = partitions[len(done) :]
             if partitions:
-                share.under_way[partitions[0]] = after
+                share.in_flight[partitions[0]] = after
             self.progress.copied += len(done)
             self._arrivals.write_if_due()
 
@@ -302,7 +302,7 @@ def _groups(partitions: Sequence[int], share: ShareProgress) -> list[list[int]]:
     """Group partitions into requests. Only the first partition of a group may be partly copied."""
     groups: list[list[int]] = []
     for partition in partitions:
-        if not groups or len(groups[-1]) == PARTITIONS_MAX or partition in share.under_way:
+        if not groups or len(groups[-1]) == PARTITIONS_MAX or partition in share.in_flight:
             groups.append([])
         groups[-1].append(partition)
     return groups

@@ -182,7 +182,7 @@ class SimCluster:
             if str(owner) not in self.lost
         )
 
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """Count the unfinished batches at the serving nodes."""
         return sum(len(machine.node.batches) for machine in self.up())
 

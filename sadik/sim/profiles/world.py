@@ -176,12 +176,12 @@ class World:
         # Slow replies may have caused new hints, and the reads may have found damaged records.
         try:
             await cluster.wait_until(
-                lambda: not (cluster.hints() or cluster.under_way() or cluster.differences(rot=True)),
+                lambda: not (cluster.hints() or cluster.in_flight() or cluster.differences(rot=True)),
                 "all is repaired and answered",
                 self._converge_within_s,
             )
         except NotInTime as error:
-            left = f"{cluster.hints()} hints, {cluster.under_way()} requests, {cluster.differences(rot=True)}"
+            left = f"{cluster.hints()} hints, {cluster.in_flight()} requests, {cluster.differences(rot=True)}"
             self.findings.add("C1", f"{error}: {left}")
         await final.list_everything()
         await self._strong.wait_until_converged()

@@ -127,10 +127,10 @@ async def test_a_hand_over_waits_for_the_writes_that_the_first_round_of_requests
     async with marked_cluster() as nodes:
 
         async def forward():
-            with nodes.node("n3").barrier.under_way():
+            with nodes.node("n3").barrier.in_flight():
                 await nodes.wait_until(lambda: len(held(nodes)) == len(NAMES))
                 await nodes.pass_s(0.05)
-            with nodes.node("n4").barrier.under_way():
+            with nodes.node("n4").barrier.in_flight():
                 await nodes.pass_s(0.5)
 
         task = asyncio.create_task(forward())

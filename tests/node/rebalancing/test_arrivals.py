@@ -11,14 +11,14 @@ N1, N2 = NodeId("n1"), NodeId("n2")
 
 
 def state(share: ShareProgress) -> tuple[object, ...]:
-    return share.copied, share.under_way, share.compared
+    return share.copied, share.in_flight, share.compared
 
 
 def test_next_run_goes_on_where_this_one_was() -> None:
     engine, wall = MemoryEngine(), HandClock()
     arrivals = CopyProgressStore(engine, wall)
     share = arrivals.share(7, 3)
-    share.under_way = {4: b"d" * 16, 5: b"e" * 16}
+    share.in_flight = {4: b"d" * 16, 5: b"e" * 16}
     share.finish([1, 5, 65535])
     share.compared = {N1: {1, 2}, N2: set()}
     arrivals.share(7, "a=2,b=1").copied.add(9)

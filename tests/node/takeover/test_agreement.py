@@ -44,7 +44,7 @@ class Node:
         self.agreement = Agreement(
             name, RoutingTerms({}, 0, 0), RoutingInputs(view_of(name, 0, world.members))
         )
-        self.under_way, self.earlier, self.reported = set(), set(), None
+        self.in_flight, self.earlier, self.reported = set(), set(), None
 
     def step(self, epochs=None, layout=None):
         agreement, before = self.agreement, self.agreement.terms
@@ -59,18 +59,18 @@ class Node:
             )
         change = agreement.adopt(terms, choice)
         if change is not Change.NONE and "drain" in self.world.rules:
-            self.earlier |= self.under_way
+            self.earlier |= self.in_flight
         if change is Change.DOUBT:
             self.doubt()
         if not agreement.lagging(self.world.members) or "wait" not in self.world.rules:
             agreement.confirm()
-        reported = ReportedView(terms, not self.earlier & self.under_way, (), (), False, "")
+        reported = ReportedView(terms, not self.earlier & self.in_flight, (), (), False, "")
         if reported != self.reported:
             self.reported = reported
             self.world.send_all(self, Node.hear, reported)
 
     def doubt(self):
-        for update in self.under_way if "doubt" in self.world.rules else ():
+        for update in self.in_flight if "doubt" in self.world.rules else ():
             update.is_doubted = True
 
     def hear(self, sender, reported):
@@ -96,11 +96,11 @@ class Node:
         if update.saw is None and update.choice is self.agreement.choice and self.may_begin():
             update.saw = self.known | known
             self.known = update.saw | {update}
-            self.under_way.add(update)
+            self.in_flight.add(update)
             self.world.send_all(self, Node.store, update, self.known)
 
     def give_up(self):
-        self.under_way = set()
+        self.in_flight = set()
         self.step()
 
     def store(self, sender, update, known):
@@ -111,8 +111,8 @@ class Node:
         self.world.send(self, sender, Node.acknowledge, update)
 
     def acknowledge(self, sender, update):
-        if update in self.under_way:
-            self.under_way.remove(update)
+        if update in self.in_flight:
+            self.in_flight.remove(update)
             if not update.is_doubted:
                 self.world.acknowledged.append(update)
             self.step()

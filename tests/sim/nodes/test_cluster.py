@@ -48,7 +48,7 @@ def test_a_key_is_held_by_the_first_nodes_of_its_order() -> None:
     async def story(cluster: SimCluster) -> None:
         one = client(cluster)
         await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
-        await cluster.wait_until(lambda: not cluster.under_way(), "all is written", 60)
+        await cluster.wait_until(lambda: not cluster.in_flight(), "all is written", 60)
         order = cluster.preference(b"k1")
         assert sorted(order) == sorted(cluster.nodes)
         holders = {node.name for node in cluster.up() if b"k1" in cluster.holdings(node.node)}
@@ -85,7 +85,7 @@ def test_a_large_cluster_is_planned_once_and_builds_its_mesh_only_in_the_run(mon
         assert not cluster.in_doubt()
         one = client(cluster)
         await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
-        await cluster.wait_until(lambda: not cluster.under_way(), "all is written", 60)
+        await cluster.wait_until(lambda: not cluster.in_flight(), "all is written", 60)
         holders = {node.name for node in cluster.up() if b"k1" in cluster.holdings(node.node)}
         assert holders == set(cluster.preference(b"k1")[:3])
 

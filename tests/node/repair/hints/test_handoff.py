@@ -73,7 +73,7 @@ class Cluster:
         taken: What each has merged, by name.
         refuse: Nodes and names they refuse.
         gate: Pushes wait for it.
-        under_way, most, bytes_most: Pushes without an answer, and the most and biggest there were.
+        in_flight, most, bytes_most: Pushes without an answer, and the most and biggest there were.
     """
 
     def __init__(self, engine: Engine | None = None) -> None:
@@ -84,7 +84,7 @@ class Cluster:
         self.refuse: list[tuple[NodeId, bytes]] = []
         self.primaries = [A, B, C, D]
         self.pushes = 0
-        self.under_way = self.most = self.bytes_most = 0
+        self.in_flight = self.most = self.bytes_most = 0
         self.gate = asyncio.Event()
         self.gate.set()
         self.on_push: Callable[[NodeId], Awaitable[None]] | None = None
@@ -111,8 +111,8 @@ class Cluster:
 
     async def push(self, node: NodeId, items: Sequence[Item]) -> bytes:
         self.pushes += 1
-        self.under_way += 1
-        self.most = max(self.most, self.under_way)
+        self.in_flight += 1
+        self.most = max(self.most, self.in_flight)
         self.bytes_most = max(self.bytes_most, sum(len(item[2]) for item in items))
         try:
             await self.gate.wait()
@@ -121,7 +121,7 @@ class Cluster:
             if self.on_push is not None:
                 await self.on_push(node)
         finally:
-            self.under_way -= 1
+            self.in_flight -= 1
         status = bytearray()
         for _, name, one in items:
             if (node, name) in self.refuse:
@@ -369,7 +369,7 @@ def test_a_hint_added_during_its_delivery_is_delivered_again():
             cluster.gate.clear()
             cluster.store.add_sets(B, [item_of(1)])
             cluster.replay.on_view(sight(A, B))
-            await until(lambda: cluster.under_way > 0)
+            await until(lambda: cluster.in_flight > 0)
             cluster.store.add_sets(B, [item_of(1, actor=2, timestamp=2)])
             cluster.gate.set()
             await until(lambda: not cluster.store.owners())
@@ -388,8 +388,8 @@ def test_hints_under_way_at_the_stop_stay():
         async with running(cluster):
             cluster.store.add_sets(B, [item_of(1)])
             cluster.replay.on_view(sight(A, B))
-            await until(lambda: cluster.under_way > 0)
-        assert cluster.under_way == 0
+            await until(lambda: cluster.in_flight > 0)
+        assert cluster.in_flight == 0
         assert [hint.name for hint in take_all(cluster.store, B)] == [name_of(1)]
 
     asyncio.run(story())
@@ -471,7 +471,7 @@ def test_z17_what_a_leaving_node_has_taken_is_offered_to_the_primaries():
             cluster.gate.clear()
             cluster.store.add_sets(B, [item_of(1)])
             cluster.replay.on_view(sight(A, B, C, D))
-            await until(lambda: cluster.under_way > 0)
+            await until(lambda: cluster.in_flight > 0)
             cluster.primaries = [A, C, D]
             cluster.replay.on_view(sight(A, C, D))
             cluster.gate.set()
@@ -499,7 +499,7 @@ def test_deliveries_are_bounded():
                 )
             cluster.replay.on_view(sight(A, *owners))
             most = hint_replay.OWNERS_MAX * hint_replay.PACKETS_MAX
-            await until(lambda: cluster.under_way == most)
+            await until(lambda: cluster.in_flight == most)
             assert len(cluster.replay.statistics().delivering) == hint_replay.OWNERS_MAX
             cluster.gate.set()
             await until(lambda: not cluster.store.owners())
