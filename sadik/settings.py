@@ -367,7 +367,7 @@ def unquoted(variable: str) -> str:
     return text[1:-1].strip() if is_quoted else text
 
 
-def doubt_about_secret(secret: bytes) -> str:
+def weakness_of_secret(secret: bytes) -> str:
     """A warning if a secret has quotes or blanks around it, which count as a part of it; or empty."""
     if secret.strip() != secret:
         return "has blanks around it"

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from sadik.config import build
 from sadik.errors import InvalidRequest
-from sadik.settings import Address, Setting, doubt_about_secret
+from sadik.settings import Address, Setting, weakness_of_secret
 
 
 @pytest.mark.parametrize(
@@ -153,4 +153,4 @@ def test_secret_is_in_no_message() -> None:
     ],
 )
 def test_what_an_editor_adds_to_a_secret_is_told(secret: bytes, doubt: str) -> None:
-    assert doubt_about_secret(secret) == doubt
+    assert weakness_of_secret(secret) == doubt

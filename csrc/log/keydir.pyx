@@ -120,7 +120,7 @@ cdef class Keydir:
     cdef dict space_index
     cdef list spaces_free
     cdef readonly int removed
-    cdef public unsigned long long doubt_below
+    cdef public unsigned long long unverified_below
 
     def __cinit__(self, Py_ssize_t partitions):
         if partitions < 1 or partitions > 1 << 20 or partitions & (partitions - 1):
@@ -855,7 +855,7 @@ cdef class Keydir:
         """False if a record is known to be unreadable, or if its segment's residency refuses the read."""
         cdef Segment* segment = &self.segments[slot.segment]
         cdef uint64_t block, length
-        if slot.meta & SLOT_UNREADABLE or slot.meta >> 16 < self.doubt_below \
+        if slot.meta & SLOT_UNREADABLE or slot.meta >> 16 < self.unverified_below \
                 or slot.offset > segment.size or segment.size - slot.offset < RECORD_HEADER:
             return False
         if segment.cached == NULL:
@@ -931,7 +931,7 @@ cdef class Keydir:
         cdef uint64_t high, low
         cdef Slot* slot = self.slot_for(digest)
         if slot == NULL or self.is_garbage(slot):
-            if self.doubt_below and (slot == NULL or slot.meta >> 16 < self.doubt_below):
+            if self.unverified_below and (slot == NULL or slot.meta >> 16 < self.unverified_below):
                 raise CorruptRecord("this key may lie in an unreadable region")
             return None
         high = byteswap64(slot.high)
@@ -1028,14 +1028,14 @@ cdef class Keydir:
                 prefetch_slots(plan.table, plan.high, plan.low)
         for i in range(first, stop):
             plan = &self.plans[i]
-            plan.status = ERROR if self.doubt_below else ABSENT
+            plan.status = ERROR if self.unverified_below else ABSENT
             if plan.table.used == 0:
                 continue
             plan.slot = &plan.table.slots[seek(plan.table, plan.high, plan.low)]
             if not holds(plan.slot, plan.high, plan.low):
                 continue
             if self.is_garbage(plan.slot):
-                if plan.slot.meta >> 16 >= self.doubt_below:
+                if plan.slot.meta >> 16 >= self.unverified_below:
                     plan.status = ABSENT
                 continue
             self.aim_plan(plan)
@@ -1264,7 +1264,7 @@ cdef class Keydir:
                     break
                 reached[0] = byteswap64(slot.high)
                 reached[1] = byteswap64(slot.low)
-                if <int>(slot.meta & (SLOT_DEAD | SLOT_UNREADABLE)) == unwanted and slot.meta >> 16 >= self.doubt_below:
+                if <int>(slot.meta & (SLOT_DEAD | SLOT_UNREADABLE)) == unwanted and slot.meta >> 16 >= self.unverified_below:
                     skipped += 1
                     examined += skipped % SKIPS_PER_LOOK == 0
                     continue

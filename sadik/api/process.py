@@ -59,7 +59,7 @@ from sadik.features.access.quotas import Quotas
 from sadik.metrics.registry import Registry
 from sadik.node.environment import Environment
 from sadik.node.joining import Joined, has_identity_record, join_cluster
-from sadik.settings import Address, doubt_about_secret
+from sadik.settings import Address, weakness_of_secret
 from sadik.storage.installed import opener_of
 
 log = logging.getLogger("sadik.process")
@@ -291,7 +291,7 @@ async def serve(
         loop.add_signal_handler(number, stop.set)
     for number in IGNORED_SIGNALS:
         loop.add_signal_handler(number, log.info, "%s changes nothing: SIGTERM stops a node", number.name)
-    if warning := doubt_about_secret(config.secret or b""):
+    if warning := weakness_of_secret(config.secret or b""):
         log.warning("the secret %s, and they count: every client and node must give them, too", warning)
     for address in (config.peer, *config.seed_nodes):
         # Raises before anything is written, if an address has the wrong form.

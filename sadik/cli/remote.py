@@ -33,7 +33,7 @@ from sadik.env.backoff import Backoff
 from sadik.env.clock import SystemClock
 from sadik.env.tls import reason_of
 from sadik.errors import SadikError
-from sadik.settings import Address, doubt_about_secret
+from sadik.settings import Address, weakness_of_secret
 
 Document = dict[str, Any]
 """A JSON object as a node sends it."""
@@ -395,7 +395,7 @@ class Remote:
         if document["code"] == "NOROUTE":
             document["detail"] = f"{self.address} does not know this; is it an older version?"
         if status == 401:
-            secret_problem = doubt_about_secret(self._secret or b"")
+            secret_problem = weakness_of_secret(self._secret or b"")
             secret = f"user {self._user!r} with this password" if self._user else "this secret"
             what = f"does not take {secret}" + (f", which {secret_problem}" if secret_problem else "")
             if self._secret is None:

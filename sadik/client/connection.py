@@ -19,7 +19,7 @@ from sadik.client.replies import ErrorReply, Parser, encode
 from sadik.env.names import HostNames
 from sadik.env.tls import reason_of
 from sadik.errors import InvalidRequest, ProtocolError
-from sadik.settings import Address, doubt_about_secret
+from sadik.settings import Address, weakness_of_secret
 
 OnReply = Callable[[object], None]
 
@@ -141,7 +141,7 @@ class Connection(asyncio.Protocol):
                 raise NotReached(f"{self._address} {reply.reason}")
             if isinstance(reply, ErrorReply):
                 if reply.code == "WRONGPASS":
-                    suspicion = doubt_about_secret(greeting.secret or b"")
+                    suspicion = weakness_of_secret(greeting.secret or b"")
                     remark = f", which {suspicion}" if suspicion else ""
                     user = "" if greeting.user == b"default" else f" of user {greeting.user.decode()!r}"
                     raise InvalidRequest(f"{self._address} does not take this secret{user}{remark}")

@@ -61,11 +61,11 @@ from sadik.node.keyspace.failback import Failback
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.keyspace.stand_in_repair import FallbackSiteRepair
 from sadik.node.load import REWRITE_BYTES, LoadMonitor
-from sadik.node.purging.doubted_keys import accept_lost_regions
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.leader import ProofLeader
 from sadik.node.purging.partial import PartialProofs
 from sadik.node.purging.participant import ProofParticipant
+from sadik.node.purging.unverified_keys import accept_lost_regions
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copy_source import CopySource
 from sadik.node.rebalancing.copying import PartitionFetcher

@@ -32,8 +32,8 @@ class Checkpoint:
         self._segments = sorted(log.segments.values(), key=number_of)
         # Unfinished COPY segments are not needed, because their sources still have all their records.
         self._sealing = [writer.segment for writer in log.writers if writer.segment.header.kind == LOG]
-        self._manifest_fields = log.number_next, log.run, log.manifest_doubt_below
-        self._has_all_system_values = not log.system_doubt_below and all(
+        self._manifest_fields = log.number_next, log.run, log.manifest_unverified_below
+        self._has_all_system_values = not log.system_unverified_below and all(
             entry.value is not None for entry in log.system.values()
         )
         self._system = [

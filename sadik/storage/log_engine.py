@@ -160,7 +160,7 @@ class LogEngine:
         for known in [entry for entry in log.system.values() if entry.name != HEAD_NAME]:
             # Values that only the manifest has are written to the log again if there is space. An unverified
             # value is not, because it would then look new.
-            if known.handle == NOWHERE and known.value is not None and not log.system_doubt_below:
+            if known.handle == NOWHERE and known.value is not None and not log.system_unverified_below:
                 with suppress(StorageFull):
                     self.system_put(known.name, known.value)
         self._durable = log.seq_next - 1
@@ -265,7 +265,7 @@ class LogEngine:
         if inspect(self._log, bytes(digest)):
             return self.get(digest)
         location = self._keydir.find(digest)
-        if location is None or location.seq < self._keydir.doubt_below:
+        if location is None or location.seq < self._keydir.unverified_below:
             raise CorruptRecord("a newer record of this key may lie in an unreadable region")
         number = self._log.segments[location.segment].number
         raise CorruptRecord(f"segment {number}, offset {location.offset}: the record is unreadable")
@@ -313,7 +313,7 @@ class LogEngine:
 
     def remove_many(self, digests: Sequence[bytes]) -> int:
         wanted = several(digests, "digests")
-        to_remove = list(wanted) if self._keydir.doubt_below else self._keydir.present(wanted)
+        to_remove = list(wanted) if self._keydir.unverified_below else self._keydir.present(wanted)
         return self._appender.write_removals(to_remove) if to_remove else self._log.seq_next - 1
 
     # System table
@@ -323,7 +323,7 @@ class LogEngine:
 
     def system_items(self) -> Iterator[tuple[bytes, bytes]]:
         self._check_open()
-        unverified_below = self._log.system_doubt_below
+        unverified_below = self._log.system_unverified_below
         known = self._log.system.values()
         if any(entry.value is None or entry.seq < unverified_below for entry in known) or (
             unverified_below and not known
@@ -360,7 +360,7 @@ class LogEngine:
 
     @property
     def in_doubt(self) -> bool:
-        return self._keydir.doubt_below > 0
+        return self._keydir.unverified_below > 0
 
     @property
     def damages(self) -> list[Damage]:

@@ -111,9 +111,9 @@ class Log:
         losses: How often data was found unreadable or given up.
         unknown: The unreadable regions that recovery has found, including those whose loss is accepted.
         foreign: The number of files without a readable header, plus one for a lost manifest.
-        system_doubt_below: System values with smaller sequence numbers are unverified, because a newer
+        system_unverified_below: System values with smaller sequence numbers are unverified, because a newer
             version may have been lost.
-        manifest_doubt_below: The value of ``Manifest.doubt_below`` for the next manifest.
+        manifest_unverified_below: The value of ``Manifest.unverified_below`` for the next manifest.
         manifest_due: The manifest on disk is out of date.
         manifest_rounds: The last sync round that has written its manifest, or needed none.
         step_last: The sequence number of the newest step, 0 if there is none.
@@ -153,8 +153,8 @@ class Log:
         self.sealing: list[SegmentWriter] = []
         self.loose: dict[str, File] = {}
         self.directory_changed = False
-        self.system_doubt_below = 0
-        self.manifest_doubt_below = 0
+        self.system_unverified_below = 0
+        self.manifest_unverified_below = 0
         self.manifest_due = False
         self.manifest_rounds = 0
         self.manifest_generation = 0
@@ -235,13 +235,13 @@ class Log:
             self.manifest_generation + 1,
             self.number_next,
             self.run,
-            self.manifest_doubt_below,
+            self.manifest_unverified_below,
             [
                 ListedSegment(member.header, member.proven, member.seq_after)
                 for member in sorted(self.segments.values(), key=number_of)
             ],
             [],
-            whole=not self.system_doubt_below,
+            whole=not self.system_unverified_below,
         )
 
     def write_manifest(self, manifest: Manifest, system: Collection[SystemValue]) -> None:
@@ -333,14 +333,14 @@ class Log:
         Such a file keeps compaction from dropping removal records. It might become readable again, and bring
         removed keys back.
         """
-        self.losses += self.index.doubt_below > 0
-        self.index.doubt_below = self.system_doubt_below = 0
+        self.losses += self.index.unverified_below > 0
+        self.index.unverified_below = self.system_unverified_below = 0
         self.manifest_due = True
         for member in self.segments.values():
             if member.holes:
                 member.holes, member.accepted = False, True
-        if self.manifest_doubt_below:
-            self.manifest_doubt_below = 0
+        if self.manifest_unverified_below:
+            self.manifest_unverified_below = 0
             self.foreign -= 1
         attached = {member.number for member in self.segments.values()}
         for number in {region.segment for region in self.unknown if region.segment} - attached:

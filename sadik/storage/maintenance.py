@@ -113,7 +113,7 @@ class Maintenance:
                 "torn_bytes": log.torn_bytes,
                 "compacted_bytes": self.compactor.bytes_moved,
                 "compacted_segments": self.compactor.segments_deleted,
-                "doubt_below_ticket": log.index.doubt_below,
+                "doubt_below_ticket": log.index.unverified_below,
                 "index_growth_bytes": log.index.growth_bytes(),
                 "failure": failure or "",
             },

@@ -66,7 +66,7 @@ class Manifest(NamedTuple):
         generation: One more than that of the previous manifest.
         number_next: No segment had this number or a greater one.
         run: The number of the engine's run, from one open to the next, that wrote the manifest.
-        doubt_below: Usually 0. After the loss of a manifest any segment may be missing. Absent keys, and keys
+        unverified_below: Usually 0. After the loss of a manifest any segment may be missing. Absent keys, and keys
             with a smaller sequence number than this, are then unverified: they are errors until the loss is
             accepted.
         whole: All segments and system values are listed. Otherwise there was no space, or some were
@@ -76,7 +76,7 @@ class Manifest(NamedTuple):
     generation: int
     number_next: int
     run: int
-    doubt_below: int
+    unverified_below: int
     segments: list[ListedSegment]
     system: list[ListedValue]
     whole: bool = True
@@ -87,7 +87,7 @@ class Manifest(NamedTuple):
         for seq, name, value in self.system:
             parts += [_VALUE.pack(seq, len(name), len(value)), name, value]
         length = _HEAD.size + sum(map(len, parts))
-        fields = (self.generation, length, self.number_next, self.run, self.doubt_below, self.whole)
+        fields = (self.generation, length, self.number_next, self.run, self.unverified_below, self.whole)
         data = b"".join([_HEAD.pack(_MAGIC, *fields, len(self.segments), len(self.system)), *parts])
         return data + _CRC.pack(segment.crc32c(data))
 
@@ -100,7 +100,7 @@ class Manifest(NamedTuple):
         """
         if len(data) < _HEAD.size or not data.startswith(_MAGIC):
             raise CorruptRecord("this is no manifest")
-        _, generation, length, number_next, run, doubt_below, whole, count, values = _HEAD.unpack_from(data)
+        _, generation, length, number_next, run, unverified_below, whole, count, values = _HEAD.unpack_from(data)
         if data[length : length + _CRC.size] != _CRC.pack(segment.crc32c(data[:length])):
             raise CorruptRecord("the manifest fails its check")
         if count > SEGMENTS_MAX:
@@ -119,11 +119,11 @@ class Manifest(NamedTuple):
                 offset = middle + value_length
         except struct.error:
             raise CorruptRecord("the manifest is shorter than it declares") from None
-        numbers = [doubt_below, *(entry.seq_after for entry in segments), *(listed.seq for listed in system)]
+        numbers = [unverified_below, *(entry.seq_after for entry in segments), *(listed.seq for listed in system)]
         is_oversized = any(entry.end >= SEGMENT_BYTES_LIMIT for entry in segments)
         if is_oversized or generation >> 63 or max(numbers) > segment.SEQ_MAX:
             raise CorruptRecord("the manifest has an impossible number")
-        return cls(generation, number_next, run, doubt_below, segments, system, bool(whole))
+        return cls(generation, number_next, run, unverified_below, segments, system, bool(whole))
 
     def file(self) -> bytes:
         """Encode a new manifest file with room to grow. Both halves hold this manifest."""

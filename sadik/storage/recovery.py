@@ -245,17 +245,17 @@ class LogRecovery:
         entry = log.system.get(system_digest(ACCEPTED_LOSS))
         accepted = decode_regions(entry.value or b"") if entry is not None else set()
         if self.manifest_lost:
-            log.manifest_doubt_below = log.seq_next
+            log.manifest_unverified_below = log.seq_next
             log.damage(Damage(0, 0, 0, "missing or damaged, so any segment may be missing, too"))
-        elif self.manifest is not None and Region(0, 0, self.manifest.doubt_below) not in accepted:
-            log.manifest_doubt_below = self.manifest.doubt_below
-        if below := log.manifest_doubt_below:
+        elif self.manifest is not None and Region(0, 0, self.manifest.unverified_below) not in accepted:
+            log.manifest_unverified_below = self.manifest.unverified_below
+        if below := log.manifest_unverified_below:
             log.foreign += 1
             self.lost_regions.append(LostRegion(Region(0, 0, below), below, listed=False))
         log.unknown = [lost.region for lost in self.lost_regions]
         unaccepted = [lost for lost in self.lost_regions if lost.region not in accepted]
-        log.index.doubt_below = max((lost.seq_after or log.seq_next for lost in unaccepted), default=0)
-        log.system_doubt_below = max(
+        log.index.unverified_below = max((lost.seq_after or log.seq_next for lost in unaccepted), default=0)
+        log.system_unverified_below = max(
             (lost.seq_after or log.seq_next for lost in unaccepted if not lost.listed), default=0
         )
         affected = {lost.region.segment for lost in unaccepted}

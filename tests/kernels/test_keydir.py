@@ -155,7 +155,7 @@ def play(bench: Bench, step: tuple[Any, ...], active: int) -> Any:
         case ("evict", handle):
             bench.residencies[handle].cached[0] = 0
         case ("doubt", seq):
-            keydir.doubt_below = seq
+            keydir.unverified_below = seq
         case ("retire", space):
             keydir.retire(space)
         case ("forget", space, chosen):
@@ -475,7 +475,7 @@ def test_garbage_is_absent_unless_something_newer_may_be_lost(twin: ModuleType) 
     handle = bench.segment()
     for number in range(4):
         bench.put(handle, digest(number), b"v")
-    bench.keydir.doubt_below = 3
+    bench.keydir.unverified_below = 3
     bench.keydir.retire(1)
     asked = b"".join(map(digest, range(4)))
     assert bytes(bench.keydir.read_batch(4, asked, 1 << 20)[1]) == bytes((2, 2, 1, 1))

@@ -87,7 +87,7 @@ def failures_in(replies: Iterable[Reply]) -> list[Failure]:
     return [reply for reply in replies if isinstance(reply, Failure)]
 
 
-def doubted(reply: Failure, what: str = "it") -> Failure:
+def outcome_unknown(reply: Failure, what: str = "it") -> Failure:
     """Add to an error reply that the command, or its part ``what``, may have been applied."""
     text = reply.value
     if UNKNOWN in text:
@@ -106,4 +106,4 @@ def refusal_of_parts(failed: Iterable[Failure], *, whole: bool) -> Failure:
     """
     # An unknown outcome is worse than a write that surely did not happen.
     worst = min(failed, key=lambda reply: UNKNOWN not in reply.value)
-    return worst if whole else doubted(worst, "other keys of it")
+    return worst if whole else outcome_unknown(worst, "other keys of it")

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final
 
 from sadik.commands.core.command import Command, Handler, Partial
-from sadik.commands.core.error_replies import UNKNOWN, doubted
+from sadik.commands.core.error_replies import UNKNOWN, outcome_unknown
 from sadik.commands.core.session import Session
 from sadik.commands.core.values import NOT_RUN, Failure, Reply
 from sadik.features.collections.remote_copies import SentFingerprints
@@ -110,8 +110,8 @@ class Job:
             assert self.command.combine is not None, f"{self.command.name} has run in parts"
             reply = self.command.combine([*self.earlier, reply])
             if isinstance(reply, Failure) and self.done:
-                text = doubted(reply).value.removesuffix(f"; it {UNKNOWN}")
-                reply = doubted(Failure(f"{text}; {self.done} before"))
+                text = outcome_unknown(reply).value.removesuffix(f"; it {UNKNOWN}")
+                reply = outcome_unknown(Failure(f"{text}; {self.done} before"))
         if self.then is not None:
             then, self.then = self.then, None
             reply = then(self, reply)

@@ -135,7 +135,7 @@ class Keydir:
     """One table per partition (the top bits of the digest), each in digest order.
 
     Attributes:
-        doubt_below: Set when a part of the log is unreadable, and may hide newer records. Keys with a smaller
+        unverified_below: Set when a part of the log is unreadable, and may hide newer records. Keys with a smaller
             sequence number are unverified and read as errors, as do absent keys. 0 disables this.
 
     Memory: a table grows by an eighth when nine tenths full. Digests that are not evenly spread are correct,
@@ -146,7 +146,7 @@ class Keydir:
         """Create an empty index. ``partitions`` is a power of two, 1 to 2**20."""
         if partitions < 1 or partitions > 1 << 20 or partitions & (partitions - 1):
             raise ValueError(f"partitions must be a power of two up to 2**20, not {partitions}")
-        self.doubt_below = 0
+        self.unverified_below = 0
         self._keys: dict[bytes, _Key] = {}
         self._segments: dict[int, _Segment] = {}
         self._retired: set[int] = set()
@@ -483,7 +483,7 @@ class Keydir:
 
     def _may_read(self, digest: bytes, key: _Key) -> bool:
         attached = self._segments[key.segment]
-        if key.unreadable or key.seq < self.doubt_below or attached.size - key.offset < RECORD_HEADER_BYTES:
+        if key.unreadable or key.seq < self.unverified_below or attached.size - key.offset < RECORD_HEADER_BYTES:
             return False
         if attached.residency is None:
             return True
@@ -518,7 +518,7 @@ class Keydir:
         """The value, None when absent.
 
         Raises:
-            CorruptRecord: The record is unreadable, or may be stale (``doubt_below``).
+            CorruptRecord: The record is unreadable, or may be stale (``unverified_below``).
         Cost: about 0.3 us with a million keys.
         """
         whole = _digest(digest)
@@ -526,7 +526,7 @@ class Keydir:
         if key is None or key.space in self._retired:
             # The unreadable region may hold a newer record of an absent or unverified key. It cannot hold one
             # of a retired key whose record is newer than the region.
-            if self.doubt_below and (key is None or key.seq < self.doubt_below):
+            if self.unverified_below and (key is None or key.seq < self.unverified_below):
                 raise CorruptRecord("this key may lie in an unreadable region")
             return None
         return self._record(whole, key).value
@@ -646,7 +646,7 @@ class Keydir:
             after, stop, count * (1 if dead is None else _SKIPS_PER_LOOK)
         ):
             key = self._keys[digest]
-            is_skipped = dead not in (None, key.dead) and not key.unreadable and key.seq >= self.doubt_below
+            is_skipped = dead not in (None, key.dead) and not key.unreadable and key.seq >= self.unverified_below
             skipped += is_skipped
             examined += not is_skipped or skipped % _SKIPS_PER_LOOK == 0
             if not is_skipped and key.space not in left_out:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.commands.core.error_replies import UNKNOWN, doubted, refusal, refusal_of_parts, reply_of
+from sadik.commands.core.error_replies import UNKNOWN, outcome_unknown, refusal, refusal_of_parts, reply_of
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import Failure
 from sadik.errors import QuorumMissed, StorageFailed, Unavailable, WrongType
@@ -50,4 +50,4 @@ def test_error_of_a_part_speaks_for_the_whole() -> None:
     assert refusal_of_parts([REFUSED, REFUSED], whole=True) == REFUSED
     told = Failure("UNAVAILABLE nobody is there; other keys of it may have been applied")
     assert refusal_of_parts([REFUSED], whole=False) == told
-    assert doubted(OPEN) == OPEN
+    assert outcome_unknown(OPEN) == OPEN

@@ -15,7 +15,7 @@ from itertools import groupby
 from typing import Final, TypeGuard
 
 from sadik.api.resp.commands import table
-from sadik.commands.core.error_replies import doubted, failures_in, refusal, refusal_of_parts
+from sadik.commands.core.error_replies import failures_in, outcome_unknown, refusal, refusal_of_parts
 from sadik.commands.core.values import NOT_RUN, Encoded, Failure, Reply
 from sadik.errors import WrongType
 from sadik.kernels import batch as columns
@@ -58,7 +58,7 @@ class Leftovers:
     def answers(self, replies: Sequence[Reply]) -> list[tuple[str, Reply]]:
         """The name and the reply of each command, given the replies to ``parts``."""
         handler_replies = (
-            doubted(reply) if number in self._written and _is_unanswered(reply) else reply
+            outcome_unknown(reply) if number in self._written and _is_unanswered(reply) else reply
             for number, reply in enumerate(replies)
         )
         answers: list[tuple[str, Reply]] = []
@@ -123,7 +123,7 @@ class Leftovers:
         if not failed:
             return None
         reply = refusal_of_parts(map(refusal, failed), whole=True)
-        return doubted(reply) if self._has_written(operations) else reply
+        return outcome_unknown(reply) if self._has_written(operations) else reply
 
     def _has_written(self, operations: range) -> bool:
         batch = self._batch
