@@ -168,7 +168,7 @@ cdef inline uint64_t earlier_end(
     return result
 
 
-cdef inline bint may_lapse(const Set* source) noexcept nogil:
+cdef inline bint may_expire_fields(const Set* source) noexcept nogil:
     """Whether the head of a hash says that all fields may expire before the key does."""
     cdef Py_ssize_t i
     for i in range(source.value_count):

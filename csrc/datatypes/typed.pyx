@@ -10,7 +10,7 @@ from buffers cimport PyBuffer_Release, acquire
 from type_view cimport (
     HEAD_PAYLOAD, KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_bytes_max, int128, is_head,
     is_total, put_increment, series_name, since_of, view_set,
-    may_lapse as set_may_lapse,
+    may_expire_fields as set_may_expire_fields,
 )
 from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, timestamp_of, store64
 from version_value cimport make_value, new_named, number_of, put_field
@@ -104,12 +104,12 @@ cpdef uint64_t created(bytes data, int kind) except? 0:
     return latest
 
 
-cpdef bint may_lapse(bytes data) except -1:
+cpdef bint may_expire_fields(bytes data) except -1:
     cdef Py_buffer view
     cdef Set source
     view.len, view.buf = len(data), PyBytes_AS_STRING(data)
     open_set(&view, &source)
-    return set_may_lapse(&source)
+    return set_may_expire_fields(&source)
 
 
 cpdef bytes increment(

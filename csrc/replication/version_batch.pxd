@@ -48,7 +48,7 @@ from record cimport FLAG_DEAD_
 from resp_text cimport to_int64
 from scores cimport of_units, put_digits, put_score, to_decimal
 from type_view cimport (
-    HEAD_PAYLOAD, KIND_SORTED, TIMESTAMP_SHIFT, FIRST_INCREMENT_BYTES, UNIT, View, int128, may_lapse,
+    HEAD_PAYLOAD, KIND_SORTED, TIMESTAMP_SHIFT, FIRST_INCREMENT_BYTES, UNIT, View, int128, may_expire_fields,
     own_series,
     put_amount, put_increment,
     total_whole, view_set,
@@ -651,7 +651,7 @@ cdef inline int run(Work* work, run_context, list answers) except -1:
         if work.kinds[i] == KEY_KIND:
             if status == OK_STATUS and not view.kind:
                 status = NOTHING_STATUS if view.value == NULL and not view.counts else AGAIN_STATUS
-            if status == OK_STATUS and view.expires >= 0 and has_make(work, i) and may_lapse(&source):
+            if status == OK_STATUS and view.expires >= 0 and has_make(work, i) and may_expire_fields(&source):
                 # A hash whose fields have all expired is created anew, without its old expiry.
                 status = AGAIN_STATUS
             if status == NOTHING_STATUS and work.asks and has_make(work, i):

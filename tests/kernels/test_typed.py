@@ -228,7 +228,7 @@ def test_twins_read_fields_alike_and_time_only_ends_them(data: bytes, rng: rando
             metadata = struct.pack("<QQB", flushed_at, reach, rng.randint(0, 1)) + ended
             values[at] = value._replace(kind=native.HEAD, metadata=metadata)
     data = versions.encode(entries, values)
-    assert native.may_lapse(data) == reference.may_lapse(data)
+    assert native.may_expire_fields(data) == reference.may_expire_fields(data)
     for flushed_at in (0, timestamp(-1)):
         first = native.look(data, flushed_at, 0, True)
         for now_ms in range(NOW - 2, NOW + 6):

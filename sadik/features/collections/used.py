@@ -58,7 +58,7 @@ class UsedElements:
             self.unshown = {}
         self.unshown[record] = None
 
-    def may_lapse(self) -> bool:
+    def may_expire_fields(self) -> bool:
         """Whether all fields of a hash may expire, as far as ``Transaction.has_elements`` has seen."""
         if self.shown is not None:
             return self.shown.next_expiry() >= 0

@@ -128,7 +128,7 @@ class KeyEvents:
             bucket, stored, replacement, before.expires_at_ms
         ):
             return None
-        may_have_ended = before.kind == typed.HASH and typed.may_lapse(stored)
+        may_have_ended = before.kind == typed.HASH and typed.may_expire_fields(stored)
         if may_have_ended and not self._stores_fields(bucket, entry.digest, before.cleared_at):
             # The expiry of the hash's last field has already caused a ``del`` event.
             return None

@@ -16,7 +16,7 @@ cpdef (int, int64_t, uint64_t, Py_ssize_t, Py_ssize_t, Py_ssize_t, bint) glance(
 ) except *
 cpdef bytes head_payload(uint64_t visible_after, uint64_t created, unsigned char kind)
 cpdef uint64_t created(bytes data, int kind) except? 0
-cpdef bint may_lapse(bytes data) except -1
+cpdef bint may_expire_fields(bytes data) except -1
 cpdef bytes increment(
     data, uint64_t cleared_at, uint64_t actor, uint64_t timestamp, delta, uint64_t earliest=*,
     uint64_t dot_earliest=*

@@ -56,7 +56,7 @@ from sadik.kernels.reference.batch import (
 from sadik.kernels.reference.collection_index import score_text
 from sadik.kernels.reference.resp_fast_path import is_decimal
 from sadik.kernels.reference.segment import FLAG_DEAD
-from sadik.kernels.reference.typed import HEAD, SORTED, TOTAL, View, increment, is_typed, may_lapse
+from sadik.kernels.reference.typed import HEAD, SORTED, TOTAL, View, increment, is_typed, may_expire_fields
 from sadik.kernels.reference.typed import look as view_of
 from sadik.kernels.reference.versions import (
     ENTRIES_MAX,
@@ -318,7 +318,7 @@ def apply(
                 status = columns.AGAIN if exists else columns.NOTHING
             has_make = i + 1 < len(stored_sets) and batch.kinds[i + 1] == MAKE
             expires = status == columns.OK and view is not None and view.expires_at_ms >= 0
-            if expires and has_make and may_lapse(current or b""):
+            if expires and has_make and may_expire_fields(current or b""):
                 # A hash whose fields have all expired is created anew, without its old expiry.
                 status = columns.AGAIN
             if status == columns.NOTHING and asks and has_make:

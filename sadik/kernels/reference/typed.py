@@ -69,7 +69,7 @@ from sadik.kernels.reference.versions import (
 
 __all__ = [
     "EXPIRED", "FOLD", "HASH", "HEAD", "LIST", "SET", "SORTED", "STREAM", "TOTAL", "View", "created",
-    "glance", "head_payload", "increment", "is_ahead", "is_typed", "look", "may_lapse",
+    "glance", "head_payload", "increment", "is_ahead", "is_typed", "look", "may_expire_fields",
 ]  # fmt: skip
 
 TOTAL: Final = 2
@@ -184,7 +184,7 @@ def _earlier_end(expiring: Sequence[Value], heads: Sequence[tuple[Value, int]], 
     return max(ends)
 
 
-def may_lapse(data: bytes) -> bool:
+def may_expire_fields(data: bytes) -> bool:
     """Whether all fields of a hash may expire before the key does. A head with metadata signals this."""
     return any(_head(value) and value.metadata for value in decode(data)[1])
 

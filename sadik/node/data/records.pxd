@@ -51,7 +51,7 @@ cdef class Record:
     cpdef add(self, units)
     cpdef open(self, int kind, expires_at_ms=*)
     cpdef forget_expiry(self)
-    cdef bint _may_lapse(self) except -1
+    cdef bint _may_expire_fields(self) except -1
     cpdef rewrite(self, payload, expires_if_new_ms)
     @cython.locals(encoded=cython.p_char)
     cdef bytes _metadata(self)
@@ -59,7 +59,7 @@ cdef class Record:
     cpdef delete(self, covers=*)
     @cython.locals(timestamp=uint64_t, known=uint64_t, current=bytes)
     cdef _write_head(
-        self, int kind, uint64_t created, expires_at_ms, uint64_t clear_timestamp=*, bint may_lapse=*
+        self, int kind, uint64_t created, expires_at_ms, uint64_t clear_timestamp=*, bint may_expire_fields=*
     )
     cdef uint64_t _ttl_timestamp(self, uint64_t known) except? 0
     cpdef restore(self, bytes earlier)

@@ -404,7 +404,7 @@ class Record:
         expires_at_ms, current = self.expires_at_ms, self.stored
         if 0 <= expires_at_ms <= timestamp >> TIMESTAMP_LOGIC_BITS:
             kind = self.seen_kind
-            self._write_head(kind, typed.created(current, kind), expires_at_ms, 0, typed.may_lapse(current))
+            self._write_head(kind, typed.created(current, kind), expires_at_ms, 0, typed.may_expire_fields(current))
 
     def open(self, kind: int, expires_at_ms: int = -1) -> None:
         """Make the key a collection of this kind, unless it is one already.
@@ -414,7 +414,7 @@ class Record:
         """
         self._look()
         if self.seen_kind == kind:
-            if self._expires_at_ms != -1 and typed.may_lapse(self.stored) and not self._exists():
+            if self._expires_at_ms != -1 and typed.may_expire_fields(self.stored) and not self._exists():
                 self.expire(expires_at_ms)
             return
         if self._exists():
@@ -436,23 +436,23 @@ class Record:
             return
         if not self._exists():
             self.expire(-1)
-        elif self._may_lapse():
-            self.expect_lapse()
+        elif self._may_expire_fields():
+            self.expect_field_expiry()
 
-    def _may_lapse(self) -> bool:
+    def _may_expire_fields(self) -> bool:
         """Return True if the key is a hash whose fields may all expire, so that it *lapses* by itself."""
         if self.seen_kind != _HASH or not self._exists() or self.collection is None:
             return False
-        return bool(self.collection.may_lapse())
+        return bool(self.collection.may_expire_fields())
 
-    def expect_lapse(self) -> None:
+    def expect_field_expiry(self) -> None:
         """Flag in a hash's head that all its fields may expire before the key does. Raises as ``put``.
 
         The next field would then start a new hash, which must not inherit the old expiry. ``open`` checks for
         a live field only if the head has this flag.
         """
         self._look()
-        if self._expires_at_ms != -1 and not typed.may_lapse(self.stored):
+        if self._expires_at_ms != -1 and not typed.may_expire_fields(self.stored):
             self._write_head(_HASH, typed.created(self.stored, _HASH), self._expires_at_ms, 0, True)
 
     def expire_field(self, expires_at_ms: int, proven: int) -> None:
@@ -479,20 +479,20 @@ class Record:
         """
         self._look()
         if self.seen_kind or self._has_total:
-            kind, may_lapse = self.seen_kind, expires_at_ms != -1 and self._may_lapse()
-            self._write_head(kind, typed.created(self.stored, kind), expires_at_ms, 0, may_lapse)
+            kind, may_expire_fields = self.seen_kind, expires_at_ms != -1 and self._may_expire_fields()
+            self._write_head(kind, typed.created(self.stored, kind), expires_at_ms, 0, may_expire_fields)
         elif (payload := self._string_payload()) is not None:
             self._write(None, 0, payload, expires_at_ms, self._metadata(), True)
 
     def _write_head(
-        self, kind: int, created: int, expires_at_ms: int, clear_timestamp: int = 0, may_lapse: bool = False
+        self, kind: int, created: int, expires_at_ms: int, clear_timestamp: int = 0, may_expire_fields: bool = False
     ) -> None:
         """Write a new head with the key's kind, clear timestamp and expiry. It replaces all dead values.
 
         Args:
             created: The creation timestamp of the collection; 0 if this head creates it.
             clear_timestamp: Elements at or below this timestamp are hidden.
-            may_lapse: See ``expect_lapse``.
+            may_expire_fields: See ``expect_field_expiry``.
         """
         self._look()
         current = self.stored
@@ -501,7 +501,7 @@ class Record:
         known = max(versions.timestamp_max(current), clear_timestamp) + 1
         timestamp = self._timestamp_above(known) if kind else self._ttl_timestamp(known)
         actor = self.dot_source.actor
-        metadata = b"\1" if may_lapse else b""
+        metadata = b"\1" if may_expire_fields else b""
         if not (self._value_stop or self._has_total):
             payload = typed.head_payload(clear_timestamp, created or timestamp, kind)
             head = versions.replace(

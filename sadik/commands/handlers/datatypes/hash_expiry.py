@@ -54,7 +54,7 @@ def put_field(call: Call, field: Record, value: bytes, when: int) -> None:
 
 def _allow_expiry(field: Record) -> None:
     assert field.owner is not None, "a field has a key"
-    field.owner.expect_lapse()
+    field.owner.expect_field_expiry()
 
 
 def _change_expiry(call: Call, field: Record, when: int) -> int:

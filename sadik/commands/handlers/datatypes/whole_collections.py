@@ -253,7 +253,7 @@ class Replacement:
                 self._kind, default_expiry_ms(call) if self._expires_at_ms is None else self._expires_at_ms
             )
             if self._expiries:
-                key_record.expect_lapse()
+                key_record.expect_field_expiry()
         for count, (name, payload) in enumerate(self._part, 1):
             if not count % STEP:
                 call.note_progress()

@@ -61,7 +61,7 @@ def store_page(
     if 0 <= expires_at_ms <= call.now_ms:
         return step.cleared_at
     cleared_at = _begin(call, step, kind, bool(items)) if step.is_first else _resume(call, step)
-    has_expiring_fields = bool(expiries or (cleared_at and typed.may_lapse(owner.stored)))
+    has_expiring_fields = bool(expiries or (cleared_at and typed.may_expire_fields(owner.stored)))
     # New elements need no quorum read, because there is no older value that they must replace.
     element = transaction.element if cleared_at else transaction.new_element
     if items:
@@ -76,7 +76,7 @@ def store_page(
         if step.sets_expiry and owner.expires_at_ms != expires_at_ms:
             owner.expire(expires_at_ms)
         if has_expiring_fields:
-            owner.expect_lapse()
+            owner.expect_field_expiry()
     return cleared_at
 
 
