@@ -72,13 +72,13 @@ class StandingRequest(Generic[Request, Reply]):
         return any(link.is_calling for link in self._links.values())
 
     @property
-    def is_told(self) -> bool:
+    def is_announced(self) -> bool:
         """Whether no call is in flight or waiting to be retried."""
         return not any(link.is_calling or link.retry for link in self._links.values())
 
-    async def until_told(self) -> None:
+    async def until_announced(self) -> None:
         """Wait until all nodes have the request, or for at most the timeout of one call."""
-        if not self.is_told:
+        if not self.is_announced:
             self._waiters.append(delivered := asyncio.Event())
             try:
                 await woken(delivered, (self._endpoint.timeout_ms + self._peers.limits.extra_ms()) / 1000)
@@ -137,7 +137,7 @@ class StandingRequest(Generic[Request, Reply]):
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:
-        for waiter in self._waiters if self.is_told else ():
+        for waiter in self._waiters if self.is_announced else ():
             waiter.set()
 
 

@@ -63,15 +63,15 @@ def tell(story):
 
 def test_a_node_gets_the_latest_request_once_and_again_on_each_link():
     async def story(two):
-        assert two.standing.is_told
+        assert two.standing.is_announced
         two.want(1, 2, 3, 3)
-        await two.standing.until_told()
+        await two.standing.until_announced()
         assert two.got == [1, 3]
         await two.relink()
-        await two.standing.until_told()
+        await two.standing.until_announced()
         assert two.got == [1, 3, 3]
         two.want(0)
-        await two.standing.until_told()
+        await two.standing.until_announced()
         await two.relink()
         await stays(lambda: two.got == [1, 3, 3, 0])
 
@@ -84,8 +84,8 @@ def test_a_failed_call_is_repeated_after_a_pause():
         two.want(1)
         await until(lambda: two.outcomes)
         two.want(1)
-        assert (two.standing.is_told, two.standing.is_calling) == (False, False)
-        await two.standing.until_told()
+        assert (two.standing.is_announced, two.standing.is_calling) == (False, False)
+        await two.standing.until_announced()
         assert two.outcomes == [(B, 1, Overloaded), (B, 1, Overloaded), (B, 1, NoneType)]
 
     tell(story)
@@ -96,7 +96,7 @@ def test_the_wait_for_a_node_that_fails_ends_after_the_time_of_one_call():
         two.errors += [Overloaded("busy")] * 100
         two.want(1)
         began_s = asyncio.get_running_loop().time()
-        await two.standing.until_told()
+        await two.standing.until_announced()
         assert 0.99 < asyncio.get_running_loop().time() - began_s < 1.1
         two.standing.stop()
         calls = len(two.got) + 1
@@ -109,11 +109,11 @@ def test_an_earlier_version_is_asked_once_on_each_link():
     async def story(two):
         two.errors.append(InvalidRequest("there is no such request here"))
         two.want(1)
-        await two.standing.until_told()
+        await two.standing.until_announced()
         two.want(2)
         await stays(lambda: two.got == [1])
         await two.relink()
-        await two.standing.until_told()
+        await two.standing.until_announced()
         assert two.got == [1, 2]
 
     tell(story)
@@ -122,11 +122,11 @@ def test_an_earlier_version_is_asked_once_on_each_link():
 def test_a_node_that_has_forgotten_gets_the_same_request_again():
     async def story(two):
         two.want(1)
-        await two.standing.until_told()
+        await two.standing.until_announced()
         two.standing.reset(B)
         await stays(lambda: two.got == [1])
         two.want(1)
-        await two.standing.until_told()
+        await two.standing.until_announced()
         assert two.got == [1, 1]
 
     tell(story)

@@ -292,7 +292,7 @@ class Pipelines:
 
     async def _confirm(self, pipeline: Pipeline, client: PipelineClient, data: bytes) -> None:
         """Send confirmations once the other nodes know that this one has subscribers."""
-        await self._pubsub.until_told(partial(self._run_later_subscriptions, client))
+        await self._pubsub.until_announced(partial(self._run_later_subscriptions, client))
         connection = client.connection
         held, connection.held = connection.held, None
         connection.send(data + (held or b""))

@@ -101,7 +101,7 @@ class Monitors:
         self._monitors[session.id] = _Monitor(None if sees_all else session.bucket, bool(session.cluster))
         self._update()
         if self._scope_announcer is not None:
-            await self._scope_announcer.until_told()
+            await self._scope_announcer.until_announced()
         self._flush()
         session.is_monitor = True
 

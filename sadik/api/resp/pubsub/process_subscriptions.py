@@ -66,10 +66,10 @@ class ProcessSubscriptions:
             self._queue(process, subscription, user)
 
     @property
-    def is_told(self) -> bool:
+    def is_announced(self) -> bool:
         return all(synced.is_set() for synced in self._synced.values())
 
-    async def until_told(self, timeout_s: float) -> None:
+    async def until_announced(self, timeout_s: float) -> None:
         """Wait until all processes have the changes so far."""
         for synced in list(self._synced.values()):
             await woken(synced, timeout_s)

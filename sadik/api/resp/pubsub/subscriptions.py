@@ -200,9 +200,9 @@ class PubSub:
 
     def is_telling(self) -> bool:
         """True while some linked node has not answered LISTEN."""
-        return self._listen is not None and not (self._listen.is_told and self._processes.is_told)
+        return self._listen is not None and not (self._listen.is_announced and self._processes.is_announced)
 
-    async def until_told(self, before_message: Callable[[], None] = lambda: None) -> None:
+    async def until_announced(self, before_message: Callable[[], None] = lambda: None) -> None:
         """Wait until all linked nodes have answered LISTEN, for ``_LISTEN_MS`` and a round trip at most.
 
         Args:
@@ -212,8 +212,8 @@ class PubSub:
             return
         self._unconfirmed.append(before_message)
         try:
-            await self._processes.until_told(_LISTEN_MS / 1000)
-            await self._listen.until_told()
+            await self._processes.until_announced(_LISTEN_MS / 1000)
+            await self._listen.until_announced()
         finally:
             self._unconfirmed.remove(before_message)
 

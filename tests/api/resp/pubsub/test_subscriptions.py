@@ -70,7 +70,7 @@ def test_nodes_send_messages_only_where_somebody_listens() -> None:
         assert sent == []
         for name in (b"c", b"d"):
             assert there.pubsub.subscribe(there.session, [name]) == [1]
-            await there.pubsub.until_told()
+            await there.pubsub.until_announced()
             for number in range(3):
                 assert here.pubsub.publish(name, b"%d" % number, b"0") == 0
             await until(lambda: len(there.got) == 3)
@@ -95,7 +95,7 @@ def test_the_first_subscription_of_a_process_gets_the_messages_of_its_siblings_a
         here.pubsub.connect(two.a)
         there.pubsub.connect(two.b)
         await two.link()
-        await there.pubsub.until_told()
+        await there.pubsub.until_announced()
         here.pubsub.publish(b"other", b"unheard", b"0")
         for _ in range(20):
             await asyncio.sleep(0)
@@ -118,7 +118,7 @@ def test_node_of_a_version_without_publish_is_left_alone() -> None:
         await two.link()
         async with asyncio.timeout(0.9):
             assert here.pubsub.subscribe(here.session, [b"c"]) == [1]
-            await here.pubsub.until_told()
+            await here.pubsub.until_announced()
         assert two.b.statistics().unasked == 1
         assert here.pubsub.publish(b"c", b"x", b"0") == 1
         assert here.got == [pubsub_reply(b"message", b"c", b"x")]
