@@ -9,7 +9,7 @@ import json
 from typing import Any, Final, NamedTuple
 
 from sadik.api import disk
-from sadik.api.overview import sites, troubles
+from sadik.api.overview import problems, sites
 from sadik.config import SETTINGS
 
 
@@ -160,7 +160,7 @@ ALERTS: Final = (
     Alert(
         "SadikMemoryNearlyFull",
         "warning",
-        f"sum by (instance) (sadik_memory_bytes) > {troubles.MEMORY_SHARE}"
+        f"sum by (instance) (sadik_memory_bytes) > {problems.MEMORY_SHARE}"
         " * min by (instance) (sadik_memory_max_bytes > 0)",
         "10m",
         f"{_NODE} is close to its memory limit",
@@ -234,7 +234,7 @@ ALERTS: Final = (
     Alert(
         "SadikCertificateEnds",
         "warning",
-        f"sadik_certificate_end_timestamp_seconds - time() < {troubles.CERTIFICATE_S}",
+        f"sadik_certificate_end_timestamp_seconds - time() < {problems.CERTIFICATE_S}",
         "5m",
         f"The certificate of {_NODE} or of its CA expires in {{{{ $value | humanizeDuration }}}}",
         "Replace the certificate files. The node reloads them without a restart",

@@ -259,7 +259,7 @@ async def wait_until_serving(node: EmbeddedNode, others: Iterable[str], timeout_
         if not (view.layout.is_settled and names <= {*view.nodes} - {*view.down}):
             return "has not connected to all the nodes"
         if not node.readiness.ready():
-            return f"does not serve: {node.readiness.trouble or 'it reaches no quorum'}"
+            return f"does not serve: {node.readiness.write_error or 'it reaches no quorum'}"
         if not node.exchange.is_complete:
             return "has not been refilled" + (down and f", which needs the nodes that are down: {down}")
         return ""

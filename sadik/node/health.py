@@ -48,8 +48,8 @@ class NodeHealth:
 
     Attributes:
         degraded: The nodes that are up but demoted, for any reason. Each change creates a new set.
-        troubled: The nodes that report themselves as degraded.
-        trouble: The error with which this node rejects writes while it is degraded; otherwise None.
+        self_reported: The nodes that report themselves as degraded.
+        write_error: The error with which this node rejects writes while it is degraded; otherwise None.
         is_stopping: This node is shutting down, and stays degraded.
         node: This node.
         member_health: The clock offsets of the members.
@@ -64,8 +64,8 @@ class NodeHealth:
         member_health: MemberHealth,
     ) -> None:
         self.degraded: frozenset[NodeId] = frozenset()
-        self.troubled: frozenset[NodeId] = frozenset()
-        self.trouble: SadikError | None = None
+        self.self_reported: frozenset[NodeId] = frozenset()
+        self.write_error: SadikError | None = None
         self.is_stopping = False
         self.member_health = member_health
         self.on_change: Listeners[[]] = Listeners()
@@ -80,13 +80,13 @@ class NodeHealth:
     @property
     def reason(self) -> str:
         """The reason why this node is degraded, or ``""``."""
-        return str(self.trouble or (STOPS if self.is_stopping else ""))
+        return str(self.write_error or (STOPS if self.is_stopping else ""))
 
     def look(self) -> None:
         """Check the clock, disk and memory, and call ``on_change`` on a change. This takes microseconds."""
         now_ns = self.clock.monotonic_ns()
-        self.trouble = self._clock_problem() or self._disk_problem(now_ns) or self._memory_problem()
-        state = self.trouble is not None, self.is_stopping
+        self.write_error = self._clock_problem() or self._disk_problem(now_ns) or self._memory_problem()
+        state = self.write_error is not None, self.is_stopping
         if state != self._last_state:
             self._last_state = state
             self.on_change()

@@ -42,17 +42,17 @@ def health_of() -> tuple[NodeHealth, HandClock, Store, list[bool]]:
         clock_offset_max_ms=500,
     )
     health = NodeHealth(ME, store, 500, MemberHealth(clock))
-    health.on_change.subscribe(lambda: told.append(health.trouble is not None))
+    health.on_change.subscribe(lambda: told.append(health.write_error is not None))
     return health, clock, store, told
 
 
 def test_a_node_whose_disk_refuses_is_unfit_until_a_write_would_succeed() -> None:
     health, clock, store, told = health_of()
     health.look()
-    assert (health.reason, health.trouble, told) == ("", None, [])
+    assert (health.reason, health.write_error, told) == ("", None, [])
     store.refusal = full = StorageFull("no room")
     health.look()
-    assert (health.reason, health.trouble, told) == ("no room", full, [True])
+    assert (health.reason, health.write_error, told) == ("no room", full, [True])
     # Writes of others still reach it as a replica; each refusal is news.
     for _ in range(5):
         clock.now_ms += 900
@@ -61,7 +61,7 @@ def test_a_node_whose_disk_refuses_is_unfit_until_a_write_would_succeed() -> Non
         assert health.reason == "no room"
     clock.now_ms += 1100
     health.look()
-    assert (health.reason, health.trouble, told) == ("", None, [True, False])
+    assert (health.reason, health.write_error, told) == ("", None, [True, False])
 
 
 def test_a_node_whose_clock_is_off_names_itself() -> None:
@@ -73,10 +73,10 @@ def test_a_node_whose_clock_is_off_names_itself() -> None:
             health.member_health.note(node, clock.wall_ms() + offset_ms, clock.monotonic_ns())
         health.look()
         if text:
-            assert isinstance(health.trouble, ClockError)
-            assert str(health.trouble).startswith(f"the clock of node n1 is {text} those of the other nodes")
+            assert isinstance(health.write_error, ClockError)
+            assert str(health.write_error).startswith(f"the clock of node n1 is {text} those of the other nodes")
         else:
-            assert health.trouble is None
+            assert health.write_error is None
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 import sadik
-from sadik.api.overview.troubles import MIXED_VERSIONS_MS, HealthLimits, troubles
+from sadik.api.overview.problems import MIXED_VERSIONS_MS, HealthLimits, troubles
 from sadik.client import SyncClient
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 from tests.system.versions import (

@@ -327,8 +327,8 @@ class Application:
                 return _json({"status": "ok"})
             case Route.READY:
                 if not self._readiness.ready():
-                    raise problems.loading(self._readiness.trouble)
-                reason = self._readiness.trouble
+                    raise problems.loading(self._readiness.write_error)
+                reason = self._readiness.write_error
                 return _json({"status": "ready"} | ({"trouble": reason} if reason else {}))
             case Route.METRICS:
                 accepted = ",".join(request.headers.getall("Accept", []))

@@ -1,6 +1,6 @@
 """Bucket findings for the overview: single-partition buckets, conversions, conflicts and oversized keys.
 
-A *finding* is a health problem, as a tuple of level, text and advice. ``troubles.py`` collects them. A
+A *finding* is a health problem, as a tuple of level, text and advice. ``problems.py`` collects them. A
 single-partition bucket has the property ``together``.
 """
 

@@ -29,12 +29,12 @@ from sadik.api.overview.file_access import FileAccessCheck, file_access_findings
 from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
 from sadik.api.overview.links import broken_links
+from sadik.api.overview.problems import HealthLimits, troubles
 from sadik.api.overview.recent import CounterSampler
 from sadik.api.overview.refusals import cluster_refusals, node_refusals
 from sadik.api.overview.report import NodeReport, report
 from sadik.api.overview.sites import site_findings, sites_of
 from sadik.api.overview.summary import Predictions, report_document, strong_buckets, total
-from sadik.api.overview.troubles import HealthLimits, troubles
 from sadik.api.overview.usage import bucket_documents, queue_documents
 from sadik.api.overview.whole_reports import whole_entries
 from sadik.api.resp.cluster.port import ClusterPort

@@ -171,7 +171,7 @@ class StrongBucket:
 
     # Request routing.
 
-    def places(self, *, is_passed: bool = False) -> list[PartitionRoute]:
+    def routes(self, *, is_passed: bool = False) -> list[PartitionRoute]:
         """Return the route of each partition. The list stays the same object until a route changes.
 
         Args:

@@ -22,7 +22,7 @@ cdef class BucketQuorums:
 cdef class PendingReads:
     cdef public Transaction transaction
     cdef public list records
-    cdef public Py_ssize_t open
+    cdef public Py_ssize_t outstanding
     cdef public bint is_same
     cdef object _done
 

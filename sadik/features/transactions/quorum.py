@@ -264,7 +264,7 @@ class QuorumReplication:
             return
         pending.is_same = False
         # A replica truncates its response at the read limit. A second request for fewer records may succeed.
-        asks_again = bool(pending_batch.theirs) and len(batch.errors) < batch.count
+        asks_again = bool(pending_batch.remote_sets) and len(batch.errors) < batch.count
         asks_again &= self._batches.now_ns() < deadline_ns
         repairs = []
         for i, record in enumerate(records):
@@ -329,14 +329,14 @@ class PendingReads:
 
     Attributes:
         records: The records to read. The comparison of a collection also covers the record of its key.
-        open: The number of unanswered requests, plus one until all have been sent.
+        outstanding: The number of unanswered requests, plus one until all have been sent.
         is_same: No response so far has brought newer data or an error.
     """
 
     def __init__(self, transaction: Transaction, done: Callable[[bool], None]) -> None:
         self.transaction = transaction
         self.records = transaction.unasked
-        self.open = 1
+        self.outstanding = 1
         self.is_same = True
         self._done = done
 
@@ -367,6 +367,6 @@ class PendingReads:
         self.count()
 
     def count(self) -> None:
-        self.open -= 1
-        if not self.open:
+        self.outstanding -= 1
+        if not self.outstanding:
             self._done(self.is_same)

@@ -16,7 +16,7 @@ class Readiness:
         self.is_open = self._was_ready = False
 
     @property
-    def trouble(self) -> str:
+    def write_error(self) -> str:
         """The reason why this node is degraded, or ``""``."""
         return self._batches.health.reason
 
@@ -26,8 +26,8 @@ class Readiness:
         The default quorums must be reachable for every key, or else the quorums of some bucket that uses
         ``local`` for R and W. A degraded node is not ready while a healthy one is up.
         """
-        degraded, view = self._batches.health.troubled, self._batches.view
-        is_worse = bool(self.trouble) and any(
+        degraded, view = self._batches.health.self_reported, self._batches.view
+        is_worse = bool(self.write_error) and any(
             is_up and node != self._batches.node and node not in degraded
             for node, is_up in zip(view.nodes, view.up, strict=True)
         )

@@ -67,8 +67,8 @@ def refusal_reason(node: NodeId, status: int, health: NodeHealth) -> tuple[str, 
     """
     if status == replica.CLOCK:
         health.look()
-        if isinstance(health.trouble, ClockError):
-            return "this node", str(health.trouble).partition(";")[0]
+        if isinstance(health.write_error, ClockError):
+            return "this node", str(health.write_error).partition(";")[0]
     return node, _REFUSAL_REASONS.get(status, "refused the write")
 
 
@@ -196,7 +196,7 @@ def set_refusal_errors(
 
     A client's operation that must be relayed around a broken link is left to the command handlers instead.
     """
-    problem, view = health.trouble, routes.view
+    problem, view = health.write_error, routes.view
     refused = 0
     for span in batch.spans:
         bucket = span.bucket

@@ -241,7 +241,7 @@ class Updates:
         """
         if not (newer_sets or reads.errors or reads.has_place(_END)):
             return {}
-        failed = [i for i, coordination in enumerate(reads.places) if coordination == _END]
+        failed = [i for i, coordination in enumerate(reads.routing) if coordination == _END]
         if items := {
             i: (reads.digest(i), reads.name(i), version_set)
             for i, version_set in newer_sets.items()
@@ -320,7 +320,7 @@ class Updates:
             route_flags = batches.route(pending, _PEER)
             if route_flags & _MISROUTED:
                 text = "the layout, or who is up, has just changed; nothing was done, try again"
-                return by_key([part[i] for i in batch.errors], batches.health.trouble or Misrouted(text))
+                return by_key([part[i] for i in batch.errors], batches.health.write_error or Misrouted(text))
             if route_flags & _NO_QUORUM:
                 return {(part[i].owner or part[i]).digest: error for i, error in batch.errors.items()}
             pending_batches.append((pending, part))

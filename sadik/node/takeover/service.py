@@ -486,7 +486,7 @@ class Takeover:
     @property
     def _is_degraded(self) -> bool:
         """Whether this node accepts no writes, or is stopping and has drained and demoted itself."""
-        return self._health.trouble is not None or (self._health.is_stopping and self.is_demoted)
+        return self._health.write_error is not None or (self._health.is_stopping and self.is_demoted)
 
     # Reporting the view and publishing the routes.
 
@@ -538,7 +538,7 @@ class Takeover:
         health, demoted, degraded = self._health, self._agreement.choice.demoted, self._degraded()
         site = self._routes_of(self._site, now, degraded, None) if self._site in self._scopes else None
         routes = self._routes_of(self._cluster, now, degraded, site)
-        health.troubled = degraded
+        health.self_reported = degraded
         if demoted != health.degraded:
             health.degraded = demoted
         if routes != self._batches.routes:
@@ -590,4 +590,4 @@ class Takeover:
                 trusted = trusted.intersection((node, *view.reached))
         suspected = demoted - trusted.difference(self._overdue)
         newly, self._suspected = suspected - self._suspected, suspected
-        self.on_health(self._health.degraded | self._health.troubled, newly)
+        self.on_health(self._health.degraded | self._health.self_reported, newly)

@@ -41,7 +41,7 @@ def replicas_of(one, key):
 
 def owners_of(one, key):
     partition = partition_of(one, key)
-    return [name for name in one.lives if isinstance(bucket_at(one, name).places()[partition], Term)]
+    return [name for name in one.lives if isinstance(bucket_at(one, name).routes()[partition], Term)]
 
 
 def term_of(one, key):

@@ -236,6 +236,6 @@ def test_a_handover_waits_neither_for_a_tick_nor_long_for_a_late_follower(phase_
             bucket_at(one, heir).degraded = bucket_at(one, third).degraded = {owner}
             bucket_at(one, owner).resign()
             await one.pass_s(limit_s)
-            assert bucket_at(one, heir).places()[partition] in bucket_at(one, heir).terms
+            assert bucket_at(one, heir).routes()[partition] in bucket_at(one, heir).terms
 
     run(story())

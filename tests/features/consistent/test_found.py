@@ -258,6 +258,6 @@ def test_a_node_that_is_no_replica_avoids_a_replica_without_an_owner(cut_from, c
             await one.heal()
             await at_rest(one)
             await one.pass_s(6)
-            assert bucket_at(one, outsider).places()[partition_of(one, b"k")] == replicas[0]
+            assert bucket_at(one, outsider).routes()[partition_of(one, b"k")] == replicas[0]
 
     run(story())

@@ -91,7 +91,7 @@ def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: typ
     async def story() -> None:
         async with cluster(4) as one:
             coordinator = one.node(one.preference(b"k")[place])
-            coordinator.health.trouble = StorageFull("no room")
+            coordinator.health.write_error = StorageFull("no room")
             batch = flight_of((SET, b"k")).batch
             batch.status[0] = columns.FAILED
             set_refusal_errors(batch, coordinator.batches.routes, None, coordinator.health, False)

@@ -80,7 +80,7 @@ def test_a_refusal_of_the_disk_degrades_the_node_at_once(step):
         assert node.submit([(SET, 1)]).replies[0].status == columns.AGAIN
     else:
         assert commit(node, record) == {record.digest: error}
-    assert (node.batches.health.trouble, node.peers.sent) == (error, [])
+    assert (node.batches.health.write_error, node.peers.sent) == (error, [])
 
 
 @pytest.mark.parametrize("kind", [StorageFull, LimitReached])

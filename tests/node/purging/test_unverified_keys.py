@@ -9,7 +9,7 @@ import pytest
 from sadik.ids import timestamp_at
 from sadik.kernels import versions
 from sadik.members.proof_record import Proof
-from sadik.node.purging import doubted_keys
+from sadik.node.purging import unverified_keys
 from sadik.node.ranges import LAST_DIGEST
 from tests.network import run
 from tests.node.cluster import FaultyMemory
@@ -35,7 +35,7 @@ class DoubtingEngine(FaultyMemory):
 
 @pytest.mark.parametrize("purge", ["none", "proof", "eviction", "horizon"])
 def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
-    monkeypatch.setattr(doubted_keys, "_PAGE_KEYS", 1)
+    monkeypatch.setattr(unverified_keys, "_PAGE_KEYS", 1)
     member, rests = Member(DoubtingEngine()), []
     store, actor = member.store, member.store.actor
     for key in (b"doubted-1", b"doubted-2", b"repaired"):
@@ -54,7 +54,7 @@ def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
         rests.append(worked_ns)
 
     run(
-        doubted_keys.accept_lost_regions(store, member.proofs, member.participant, SimpleNamespace(rest=rest))
+        unverified_keys.accept_lost_regions(store, member.proofs, member.participant, SimpleNamespace(rest=rest))
     )
     left = {versions.decode(entry.value)[1][0].payload for entry in store.engine.scan(b"", LAST_DIGEST, 9)}
     if purge == "none":
@@ -78,7 +78,7 @@ def test_a_single_node_keeps_its_doubted_records():
         pass
 
     run(
-        doubted_keys.accept_lost_regions(store, member.proofs, member.participant, SimpleNamespace(rest=rest))
+        unverified_keys.accept_lost_regions(store, member.proofs, member.participant, SimpleNamespace(rest=rest))
     )
     (entry,) = store.engine.scan(b"", LAST_DIGEST, 9)
     assert versions.decode(entry.value)[1][0].payload == b"only copy"

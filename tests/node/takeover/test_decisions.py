@@ -265,7 +265,7 @@ async def test_a_node_ends_its_updates_before_it_steps_aside(cause):
     if node.is_overloaded:
         await node.tick()
     else:
-        health.reason, health.trouble = cause, "full" if cause == "trouble" else None
+        health.reason, health.write_error = cause, "full" if cause == "trouble" else None
         health.on_change()
     assert (node.routes.holds_updates, node.demoted, node.told.is_degraded) == (True, "", cause == "trouble")
     update.tally.waiting = 0
@@ -276,7 +276,7 @@ async def test_a_node_ends_its_updates_before_it_steps_aside(cause):
         cause != "overload",
     )
     assert node.takeover.reasons() == {"a": health.reason or OVERLOADED}
-    assert health.troubled == {*"a" * (cause != "overload")}
+    assert health.self_reported == {*"a" * (cause != "overload")}
     health.reason = "another text"
     health.on_change()
     assert node.told.reason == (health.reason if node.is_overloaded else cause)

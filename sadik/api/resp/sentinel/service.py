@@ -240,7 +240,7 @@ class Sentinel:
         }
         since_ns = self._clock.monotonic_ns() - self._timeout_ns
         failed = {
-            *self._batches.health.troubled,
+            *self._batches.health.self_reported,
             *(process for process, is_up in processes.items() if not is_up),
         }
         failed.update(process for process, at_ns in self._impaired_since_ns.items() if at_ns <= since_ns)

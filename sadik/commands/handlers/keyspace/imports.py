@@ -116,11 +116,11 @@ def _check_replicas(call: Call) -> None:
     A replica at its memory limit would accept the delete, and reject the new elements.
     """
     node = call.server.node
-    if node.health.troubled:
+    if node.health.self_reported:
         view = node.batches.view
         copies = call.transaction.bucket.properties.n
         replicas = view.preference(view.partition_of(call.record.digest), view.effective_n(copies), copies)
-        degraded = [replica for replica in replicas if replica in node.health.troubled]
+        degraded = [replica for replica in replicas if replica in node.health.self_reported]
         # A coordinator whose own memory is full refuses the write with OOM.
         if 2 * len(degraded) >= len(replicas) and not node.store.memory.is_full:
             raise Unavailable(

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from sadik.api.overview.problems import HealthLimits, troubles
 from sadik.api.overview.summary import errors_of
-from sadik.api.overview.troubles import HealthLimits, troubles
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
