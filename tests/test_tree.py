@@ -91,7 +91,7 @@ EVENT_LOOP_FILES = (
     "node/coordinator/resume_guard.py",
     "node/keyspace/failback.py",
     "node/keyspace/pauses.py",
-    "node/keyspace/stand_in_repair.py",
+    "node/keyspace/fallback_site_repair.py",
     "features/keyspace/flushing.py",
     "features/transactions/calls.py",
     "features/consistent/replication.py",

@@ -107,12 +107,12 @@ class Node:
             "hints": hints,
             "instruments": instruments,
         }
-        stand_in = FallbackCoordinator(self.store, hints, hint_sync, entropy)
+        fallback_node = FallbackCoordinator(self.store, hints, hint_sync, entropy)
         self.batches = BatchCoordinator(
             node=me,
             config=NodeConfig(),
             view=view,
-            fallback=stand_in,
+            fallback=fallback_node,
             health=NodeHealth(me, self.store, 500, MemberHealth(clock), lambda is_degraded: None),
             on_behind=lambda node: None,
             **parts,

@@ -58,8 +58,8 @@ from sadik.node.hooks import Feature, Retention
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.joining import Joined
 from sadik.node.keyspace.failback import Failback
+from sadik.node.keyspace.fallback_site_repair import FallbackSiteRepair
 from sadik.node.keyspace.pauses import WritePauses
-from sadik.node.keyspace.stand_in_repair import FallbackSiteRepair
 from sadik.node.load import REWRITE_BYTES, LoadMonitor
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.leader import ProofLeader

@@ -445,15 +445,15 @@ def test_reads_ask_near_replicas_first(twin, quorum, at_once):
 @TWINS
 def test_a_quorum_of_a_site_that_cannot_be_had_is_refused(twin):
     """A node elsewhere may keep a hint for a copy, and is none of the site's. ``local`` has its voters."""
-    for stand_in, each, local in (
+    for fallback_node, each, local in (
         (5, twin.NO_QUORUM, twin.CROSS_SITE),
         (NO_NODE, twin.NO_QUORUM, twin.CROSS_SITE),
         (1, twin.CROSS_SITE, 0),
     ):
-        view = SITES._replace(reachable=[[0, stand_in, 2, 3, 4]] * 4)
+        view = SITES._replace(reachable=[[0, fallback_node, 2, 3, 4]] * 4)
         for quorum, voters, found in (
             (twin.EACH, 0, each),
-            (twin.LOCAL, 0b101 | (stand_in == 1) << 1, local),
+            (twin.LOCAL, 0b101 | (fallback_node == 1) << 1, local),
             (twin.LOCAL, 0b001, twin.NO_QUORUM),
         ):
             case = Case([0, 0], [1, 0], [2], (quorum, quorum, 0, 0), set())

@@ -31,11 +31,11 @@ def fast_row(view: View, partition: int, n: int) -> tuple[list[int], int, int]:
     own = view.sites[view.me] if view.me >= 0 else None
     # In the site of the one that is down, then near this node, then anywhere.
     for site_of in (view.sites.__getitem__, lambda _: own if live else None, lambda _: -1):
-        for stand_in in [*rest]:
+        for fallback_node in [*rest]:
             for place, number in enumerate(primaries):
-                if reachable[place] == NO_NODE and site_of(number) in (view.sites[stand_in], -1):
-                    reachable[place] = stand_in
-                    rest.remove(stand_in)
+                if reachable[place] == NO_NODE and site_of(number) in (view.sites[fallback_node], -1):
+                    reachable[place] = fallback_node
+                    rest.remove(fallback_node)
                     break
     stand_ins = [number for number in reachable if number != NO_NODE]
     if view.me in primaries or (not live and view.me in stand_ins):

@@ -32,8 +32,8 @@ PROTOCOLS = {
         "slow_links/test_witness_choice.py slow_links/test_failback.py",
     ),
     "failback": Protocol(
-        "node/keyspace/failback.py node/takeover/stand_ins.py "
-        "node/takeover/service.py::enable_stand_ins,_on_stand_in,ready_to_return,"
+        "node/keyspace/failback.py node/takeover/site_failover.py "
+        "node/takeover/service.py::enable_site_failover,_on_failover_write,ready_to_return,"
         "finish_failback,_follow_marks "
         "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing.py::skipped "
         "node/quorums/selection.py::joint_quorums,serving_primaries",
@@ -42,7 +42,7 @@ PROTOCOLS = {
         "node/keyspace/test_pauses.py slow_links/test_failback*.py",
     ),
     "stand-in": Protocol(
-        "node/keyspace/stand_in_repair.py node/takeover/stand_ins.py::note_routes "
+        "node/keyspace/fallback_site_repair.py node/takeover/site_failover.py::note_routes "
         "node/takeover/service.py::needs_anti_entropy,note_anti_entropy,_routes_of "
         "node/quorums/selection.py::is_fallback_quorum,all_voters",
         "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py slow_links/test_stand_ins.py",

@@ -115,18 +115,18 @@ def test_a_fallback_keeps_the_whole_set_apart_from_its_own_data() -> None:
     async def story() -> None:
         async with cluster(5) as one:
             key = b"k"
-            first, _, third, stand_in, _ = one.preference(key)
+            first, _, third, fallback_node, _ = one.preference(key)
             await one.kill(third)
             assert (await one.set(first, key, b"v")).ok
-            await one.wait_until(lambda: bool(one.kept(stand_in, key)))
-            assert payloads(one.kept(stand_in, key)) == [b"v"]
-            assert one.holds(stand_in, key) == b""
-            assert one.hints(stand_in) == {third: 1}
+            await one.wait_until(lambda: bool(one.kept(fallback_node, key)))
+            assert payloads(one.kept(fallback_node, key)) == [b"v"]
+            assert one.holds(fallback_node, key) == b""
+            assert one.hints(fallback_node) == {third: 1}
             assert one.hints(first) == {}
             await one.restart(third)
             await one.wait_until(one.no_hints)
             assert one.values(third, key) == [b"v"]
-            assert one.kept(stand_in, key) == one.holds(stand_in, key) == b""
+            assert one.kept(fallback_node, key) == one.holds(fallback_node, key) == b""
 
     run(story())
 
@@ -138,11 +138,11 @@ def test_a_hint_does_not_hide_that_the_record_beside_it_is_unreadable() -> None:
 
     async def story() -> None:
         async with cluster(5) as one:
-            (first, second, down), (stand_in, _) = fallbacks(one, b"k")
+            (first, second, down), (fallback_node, _) = fallbacks(one, b"k")
             await one.kill(down)
             assert (await one.set(first, b"k", b"v", w=3)).ok
-            one.engines[stand_in].spoil(one.digest(b"k"))
-            for reader in (first, stand_in):
+            one.engines[fallback_node].spoil(one.digest(b"k"))
+            for reader in (first, fallback_node):
                 assert isinstance(await one.read(reader, b"k", options=RequestOptions(r=3)), QuorumMissed), (
                     reader
                 )
@@ -184,18 +184,18 @@ def test_a_fallback_draws_a_new_actor_when_delivered_hints_are_gone() -> None:
     async def story() -> None:
         async with cluster(5, engine="log") as one:
             key = b"k"
-            *primaries, stand_in, _ = one.preference(key)
+            *primaries, fallback_node, _ = one.preference(key)
             for name in primaries:
                 one.crash(name)
             await one.wait_until(one.is_agreed)
-            before = one.node(stand_in).fallback.actor
-            assert (await one.set(stand_in, key, b"v")).ok
-            assert [actor for actor, _ in dots(one.kept(stand_in, key))] == [before]
-            assert before != one.node(stand_in).store.actor
+            before = one.node(fallback_node).fallback.actor
+            assert (await one.set(fallback_node, key, b"v")).ok
+            assert [actor for actor, _ in dots(one.kept(fallback_node, key))] == [before]
+            assert before != one.node(fallback_node).store.actor
             for name in primaries:
                 await one.restart(name, agreed=False)
             await one.wait_until(one.no_hints, "hints are delivered")
-            assert one.node(stand_in).fallback.actor != before
+            assert one.node(fallback_node).fallback.actor != before
 
     run(story())
 
@@ -238,13 +238,13 @@ def test_a_write_that_only_fallbacks_have_does_not_go_with_the_age_of_the_one_be
     async def story() -> None:
         async with cluster(5, peers={"hint_age_ms": 60_000}, engine="log") as one:
             key = b"k"
-            primaries, (stand_in, _) = fallbacks(one, key)
+            primaries, (fallback_node, _) = fallbacks(one, key)
             for name in primaries:
                 one.crash(name)
             await one.wait_until(one.is_agreed)
-            assert (await one.set(stand_in, key, b"first")).ok
+            assert (await one.set(fallback_node, key, b"first")).ok
             await one.pass_s(50)
-            assert (await one.set(stand_in, key, b"second")).ok
+            assert (await one.set(fallback_node, key, b"second")).ok
             await one.pass_s(15)
             for name in primaries:
                 await one.restart(name, agreed=False)
@@ -341,9 +341,9 @@ def test_a_hint_is_kept_until_its_owner_has_it_on_disk() -> None:
         async with cluster(5, engine="log") as one:
             await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=1))
             await one.pass_s(3)
-            owner, stand_in = one.preference(b"k")[:2]
+            owner, fallback_node = one.preference(b"k")[:2]
             await one.kill(owner)
-            assert (await one.set(stand_in, b"k", b"v")).ok
+            assert (await one.set(fallback_node, b"k", b"v")).ok
             await one.pass_s(10)
             await one.restart(owner)
             await one.wait_until(one.no_hints)
@@ -361,14 +361,14 @@ def test_an_update_through_fallbacks_sees_what_they_keep() -> None:
     async def story() -> None:
         async with cluster(5, engine="log") as one:
             key = b"k"
-            *primaries, stand_in, _ = one.preference(key)
+            *primaries, fallback_node, _ = one.preference(key)
             for name in primaries:
                 one.crash(name)
             await one.wait_until(one.is_agreed)
-            assert (await one.set(stand_in, key, b"a")).ok
-            assert await one.update(stand_in, key, lambda record: record.put(record.payload + b"b")) is None
+            assert (await one.set(fallback_node, key, b"a")).ok
+            assert await one.update(fallback_node, key, lambda record: record.put(record.payload + b"b")) is None
             assert (await one.get(one.preference(key)[4], key)).value == b"ab"
-            assert payloads(one.kept(stand_in, key)) == [b"ab"]
+            assert payloads(one.kept(fallback_node, key)) == [b"ab"]
 
     run(story())
 
@@ -572,7 +572,7 @@ def test_writes_without_context_through_a_fallback_are_siblings_however_its_hint
     async def story() -> None:
         async with cluster(5, engine="log") as one:
             primaries, others = fallbacks(one, b"k")
-            stand_in = one.node(others[0])
+            fallback_node = one.node(others[0])
 
             async def put(value: bytes) -> None:
                 await one.plain(others[0]).write(
@@ -593,7 +593,7 @@ def test_writes_without_context_through_a_fallback_are_siblings_however_its_hint
             await one.wait_until(one.is_agreed)
             await put(b"c")
             actors = {actor for actor, _ in dots(one.kept(others[0], b"k"))}
-            assert stand_in.store.actor not in actors
+            assert fallback_node.store.actor not in actors
             for name in primaries:
                 await one.restart(name, agreed=False)
             await one.wait_until(one.no_hints, "hints are delivered")

@@ -188,15 +188,15 @@ def test_z4_a_tombstone_that_a_fallback_hands_over_late_leaves_the_new_value_alo
     async def story() -> None:
         async with cluster(5, engine="log") as one:
             ledger = Ledger()
-            first, _, third, stand_in, _ = one.preference(KEY)
+            first, _, third, fallback_node, _ = one.preference(KEY)
             assert (await one.set(first, KEY, b"created", w=3)).ok
             await one.kill(third)
             assert await one.update(first, KEY, lambda record: record.delete()) is None
-            await one.wait_until(lambda: bool(one.kept(stand_in, KEY)))
-            tombstone = one.kept(stand_in, KEY)
+            await one.wait_until(lambda: bool(one.kept(fallback_node, KEY)))
+            tombstone = one.kept(fallback_node, KEY)
             assert versions.is_dead(tombstone)
             # The stand-in is away while the key is written anew, and hands over when it is back.
-            await one.isolate(stand_in, *[name for name in one.lives if name != stand_in])
+            await one.isolate(fallback_node, *[name for name in one.lives if name != fallback_node])
             assert (await one.set(first, KEY, b"new")).ok
             await one.restart(third, agreed=False)
             await one.wait_until(lambda: one.sees(first, third))
@@ -219,12 +219,12 @@ def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() ->
     async def story() -> None:
         limits = {"horizon_ms": 6 * HOUR_MS}
         async with cluster(5, engine="log", limits=limits) as one:
-            first, second, third, stand_in, _ = one.preference(KEY)
+            first, second, third, fallback_node, _ = one.preference(KEY)
             assert (await one.set(first, KEY, b"created", w=3)).ok
             await one.kill(third)
             assert await one.update(first, KEY, lambda record: record.delete()) is None
-            await one.wait_until(lambda: bool(one.kept(stand_in, KEY)))
-            tombstone = one.kept(stand_in, KEY)
+            await one.wait_until(lambda: bool(one.kept(fallback_node, KEY)))
+            tombstone = one.kept(fallback_node, KEY)
             await one.wait_until(lambda: bool(one.holds(second, KEY)))
             for life in one.lives.values():
                 life.clock.offset_ms = 7 * HOUR_MS
@@ -232,7 +232,7 @@ def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() ->
                 node = one.node(name)
                 await one.wait_until(lambda node=node: not node.collect(), within_s=200)
                 assert one.holds(name, KEY), "not reaped while a primary has not heard of it"
-            hints = one.node(stand_in).hints
+            hints = one.node(fallback_node).hints
             await one.wait_until(lambda: hints.statistics().expired == 1, within_s=120)
             assert (await one.set(first, KEY, b"new")).ok
             # The primary was away for longer than deletes are remembered: its old data may not come back.

@@ -184,7 +184,7 @@ def test_the_only_replica_of_a_site_catches_up_without_delaying_other_sites(faul
 
 def test_all_nodes_return_to_the_home_at_once_if_one_cannot_take_part_in_a_hand_over():
     async def story(sites):
-        sites.cluster.nodes["n1"].node.takeover.stand_ins.is_enabled = False
+        sites.cluster.nodes["n1"].node.takeover.site_failover.is_enabled = False
         await lose_home(sites, count=1)
         with backlog():
             cut_off(sites, ["n1"], is_cut=False)

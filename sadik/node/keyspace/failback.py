@@ -1,7 +1,7 @@
 """Failback: returns the keys of a ``w=local`` bucket to their usual site, once it has caught up.
 
 **Purpose.** While a site is starting, paused or partitioned, a fallback site serves its keys and marks its
-primaries as stale (``node/takeover/stand_ins.py``). Local quorums of different sites do not intersect, so the
+primaries as stale (``node/takeover/site_failover.py``). Local quorums of different sites do not intersect, so the
 stale nodes must get those writes before they serve again.
 
 **States.** The marked nodes that are fit, and for which no hints wait, are *returning*. The one with the
@@ -46,17 +46,17 @@ class Failback(BackgroundWorker):
     ) -> None:
         super().__init__("failback")
         self._batches, self._buckets, self._takeover, self._pauses = batches, buckets, takeover, pauses
-        self._stand_ins = takeover.stand_ins
+        self._site_failover = takeover.site_failover
         self._wake = asyncio.Event()
         takeover.on_stale.subscribe(self._wake.set)
-        takeover.enable_stand_ins()
+        takeover.enable_site_failover()
 
     def progress(self) -> list[WorkProgress]:
         return [WorkProgress("failback")] * self._is_stale
 
     @property
     def _is_stale(self) -> bool:
-        return self._batches.node in self._stand_ins.all_marked()
+        return self._batches.node in self._site_failover.all_marked()
 
     async def _run(self) -> None:
         while True:
@@ -74,7 +74,7 @@ class Failback(BackgroundWorker):
     def _due(self) -> list[PauseRequest]:
         """Return a request for each hand-over that this node should run now."""
         ready, zones, due = self._takeover.ready_to_return(), self._batches.view.layout.zones, []
-        for name, holders in self._stand_ins.by_bucket().items():
+        for name, holders in self._site_failover.by_bucket().items():
             bucket = self._buckets.get(name)
             returning = sorted(ready.intersection(node for nodes in holders.values() for node in nodes))
             if returning[:1] == [self._batches.node] and not bucket.is_converting:

@@ -56,7 +56,7 @@ class ReportedView(Packed, frozen=True):
         site_order: The ``SiteOrder`` of the sender's site.
         is_starting: The sender has been demoted in the scope of its site ever since it started.
         is_busy: ``LoadMonitor.is_busy``.
-        marks: The sender's own stale marks (``stand_ins.py``). None if it cannot take part in a failback.
+        marks: The sender's own stale marks (``site_failover.py``). None if it cannot take part in a failback.
         yielded: The buckets whose keys the sender leaves to another site, because it is stale itself.
         refills_caches: Like ``is_refilling``, but only for caches without ``w=local``.
     """

@@ -3,7 +3,7 @@
 Every event (a peer's view, a tick, a change of links, layout, buckets or health) leads to ``_step``. It
 advances the scopes, reports this node's view, publishes the new ``Routes`` (each key's coordinator), and
 validates updates in flight if necessary. ``agreement.py`` has the protocol and defines *terms*, *view* and
-*drained*. ``scopes.py`` decides who is demoted, and ``stand_ins.py`` handles failover between sites.
+*drained*. ``scopes.py`` decides who is demoted, and ``site_failover.py`` handles failover between sites.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from sadik.node.takeover.messages import ReportedView, RoutingTerms
 from sadik.node.takeover.modes import BucketModes
 from sadik.node.takeover.reachability import distances_to_report
 from sadik.node.takeover.scopes import NodeSituation, Scope, SiteScope
-from sadik.node.takeover.stand_ins import SiteFailover
+from sadik.node.takeover.site_failover import SiteFailover
 
 log = logging.getLogger("sadik.members")
 
@@ -118,7 +118,7 @@ class Takeover:
         self._site = self._open(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
         self._scopes: tuple[Scope, ...] = (self._cluster,)
         self._agreement = self._cluster.agreement
-        self.stand_ins = SiteFailover(
+        self.site_failover = SiteFailover(
             self._me, buckets, self._agreement.reported, stored.get(MARKS), partial(store, MARKS)
         )
         self.on_stale: Listeners[[]] = Listeners()
@@ -192,13 +192,13 @@ class Takeover:
 
     # For failover and failback between sites.
 
-    def enable_stand_ins(self) -> None:
-        self.stand_ins.is_enabled = True
-        self._batches.quorums.on_failover_write = self._on_stand_in
+    def enable_site_failover(self) -> None:
+        self.site_failover.is_enabled = True
+        self._batches.quorums.on_failover_write = self._on_failover_write
         self._update()
 
-    def _on_stand_in(self, name: bytes) -> None:
-        self.stand_ins.mark(name, self.stand_ins.unmarked.pop(name))
+    def _on_failover_write(self, name: bytes) -> None:
+        self.site_failover.mark(name, self.site_failover.unmarked.pop(name))
         # The routes must not change while a batch is being sent.
         self._loop.call_soon(self._update)
 
@@ -209,7 +209,7 @@ class Takeover:
         return any(serving and serving.needs_anti_entropy for serving in servings)
 
     def note_anti_entropy(self) -> None:
-        self.stand_ins.has_run_anti_entropy = True
+        self.site_failover.has_run_anti_entropy = True
         self._update()
 
     def ready_to_return(self) -> set[NodeId]:
@@ -222,8 +222,8 @@ class Takeover:
 
     async def finish_failback(self, name: bytes, nodes: Collection[NodeId]) -> None:
         """Remove this node's stale marks on nodes that have caught up, and wait until its peers know."""
-        if name in self.stand_ins.marks:
-            self.stand_ins.unmark(name, {*nodes}.difference(self._others(are_up=False)))
+        if name in self.site_failover.marks:
+            self.site_failover.unmark(name, {*nodes}.difference(self._others(are_up=False)))
             self._update()
             # A view precedes all later messages (rule 1), so any round trip proves that it has arrived.
             call = partial(self._peers.call, timeout_ms=self._timeout_ns // _MS)
@@ -361,9 +361,9 @@ class Takeover:
             if scope.agreement.terms != before:
                 self._note_terms(scope, before, now)
         if has_sites:
-            self.stand_ins.note_routes(self._site.agreement.choice)
-            self._batches.quorums.failover_buckets = self.stand_ins.unmarked
-        elif self.stand_ins.marks or self._site.lags:
+            self.site_failover.note_routes(self._site.agreement.choice)
+            self._batches.quorums.failover_buckets = self.site_failover.unmarked
+        elif self.site_failover.marks or self._site.lags:
             self._follow_marks(now)
         if any(change is not Change.NONE for change in changes):
             self._earlier.add()
@@ -387,14 +387,14 @@ class Takeover:
 
     def _follow_marks(self, now: NodeSituation) -> None:
         """Apply the stale marks. A change of the bypassed nodes changes coordinators, like new terms."""
-        site, before = self._site, self.stand_ins.bypassed
-        site.lags = self.stand_ins.step(now, self._agreement.choice, is_starting=site.is_starting)
-        if self.stand_ins.bypassed != before:
+        site, before = self._site, self.site_failover.bypassed
+        site.lags = self.site_failover.step(now, self._agreement.choice, is_starting=site.is_starting)
+        if self.site_failover.bypassed != before:
             site.changed_ns = now.now_ns
             self._backdating.raise_fence(self._members.health.clocks_ms())
             self._earlier.add()
             self._earlier.look()
-        if self._me in self.stand_ins.all_marked():
+        if self._me in self.site_failover.all_marked():
             self.on_stale()
 
     def _situation(self) -> NodeSituation:
@@ -502,7 +502,7 @@ class Takeover:
             # Keep the text, because a number in it may change at each check and cause needless views.
             reason = self._own_view.reason
         terms = [scope.agreement.terms for scope in self._scopes]
-        marked = self.stand_ins.all_marked() if site in self._scopes else set()
+        marked = self.site_failover.all_marked() if site in self._scopes else set()
         hinted = [
             node
             for node in self._hints.waiting
@@ -525,8 +525,8 @@ class Takeover:
             site_order=site.order,
             is_starting=site.is_starting,
             is_busy=self._load.is_busy,
-            marks=self.stand_ins.marks if self.stand_ins.is_enabled else None,
-            yielded=tuple(name for name, nodes in self.stand_ins.bypassed.items() if self._me in nodes),
+            marks=self.site_failover.marks if self.site_failover.is_enabled else None,
+            yielded=tuple(name for name, nodes in self.site_failover.bypassed.items() if self._me in nodes),
             refills_caches=self._fitness.refill is Refill.CACHES,
         )
         if view != self._own_view:
@@ -571,7 +571,7 @@ class Takeover:
             len({*map(node_of, unreached)}),
             site,
             responsive=frozenset([self._me, *now.reached] if has_outage else ()),
-            has_run_anti_entropy=is_site and self.stand_ins.has_run_anti_entropy,
+            has_run_anti_entropy=is_site and self.site_failover.has_run_anti_entropy,
         )
 
     def retry_held(self) -> None:

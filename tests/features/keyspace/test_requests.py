@@ -392,13 +392,13 @@ def test_explain_says_where_a_key_lives_who_has_what_and_who_is_up() -> None:
 
     async def story() -> None:
         async with cluster(5) as one:
-            first, second, third, stand_in, last = one.preference(KEY)
+            first, second, third, fallback_node, last = one.preference(KEY)
             assert (await one.set(first, KEY, b"v", w=3)).ok
             await one.kill(third)
             assert (await one.set(first, KEY, b"w", w=3)).ok
             told = await one.node(last).keyspace.explain(b"0", KEY)
             assert (told.n, told.r, told.w) == (3, 2, 2)
-            assert [replica.node for replica in told.replicas] == [first, second, third, stand_in, last]
+            assert [replica.node for replica in told.replicas] == [first, second, third, fallback_node, last]
             assert [replica.role for replica in told.replicas] == ["primary"] * 3 + ["fallback"] * 2
             assert [replica.up for replica in told.replicas] == [True, True, False, True, True]
             assert [replica.state for replica in told.replicas] == [

@@ -29,11 +29,11 @@ class Node:
     """Stands for all neighbours of the worker. A hand-over takes 100 ms, and removes its marks."""
 
     def __init__(self, me, ready=NAMES):
-        self.node, self.view, self.stand_ins, self.on_stale = me, situation(me).view, self, Listeners()
+        self.node, self.view, self.site_failover, self.on_stale = me, situation(me).view, self, Listeners()
         self.marks, self.ready, self.refused, self.begun, self.is_enabled = dict(MARKS), ready, (), [], False
         self.failback = Failback(self, self, self, self)
 
-    def enable_stand_ins(self):
+    def enable_site_failover(self):
         self.is_enabled = True
 
     def get(self, name):

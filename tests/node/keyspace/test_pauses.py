@@ -32,8 +32,8 @@ async def marked_cluster():
                 if isinstance(worker, Failback):
                     await worker.stop()
             for name in BUCKETS * (node.id > "n2"):
-                node.takeover.stand_ins.mark(name, ["n1", "n2"])
-            node.takeover.enable_stand_ins()
+                node.takeover.site_failover.mark(name, ["n1", "n2"])
+            node.takeover.enable_site_failover()
         nodes.delay = lambda: 0.002
         await nodes.pass_s(0.1)
         yield nodes
@@ -45,7 +45,7 @@ def held(nodes, bucket=b"jobs"):
 
 def marked(nodes, bucket=b"jobs"):
     """The stale nodes of a bucket that any node knows of."""
-    found = (nodes.node(name).takeover.stand_ins.by_bucket().get(bucket, {}) for name in nodes.lives)
+    found = (nodes.node(name).takeover.site_failover.by_bucket().get(bucket, {}) for name in nodes.lives)
     return {name for holders in found for names in holders.values() for name in names}
 
 
@@ -62,7 +62,7 @@ async def test_a_hand_over_pauses_and_unmarks_only_its_own_bucket_and_nodes(spar
             assert (held(nodes), held(nodes, b"other")) == ([n for n in NAMES if n not in spared], [])
             assert marked(nodes) == {"n1", "n2"}
         assert (held(nodes), marked(nodes, b"other")) == ([], {"n1", "n2"})
-        assert [nodes.node(name).takeover.stand_ins.marks[b"jobs"] for name in NAMES[2:]] == [
+        assert [nodes.node(name).takeover.site_failover.marks[b"jobs"] for name in NAMES[2:]] == [
             ("n2",),
             ("n1", "n2") if spared else ("n2",),
         ]

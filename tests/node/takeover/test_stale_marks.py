@@ -11,7 +11,7 @@ from sadik.errors import StorageFull
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import RoutingInputs, Topology, mode_of
-from sadik.node.takeover.stand_ins import SiteFailover
+from sadik.node.takeover.site_failover import SiteFailover
 from tests.members.layouts import layout_of
 from tests.node.takeover.situations import LAYOUT, NAMES, situation, view_told_by
 
@@ -34,23 +34,23 @@ SITE_A = {"a1", "a2", "a3"}
 class Node:
     def __init__(self, me, stored=None):
         self.me, self.told, self.stored = me, {}, []
-        self.stand_ins = SiteFailover(
+        self.site_failover = SiteFailover(
             me, SimpleNamespace(get=BUCKETS.get), self.told, stored, self.stored.append
         )
-        self.stand_ins.is_enabled = True
+        self.site_failover.is_enabled = True
 
     def hear(self, peer, marks, **fields):
         self.told[peer] = view_told_by(peer, marks=marks, **fields)
 
     def step(self, topology=Topology(), *, is_starting=False, **facts):  # noqa: B008
         now = situation(self.me, modes=MODES, **facts)
-        return self.stand_ins.step(now, RoutingInputs(now.view, topology=topology), is_starting=is_starting)
+        return self.site_failover.step(now, RoutingInputs(now.view, topology=topology), is_starting=is_starting)
 
     def skipped(self, down=(), unfit=()):
-        self.stand_ins.note_routes(
+        self.site_failover.note_routes(
             RoutingInputs(situation(self.me, down).view, modes=MODES, unfit=frozenset(unfit))
         )
-        return self.stand_ins.unmarked
+        return self.site_failover.unmarked
 
 
 def broken(*ends):
@@ -62,20 +62,20 @@ def test_each_change_of_the_marks_is_stored_and_affects_only_its_bucket_and_node
     for _ in range(100):
         name, nodes, before, count = rng.choice(LOCAL), rng.sample(NAMES, 3), model, len(node.stored)
         is_marking = rng.random() < 0.3
-        (node.stand_ins.mark if is_marking else node.stand_ins.unmark)(name, nodes)
+        (node.site_failover.mark if is_marking else node.site_failover.unmark)(name, nodes)
         marked = (set.union if is_marking else set.difference)({*model.get(name, ())}, nodes)
         model = {name: nodes for name, nodes in (model | {name: (*sorted(marked),)}).items() if nodes}
-        assert (node.stand_ins.marks, len(node.stored)) == (model, count + (model != before))
-        assert Node("c1", *node.stored[-1:]).stand_ins.marks == model
+        assert (node.site_failover.marks, len(node.stored)) == (model, count + (model != before))
+        assert Node("c1", *node.stored[-1:]).site_failover.marks == model
 
 
 def test_a_full_disk_does_not_keep_a_node_from_marking():
     def refuse(value):
         raise StorageFull("the disk is full")
 
-    stand_ins = SiteFailover("c1", None, {}, None, refuse)
-    stand_ins.mark(b"at a", ["a1"])
-    assert stand_ins.all_marked() == {"a1"}
+    site_failover = SiteFailover("c1", None, {}, None, refuse)
+    site_failover.mark(b"at a", ["a1"])
+    assert site_failover.all_marked() == {"a1"}
 
 
 def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
@@ -84,13 +84,13 @@ def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
     assert node.skipped(SITE_A) == {b"at a": SITE_A}
     assert node.skipped(unfit=["c1"]) == {b"at c": {"c1"}}
     for marked in ({"a2"}, SITE_A):
-        node.stand_ins.mark(b"at a", marked)
+        node.site_failover.mark(b"at a", marked)
         found = node.skipped(["a1", "c1"], ["a2", "a3"])
         assert found == {b"at c": {"c1"}} | ({} if marked == SITE_A else {b"at a": {"a1", "a3"}})
     node.hear("b2", None)
     assert node.skipped(["a1", "c1"], ["a2", "a3"]) == {}
     node.hear("b2", {})
-    node.stand_ins.is_enabled = False
+    node.site_failover.is_enabled = False
     assert node.skipped(["c1"]) == {}
 
 
@@ -106,12 +106,12 @@ def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
     ],
 )
 def test_a_change_of_the_available_nodes_voids_a_comparison(change, is_voided):
-    stand_ins, choice, calls = Node("b1").stand_ins, RoutingInputs(situation("b1").view, modes=MODES), []
-    stand_ins.note_routes(choice)
-    stand_ins.has_run_anti_entropy = True
-    stand_ins.on_change.subscribe(lambda: calls.append(stand_ins.has_run_anti_entropy))
-    stand_ins.note_routes(choice._replace(**change))
-    assert (calls, stand_ins.has_run_anti_entropy) == ([False] * is_voided, not is_voided)
+    site_failover, choice, calls = Node("b1").site_failover, RoutingInputs(situation("b1").view, modes=MODES), []
+    site_failover.note_routes(choice)
+    site_failover.has_run_anti_entropy = True
+    site_failover.on_change.subscribe(lambda: calls.append(site_failover.has_run_anti_entropy))
+    site_failover.note_routes(choice._replace(**change))
+    assert (calls, site_failover.has_run_anti_entropy) == ([False] * is_voided, not is_voided)
 
 
 def test_a_node_copies_the_marks_of_its_peers_on_the_nodes_that_it_skips_too():
@@ -119,19 +119,19 @@ def test_a_node_copies_the_marks_of_its_peers_on_the_nodes_that_it_skips_too():
     node.hear("b2", {b"at a": ("a1", "a2"), b"at c": ("c1",)})
     node.skipped(SITE_A)
     node.step(down=SITE_A)
-    assert node.stand_ins.marks == {b"at a": ("a1", "a2")}
+    assert node.site_failover.marks == {b"at a": ("a1", "a2")}
 
 
 @pytest.mark.parametrize("change", ["none", "two sites", "old peer", "one site"])
 def test_marks_end_with_their_node_or_bucket_and_are_unused_beside_an_old_peer(change):
     node = Node("b1")
     for name in (b"removed", b"majority", b"at a", b"at c"):
-        node.stand_ins.mark(name, ["b2", "left"])
+        node.site_failover.mark(name, ["b2", "left"])
     node.hear("b2", None if change == "old peer" else {})
     nodes = {"one site": LAYOUT.nodes[3:5], "two sites": LAYOUT.nodes[3:]}.get(change, LAYOUT.nodes)
     lags = node.step(layout=layout_of(nodes, 8))
     kept = [b"at a", b"at c"] * (change in ("none", "two sites"))
-    assert ([*lags], node.stand_ins.marks) == (kept, dict.fromkeys(kept, ("b2",)))
+    assert ([*lags], node.site_failover.marks) == (kept, dict.fromkeys(kept, ("b2",)))
 
 
 @pytest.mark.parametrize(("me", "stale"), [("a1", {"a1", "b1"}), ("b2", {"b1"}), ("c1", {"a1", "b1", "c1"})])
@@ -160,14 +160,14 @@ def test_a_stale_node_that_may_have_served_clients_yields_only_to_a_home_bucket_
     node.hear("a3", {b"anywhere": ("a1", "a2")})
     for lags in (node.step(**facts), node.step(broken("a2", "c1"))):
         expected = {name: nodes | {"a1"} if name in yields else nodes for name, nodes in bypassed.items()}
-        assert {name: lag.bypassed for name, lag in lags.items()} == node.stand_ins.bypassed == expected
+        assert {name: lag.bypassed for name, lag in lags.items()} == node.site_failover.bypassed == expected
     node.told.clear()
-    assert node.step() == node.stand_ins.bypassed == {}
+    assert node.step() == node.site_failover.bypassed == {}
 
 
 def test_a_stand_in_bypasses_the_nodes_that_it_has_marked_while_links_are_broken():
     node = Node("b1")
-    node.stand_ins.mark(b"at a", ["a1"])
+    node.site_failover.mark(b"at a", ["a1"])
     node.hear("c1", {b"at a": ("a2",)})
     lag = node.step(broken("a2", "c1"))[b"at a"]
     assert (lag.stale, lag.bypassed, lag.is_contested) == ({"a1", "a2"}, {"a1"}, False)
@@ -201,7 +201,7 @@ def test_a_bucket_lags_only_while_one_of_its_stale_nodes_may_be_running(facts, l
 def test_updates_wait_until_each_stale_node_has_yielded_their_bucket(rival, fields, overdue, contested):
     node = Node("b1")
     for name in (b"at a", b"at c", b"anywhere"):
-        node.stand_ins.mark(name, SITE_A)
+        node.site_failover.mark(name, SITE_A)
     node.hear("b2", {})
     for peer in ("a1", "a2"):
         node.hear(peer, {}, **fields if peer == rival else {"yielded": (b"at a", b"at c")})

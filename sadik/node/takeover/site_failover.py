@@ -11,7 +11,7 @@ is unavailable. Local quorums of different sites do not intersect, so the usual 
   restored link does.
 
 The fallback site may itself lack writes that a third site has. So its reads include the primaries of all
-sites until it has run anti-entropy with them (``node/keyspace/stand_in_repair.py``). Any change of the
+sites until it has run anti-entropy with them (``node/keyspace/fallback_site_repair.py``). Any change of the
 available nodes voids that anti-entropy round.
 """
 

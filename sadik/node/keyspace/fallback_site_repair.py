@@ -1,7 +1,7 @@
 """Runs anti-entropy at a node of a fallback site, which serves keys in place of unavailable replicas.
 
 The node may lack writes that a third site has. So until a round succeeds, its ``local`` reads include the
-primaries of all sites (``node/takeover/stand_ins.py``).
+primaries of all sites (``node/takeover/site_failover.py``).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class FallbackSiteRepair(BackgroundWorker):
         super().__init__("stand-in repair")
         self._takeover, self._exchange = takeover, exchange
         self._changed = asyncio.Event()
-        takeover.stand_ins.on_change.subscribe(self._changed.set)
+        takeover.site_failover.on_change.subscribe(self._changed.set)
 
     async def _run(self) -> None:
         while True:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.env.listeners import Listeners
-from sadik.node.keyspace.stand_in_repair import FallbackSiteRepair
+from sadik.node.keyspace.fallback_site_repair import FallbackSiteRepair
 from tests.network import in_virtual_time, pass_ms
 
 
@@ -13,7 +13,7 @@ class Node:
     """Stands for takeover and anti-entropy. Each round takes a second, and ends as the script says."""
 
     def __init__(self, script):
-        self.stand_ins, self.on_change, self.script = self, Listeners(), script
+        self.site_failover, self.on_change, self.script = self, Listeners(), script
         self.has_run_anti_entropy = True
 
     def needs_anti_entropy(self):
