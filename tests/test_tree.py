@@ -79,7 +79,7 @@ EVENT_LOOP_FILES = (
     "features/caches/conditional.py",
     "features/caches/evictor.py",
     "features/caches/replicas.py",
-    "features/events/endings.py",
+    "features/events/removals.py",
     "features/events/expiry_checks.py",
     "features/operations/bucket_changes.py",
     "features/conversions/driver.py",

@@ -25,10 +25,10 @@ from sadik.features.consistent.service import StrongService
 from sadik.features.conversions.driver import Conversions
 from sadik.features.conversions.late_writes import save_late_writes
 from sadik.features.conversions.participant import ConversionParticipant
-from sadik.features.events.endings import Endings
 from sadik.features.events.events import KeyEvents
 from sadik.features.events.expiry_checks import ExpiryChecks
 from sadik.features.events.notices import ChangeNotices
+from sadik.features.events.removals import RemovalAnnouncer
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.one_coordinator import OneCoordinator
 from sadik.features.keyspace.requests import BucketRequests
@@ -161,9 +161,9 @@ class FullNode(Node):
         self.settings = ClusterSettings(self)
         self.notices = ChangeNotices(self.id, self.store, self.peers)
         checks = ExpiryChecks(self._quorum_replication, self.batches.deadline_ns)
-        key_endings = Endings(self.batches, self.routing, self.peers, self.clock, checks)
-        self.events = KeyEvents(self.settings, self.store, lambda: self.batches.view, key_endings)
-        self.add_features(self.notices, checks, key_endings)
+        removal_announcer = RemovalAnnouncer(self.batches, self.routing, self.peers, self.clock, checks)
+        self.events = KeyEvents(self.settings, self.store, lambda: self.batches.view, removal_announcer)
+        self.add_features(self.notices, checks, removal_announcer)
 
     def _add_keyspace(self) -> None:
         batches, store, sync, members, peers = self.batches, self.store, self.sync, self.members, self.peers

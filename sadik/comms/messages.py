@@ -182,7 +182,7 @@ class Kind(IntEnum):
     NUMBERS = 89
     """The latest published messages that the sender knows of (``api/resp/pubsub/delivery_order.py``)."""
     ANNOUNCED = 90
-    """Expired and evicted keys whose events the sender has published (``features/events/endings.py``)."""
+    """Expired and evicted keys whose events the sender has published (``features/events/removals.py``)."""
 
     CLUSTER_PORT = 96
     """Asks for a node's cluster port, or withdraws the sender's (``api/resp/cluster/port.py``)."""

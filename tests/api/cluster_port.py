@@ -62,8 +62,8 @@ class SlotCluster(Cluster):
         server.pubsub.connect(node.peers)
         server.monitors.connect(node.peers)
         server.cluster.connect(node.identity.cluster_id, node.peers, node.transport.statistics)
-        if name in self.routes:
-            server.cluster.announce(*map(Address.parse, self.routes[name]))
+        if name in self.places:
+            server.cluster.announce(*map(Address.parse, self.places[name]))
         elif name not in self.portless:
             server.cluster.announce(address_of(name), node.config.peer)
         return node
@@ -95,7 +95,7 @@ async def slot_cluster(
 ) -> AsyncIterator[SlotCluster]:
     """A cluster that has its layout and its maps; closed at the end."""
     made = SlotCluster(nodes, slots=True, **options)
-    made.portless, made.routes = portless, places or {}
+    made.portless, made.places = portless, places or {}
     async with made:
         await made.calm()
         yield made

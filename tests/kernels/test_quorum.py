@@ -92,11 +92,11 @@ def test_twins_count_alike(view, case, sites, by_site, me, source, are_updates, 
 def test_every_operation_has_one_coordinator(twin, view, case):
     """All nodes that see the cluster alike send it to the same one, which does not send it on."""
     at = {me: started(twin, view, case, me, twin.CLIENT) for me in range(NODES)}
-    from_peer = {me: started(twin, view, case, me, twin.PEER)[0].places for me in range(NODES)}
+    from_peer = {me: started(twin, view, case, me, twin.PEER)[0].routing for me in range(NODES)}
     sent = {me: tally.ask() for me, (_, tally, _) in at.items()}
     for i, partition in enumerate(case.partitions):
         coordinator = view.coordinators[partition]
-        places = [at[me][0].places[i] for me in range(NODES)]
+        places = [at[me][0].routing[i] for me in range(NODES)]
         if columns.END in places:
             # Refused everywhere: the quorum cannot be had, and no node knows better.
             assert set(places) == {columns.END}

@@ -302,7 +302,7 @@ def test_layout_takes_its_steps_and_can_be_taken_back() -> None:
     first = layout_of(nodes_of(3))
     second = replace(changed(first, join("n009")), before=first, step=COPYING)
     assert second.reading is first
-    assert second.everybody == ("n000", "n001", "n002", "n009")
+    assert second.all_nodes == ("n000", "n001", "n002", "n009")
     switched = second.advanced()
     assert switched.reading is switched
     settled = switched.advanced()

@@ -143,7 +143,7 @@ class RespServer:
         )
         self.events = node.events
         self.events.publish.subscribe(self.pubsub.publish_event)
-        self.pubsub.is_first = self.events.endings.note
+        self.pubsub.is_first = self.events.announcer.note
         node.settings.on_change.subscribe(self._on_settings)
         self.cluster = ClusterPort(node.batches, node.buckets, node.exact, clock)
         self.sentinel: Sentinel = Sentinel(

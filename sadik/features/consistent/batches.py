@@ -130,7 +130,7 @@ class StrongBatches:
         The number after the view's last node means that ``run`` handles the operation on this node.
         ``is_passed`` is true if another node forwarded the operations.
         """
-        routes = self._strong.buckets[name].places(is_passed=is_passed)
+        routes = self._strong.buckets[name].routes(is_passed=is_passed)
         cached = self._tables.get((name, is_passed))
         if cached is None or cached[0] is not routes or cached[1] is not view:
             here = len(view.nodes)

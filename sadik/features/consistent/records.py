@@ -152,7 +152,7 @@ class StrongRecords:
 
     def owner(self, bucket: bytes, key: bytes, *, is_passed: bool = False) -> NodeId | None:
         """Return the node to forward a key's requests to; None if this node leads, or knows no route."""
-        route = self._buckets[bucket].places(is_passed=is_passed)[self.partition_of(bucket, key)]
+        route = self._buckets[bucket].routes(is_passed=is_passed)[self.partition_of(bucket, key)]
         return None if isinstance(route, Term) else route
 
     # Local records.

@@ -4,7 +4,7 @@ The node that commits a command publishes ("announces") its events (``commands/m
 and
 eviction have no command: each replica removes the key on its own. For these, the store's change feed calls
 ``KeyEvents._before_end`` before it replaces or removes a record. That method decides whether the write ends a
-key or a hash field, and ``endings.py`` then ensures that only one replica announces it.
+key or a hash field, and ``removals.py`` then ensures that only one replica announces it.
 
 An event's class is one letter of Redis's ``notify-keyspace-events`` setting.
 """
@@ -18,7 +18,7 @@ from typing import Final
 from sadik.env.listeners import Listeners
 from sadik.features.cluster_settings import ClusterSettings
 from sadik.features.collections.collection_cache import range_of
-from sadik.features.events.endings import Ending, Endings, EventId, event_id
+from sadik.features.events.removals import EventId, Removal, RemovalAnnouncer, event_id
 from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.members.view import View
@@ -69,15 +69,15 @@ class KeyEvents:
             must run these writes.
         publish: Called with a channel, a message, the bucket and key of the event, and the event's id if it
             is an expiry or eviction.
-        endings: Tracks which node has announced an expired or evicted key.
+        announcer: Tracks which node has announced an expired or evicted key.
     """
 
     def __init__(
-        self, settings: ClusterSettings, store: Store, view: Callable[[], View], endings: Endings
+        self, settings: ClusterSettings, store: Store, view: Callable[[], View], announcer: RemovalAnnouncer
     ) -> None:
         self.publish: Listeners[[bytes, bytes, bytes, bytes, EventId | None]] = Listeners()
         self._settings, self._store, self._view = settings, store, view
-        self.endings = endings
+        self.announcer = announcer
         self._started_ms = store.clock.wall_ms()
         # By the digest of a hash, the expiry and digest of the last of its fields that the current write
         # removes as expired.
@@ -90,17 +90,17 @@ class KeyEvents:
         self.classes = letters if letters & {"K", "E"} else frozenset()
         self.of_commands = not self.classes.isdisjoint("g$lshztmn")
         self.of_fast_writes = not self.classes.isdisjoint("g$shzn")
-        self.endings.is_on = not self.classes.isdisjoint("xeh")
-        self._store.changes.listen_to_ends(self._before_end if self.endings.is_on else None)
+        self.announcer.is_on = not self.classes.isdisjoint("xeh")
+        self._store.changes.listen_to_ends(self._before_end if self.announcer.is_on else None)
 
-    def announce(self, bucket: bytes, key: bytes, event: str, ending: EventId | None = None) -> None:
+    def announce(self, bucket: bytes, key: bytes, event: str, removal: EventId | None = None) -> None:
         """Publish an event, if its class is switched on."""
         if _CLASS_OF.get(event) not in self.classes or bucket.startswith(SPARE_PREFIX):
             return
         if "K" in self.classes:
-            self.publish(b"__keyspace@%b__:%b" % (bucket, key), event.encode(), bucket, key, ending)
+            self.publish(b"__keyspace@%b__:%b" % (bucket, key), event.encode(), bucket, key, removal)
         if "E" in self.classes:
-            self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket, key, ending)
+            self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket, key, removal)
 
     def _before_end(self, entry: Entry, replacement: bytes) -> Callable[[], None] | None:
         """Inspect a record that a write is about to replace or remove (``feed.EndListener``).
@@ -116,7 +116,7 @@ class KeyEvents:
             return None
         bucket, key_end = self._store.buckets.of(entry.name), key_bytes(entry.name)
         key = entry.name[len(bucket.prefix) + 2 : key_end]
-        if not bucket.has(entry.space) or (bucket.is_strong and not self.endings.coordinates(bucket, key)):
+        if not bucket.has(entry.space) or (bucket.is_strong and not self.announcer.coordinates(bucket, key)):
             return None
         if key_end < len(entry.name):
             return self._before_end_of_field(bucket, key, entry, replacement)
@@ -134,8 +134,8 @@ class KeyEvents:
             return None
         announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
         event = event_id(bucket.name, key, "expired", before.expires_at_ms)
-        ending = Ending(bucket, key, None, event, before.expires_at_ms, versions.timestamp_max(stored), announce)
-        return partial(self._on_expiry, ending, replacement)
+        removal = Removal(bucket, key, None, event, before.expires_at_ms, versions.timestamp_max(stored), announce)
+        return partial(self._on_expiry, removal, replacement)
 
     def _before_end_of_field(
         self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes
@@ -171,7 +171,7 @@ class KeyEvents:
                     versions.timestamp_max(stored),
                 )
                 self._on_expiry(
-                    Ending(bucket, key, field, event, this_field[0], timestamp, on_confirmed), replacement
+                    Removal(bucket, key, field, event, this_field[0], timestamp, on_confirmed), replacement
                 )
 
         if not self._is_unannounced_expiry(bucket, stored, replacement, before.expires_at_ms):
@@ -184,32 +184,32 @@ class KeyEvents:
         """Announce an eviction if this node coordinates the key. Otherwise wait for a report."""
         timestamp, now_ms = versions.timestamp_max(stored), self._store.clock.wall_ms()
         announce = partial(self._announce_once, bucket.name, key, "evicted", timestamp)
-        if self.endings.coordinates(bucket, key) and not self.endings.defers_to_other_replica(bucket, key):
+        if self.announcer.coordinates(bucket, key) and not self.announcer.defers_to_other_replica(bucket, key):
             announce()
         else:
             event, newest = event_id(bucket.name, key, "evicted", timestamp), versions.timestamp_max(replacement)
-            self.endings.wait_for(Ending(bucket, key, None, event, now_ms, max(timestamp, newest), announce))
+            self.announcer.wait_for(Removal(bucket, key, None, event, now_ms, max(timestamp, newest), announce))
 
-    def _on_expiry(self, ending: Ending, replacement: bytes) -> None:
+    def _on_expiry(self, removal: Removal, replacement: bytes) -> None:
         """Announce an expiry at once, after a quorum read, or after waiting for a report.
 
         The event of a record that a new write has replaced cannot wait, because the event of that write must
         follow it.
         """
-        is_replaced = versions.timestamp_max(replacement) > ending.stamp
-        if ending.bucket.is_strong or self._view().alone:
-            ending.announce()
-        elif not self.endings.coordinates(ending.bucket, ending.key):
+        is_replaced = versions.timestamp_max(replacement) > removal.stamp
+        if removal.bucket.is_strong or self._view().alone:
+            removal.announce()
+        elif not self.announcer.coordinates(removal.bucket, removal.key):
             if not is_replaced:
-                self.endings.wait_for(ending)
+                self.announcer.wait_for(removal)
         elif not is_replaced:
-            self.endings.check(ending)
-        elif not self.endings.is_per_site(ending.bucket) or self._is_written_by(
-            replacement, *self.endings.actors_of_site()
+            self.announcer.check(removal)
+        elif not self.announcer.is_per_site(removal.bucket) or self._is_written_by(
+            replacement, *self.announcer.actors_of_site()
         ):
             # Do not announce if another site made the write: it may be the last of several TTL extensions
             # that this node has missed.
-            ending.announce()
+            removal.announce()
 
     def _is_written_by(self, stored: bytes, *others: int) -> bool:
         """Whether the newest write of a version set is by this node or by one of the actors ``others``."""
@@ -246,5 +246,5 @@ class KeyEvents:
 
     def _announce_once(self, bucket: bytes, key: bytes, event: str, number: int) -> None:
         """Publish an event unless a node has done so. Repair may bring back a record that expired here."""
-        if self.endings.claim(ending := event_id(bucket, key, event, number)):
-            self.announce(bucket, key, event, ending)
+        if self.announcer.claim(removal := event_id(bucket, key, event, number)):
+            self.announce(bucket, key, event, removal)

@@ -1,7 +1,7 @@
 """Asks a read quorum whether records have really expired, before their events are published.
 
 A replica may have missed the write that extended a record's TTL. Its ``expired`` event would then make an
-application end a live session. ``endings.py`` queues the records to check, and those of one event loop turn
+application end a live session. ``removals.py`` queues the records to check, and those of one event loop turn
 share their quorum reads.
 """
 

@@ -55,14 +55,14 @@ class StrongLister(BucketLister):
         node_numbers: dict[PartitionRoute, int] = {None: NO_NODE} | {
             node: number for number, node in enumerate(view.nodes)
         }
-        routes = self._strong[bucket].places()
+        routes = self._strong[bucket].routes()
         return np.array([node_numbers.get(route, view.me % (NO_NODE + 1)) for route in routes], np.uint16)
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
         """List the confirmed keys of some partitions. A follower passes the request on to its leader."""
         if (exact := self._strong.get(request.bucket)) is None:
             return await super()._list_local(request)
-        hard_state, routes = exact.hard_state, exact.places(is_passed=True)
+        hard_state, routes = exact.hard_state, exact.routes(is_passed=True)
         first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
         by_node: dict[NodeId | None, list[int]] = {}
         terms: dict[Term, None] = {}

@@ -26,7 +26,7 @@ def lost(
     behind: Collection[int] = (),
     bucket: BucketProperties = DEFAULT,
 ) -> str:
-    """What the stop of a node takes from a bucket; nodes are numbers of ``layout.everybody``."""
+    """What the stop of a node takes from a bucket; nodes are numbers of ``layout.all_nodes``."""
     names = layout.all_nodes
     up = [name for number, name in enumerate(names) if number not in down]
     late = [names[number] for number in behind]

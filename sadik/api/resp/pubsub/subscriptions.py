@@ -62,7 +62,7 @@ from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame, Identity
 from sadik.errors import ProtocolError
 from sadik.features.access.permissions import Permission
-from sadik.features.events.endings import EventId
+from sadik.features.events.removals import EventId
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest
 

@@ -74,7 +74,7 @@ class AnnouncedEvents(Packed, frozen=True):
     events: list[EventId]
 
 
-class Ending(NamedTuple):
+class Removal(NamedTuple):
     """The expiry or eviction of a record on this replica, whose event may have to be published.
 
     Attributes:
@@ -93,7 +93,7 @@ class Ending(NamedTuple):
     announce: Callable[[], None]
 
 
-class Endings(Feature):
+class RemovalAnnouncer(Feature):
     """Tracks which events the nodes have announced, and the endings that still wait for a report.
 
     Attributes:
@@ -129,8 +129,8 @@ class Endings(Feature):
         self._reported: deque[EventId] = deque(maxlen=_REPORTED_AGAIN_MAX)
         # Endings that wait for a report, each with the monotonic time at which its wait began. After the
         # short wait, an ending moves to the second queue.
-        self._waiting: deque[tuple[int, Ending]] = deque(maxlen=_EVENTS_MAX)
-        self._waiting_long: deque[tuple[int, Ending]] = deque(maxlen=_EVENTS_MAX)
+        self._waiting: deque[tuple[int, Removal]] = deque(maxlen=_EVENTS_MAX)
+        self._waiting_long: deque[tuple[int, Removal]] = deque(maxlen=_EVENTS_MAX)
         peers.on_batch(Kind.ANNOUNCED, self._on_reports)
         peers.watch(self._on_link_up, self._on_link_down)
 
@@ -236,18 +236,18 @@ class Endings(Feature):
         demoted = routes.choice.demoted | routes.choice.topology.demoted
         return self._batches.node in demoted and not primaries <= demoted
 
-    def check(self, ending: Ending) -> None:
+    def check(self, removal: Removal) -> None:
         """Announce an ending if a read quorum confirms it. Without a quorum, wait for a report instead."""
-        if self.defers_to_other_replica(ending.bucket, ending.key):
-            self.wait_for(ending)
+        if self.defers_to_other_replica(removal.bucket, removal.key):
+            self.wait_for(removal)
             return
-        announce = partial(self._announce, ending, self._clock.wall_ms() - _KEPT_MS)
-        wait = partial(self.wait_for, ending)
-        record = ExpiredRecord(ending.key, ending.field, ending.stamp, announce, wait)
+        announce = partial(self._announce, removal, self._clock.wall_ms() - _KEPT_MS)
+        wait = partial(self.wait_for, removal)
+        record = ExpiredRecord(removal.key, removal.field, removal.stamp, announce, wait)
         if self._returned_ns is None:
-            self._read(ending.bucket, record)
+            self._read(removal.bucket, record)
         else:
-            self._deferred.append((ending.bucket, record))
+            self._deferred.append((removal.bucket, record))
 
     def _read(self, bucket: Bucket, record: ExpiredRecord) -> None:
         """Start the quorum read for a record. With a coordinator per site, read all live primaries."""
@@ -259,24 +259,24 @@ class Endings(Feature):
                 options = RequestOptions(r=count, pr=count)
         self._checks.add(bucket, options, record)
 
-    def _announce(self, ending: Ending, removed_ms: int) -> None:
+    def _announce(self, removal: Removal, removed_ms: int) -> None:
         """Announce a confirmed ending, and claim the key's expiries up to ``removed_ms`` too.
 
         The event then also covers TTL extensions that this node missed, and whose records the replicas have
         since removed.
         """
-        ending.announce()
-        if ending.field is None:
-            self.claim((ending.id[0], removed_ms))
+        removal.announce()
+        if removal.field is None:
+            self.claim((removal.id[0], removed_ms))
 
-    def wait_for(self, ending: Ending) -> None:
+    def wait_for(self, removal: Removal) -> None:
         """Queue an ending, to be announced later unless another node reports it first."""
-        if self._is_unannounced(ending):
-            self._waiting.append((self._clock.monotonic_ns(), ending))
+        if self._is_unannounced(removal):
+            self._waiting.append((self._clock.monotonic_ns(), removal))
 
-    def _is_unannounced(self, ending: Ending) -> bool:
+    def _is_unannounced(self, removal: Removal) -> bool:
         """Whether no node has announced an ending, and this node would still remember if one had."""
-        return ending.ended_ms > self._forgotten_ms and self._announcer(ending.id) is None
+        return removal.ended_ms > self._forgotten_ms and self._announcer(removal.id) is None
 
     def on_tick(self, now_ns: int) -> None:
         """Check the endings that no node has reported in time."""
@@ -303,12 +303,12 @@ class Endings(Feature):
             # true expiry announce first.
             return
         for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):
-            since_ns, ending = self._waiting_long[0]
-            is_due = ending.ended_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
-            if (is_open := self._is_unannounced(ending)) and not (
-                is_due and self._has_majority(ending.bucket)
+            since_ns, removal = self._waiting_long[0]
+            is_due = removal.ended_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
+            if (is_open := self._is_unannounced(removal)) and not (
+                is_due and self._has_majority(removal.bucket)
             ):
                 break
             self._waiting_long.popleft()
             if is_open:
-                self.check(ending)
+                self.check(removal)
