@@ -294,7 +294,10 @@ def test_import_walk_sees_every_spelling(tmp_path, monkeypatch):
 CIRCLES = (
     {"sadik.node.coordinator.batches", "sadik.node.coordinator.updates"},
     {"sadik.node.coordinator.quorum_tracker", "sadik.node.coordinator.unanswered"},
-    {f"sadik.commands.{name}" for name in ("core.call", "core.command", "core.job", "core.services", "handlers.lua.script_store")},
+    {
+        f"sadik.commands.{name}"
+        for name in ("core.call", "core.command", "core.job", "core.services", "handlers.lua.script_store")
+    },
 )
 """Modules that name each other's types. Each set is small enough to be read as one."""
 

@@ -107,7 +107,9 @@ def encode_context(
     return seal_context(entries, bytes(digest), bytes(key), hint, cleared_at)
 
 
-def seal_context(entries: versions.Entries, digest: bytes, key: bytes, hint: int | None, cleared_at: int) -> bytes:
+def seal_context(
+    entries: versions.Entries, digest: bytes, key: bytes, hint: int | None, cleared_at: int
+) -> bytes:
     """``encode_context``, for compiled callers."""
     if not (entries or cleared_at):
         return b""

@@ -8,12 +8,14 @@ other format without a check. ``session.py`` calls it after every read and write
 A read may lack entries without being stale, in these cases:
 
 - **Flushes and purges.** Flushing a bucket removes all writes up to its flush timestamp, which contexts carry
-  as ``cleared_at``. A read may lack those writes, but a read that does not know of the flush is stale. ``cleared_at``
-  also rises when the cluster purges tombstones (``node/data/purges.py``), and a read need not know of that.
-- **Expiry.** Nodes remove an expired record within seconds, long before ``cleared_at`` reaches it. So for a key
-  with a TTL, the session also compares values. A read may lack entries once all values that they cover have
-  expired, unless it returns a value that the session has seen replaced, deleted or expired. Replies carry no
-  dots, so a value is identified by its write time in milliseconds, and matched to the entries by that time.
+  as ``cleared_at``. A read may lack those writes, but a read that does not know of the flush is stale.
+  ``cleared_at`` also rises when the cluster purges tombstones (``node/data/purges.py``), and a read need not
+  know of that.
+- **Expiry.** Nodes remove an expired record within seconds, long before ``cleared_at`` reaches it. So for a
+  key with a TTL, the session also compares values. A read may lack entries once all values that they cover
+  have expired, unless it returns a value that the session has seen replaced, deleted or expired. Replies
+  carry no dots, so a value is identified by its write time in milliseconds, and matched to the entries by
+  that time.
 - **A single node** forgets the entries from before its restarts at once, so a session does not compare reads
   in a single-node cluster.
 - **A full context** keeps only its newest entries, so a missing entry does not count if it is older than all
@@ -122,7 +124,9 @@ class Contexts:
             for value in known.values
             if value.written_ms <= _last_missing_ms(written, Seen(value.entries))
         )
-        self._keep(key, context, _merged(Seen(known.entries, known.cleared_at, values, known.has_ttl), written))
+        self._keep(
+            key, context, _merged(Seen(known.entries, known.cleared_at, values, known.has_ttl), written)
+        )
 
     def replace(self, key: bytes, seen: Seen, context: bytes) -> None:
         """Replace all that the session has seen of ``key``."""
@@ -291,4 +295,6 @@ def _parse(context: bytes) -> Seen | None:
         return None
     body = raw[: -format_.MAC_BYTES]
     form = format_.form_of(body)
-    return None if form is None else Seen(dict(format_.ENTRY.iter_unpack(body[form.first :])), form.cleared_at)
+    return (
+        None if form is None else Seen(dict(format_.ENTRY.iter_unpack(body[form.first :])), form.cleared_at)
+    )

@@ -6,7 +6,7 @@ A feature receives the core's services in its constructor. The core calls it onl
 |---|---|---|
 | ``Feature`` | ``Node.add_features`` | on lifecycle and cluster events |
 | ``Retention`` | ``Node.add_retention`` | before old data is trusted |
-| ``BucketProtocol`` (``coordinator/protocol.py``) | ``BatchCoordinator.set_protocol`` | for buckets without quorums |
+| ``BucketProtocol`` | ``BatchCoordinator.set_protocol`` | for buckets without quorums |
 | ``WriteObserver`` (``data/observer.py``) | ``Store.set_observer`` | once per stored batch |
 | a subclass of ``Collector`` | ``Node._make_collector`` | to collect the garbage of the feature's records |
 

@@ -20,7 +20,11 @@ def inspect(log: Log, digest: bytes) -> bool:
         Whether another try can succeed.
     """
     location = log.index.find(digest)
-    if location is None or location.flags & segment.FLAG_UNREADABLE or location.seq < log.index.unverified_below:
+    if (
+        location is None
+        or location.flags & segment.FLAG_UNREADABLE
+        or location.seq < log.index.unverified_below
+    ):
         return False
     source = log.segments[location.segment]
     if source.trusted:

@@ -66,9 +66,9 @@ class Manifest(NamedTuple):
         generation: One more than that of the previous manifest.
         number_next: No segment had this number or a greater one.
         run: The number of the engine's run, from one open to the next, that wrote the manifest.
-        unverified_below: Usually 0. After the loss of a manifest any segment may be missing. Absent keys, and keys
-            with a smaller sequence number than this, are then unverified: they are errors until the loss is
-            accepted.
+        unverified_below: Usually 0. After the loss of a manifest any segment may be missing. Absent keys, and
+            keys with a smaller sequence number than this, are then unverified: they are errors until the loss
+            is accepted.
         whole: All segments and system values are listed. Otherwise there was no space, or some were
             unreadable.
     """
@@ -100,7 +100,9 @@ class Manifest(NamedTuple):
         """
         if len(data) < _HEAD.size or not data.startswith(_MAGIC):
             raise CorruptRecord("this is no manifest")
-        _, generation, length, number_next, run, unverified_below, whole, count, values = _HEAD.unpack_from(data)
+        _, generation, length, number_next, run, unverified_below, whole, count, values = _HEAD.unpack_from(
+            data
+        )
         if data[length : length + _CRC.size] != _CRC.pack(segment.crc32c(data[:length])):
             raise CorruptRecord("the manifest fails its check")
         if count > SEGMENTS_MAX:
@@ -119,7 +121,11 @@ class Manifest(NamedTuple):
                 offset = middle + value_length
         except struct.error:
             raise CorruptRecord("the manifest is shorter than it declares") from None
-        numbers = [unverified_below, *(entry.seq_after for entry in segments), *(listed.seq for listed in system)]
+        numbers = [
+            unverified_below,
+            *(entry.seq_after for entry in segments),
+            *(listed.seq for listed in system),
+        ]
         is_oversized = any(entry.end >= SEGMENT_BYTES_LIMIT for entry in segments)
         if is_oversized or generation >> 63 or max(numbers) > segment.SEQ_MAX:
             raise CorruptRecord("the manifest has an impossible number")

@@ -25,7 +25,7 @@ def test_version_set_shows_its_life() -> None:
     assert deleted.newest(0) is None
     gone = deleted.discard(eggs.context)
     assert gone.prune(21) == VersionSet()
-    assert both.keep_newest().newest(0, flushed_at=11) is None
+    assert both.keep_newest().newest(0, floor=11) is None
     assert VersionSet.of(both.entries, both.values) == both
     assert "eggs" in repr(both)
     with pytest.raises(CorruptRecord):

@@ -193,10 +193,12 @@ def bulk(data: bytes) -> bytes:
 
 
 def context_of(
-    key: bytes, *entries: tuple[int, int], hint: int | None = None, flushed_at: int = 0, bucket: bytes = b"0"
+    key: bytes, *entries: tuple[int, int], hint: int | None = None, cleared_at: int = 0, bucket: bytes = b"0"
 ) -> bytes:
     """As a node makes it."""
-    return encode_context(entries, digest.address_digest(bucket, key), CLUSTER, hint=hint, flushed_at=flushed_at)
+    return encode_context(
+        entries, digest.address_digest(bucket, key), CLUSTER, hint=hint, cleared_at=cleared_at
+    )
 
 
 def values(context: bytes, *payloads: bytes, expires_at_ms: int = -1) -> bytes:

@@ -155,7 +155,9 @@ A, B, REGULAR = versions.ephemeral(1), versions.ephemeral(2), 3
 
 def reply(seen_ms: dict[int, int], *values: tuple[int, int | None], cleared_at: int = 0) -> Reply:
     """A read with entries in milliseconds, and the times at which its values were written and expire."""
-    context = context_of(KEY, *sorted((actor, timestamp_at(ms)) for actor, ms in seen_ms.items()), cleared_at=cleared_at)
+    context = context_of(
+        KEY, *sorted((actor, timestamp_at(ms)) for actor, ms in seen_ms.items()), cleared_at=cleared_at
+    )
     return Reply(tuple(Sibling(b"v", *times) for times in values), context)
 
 

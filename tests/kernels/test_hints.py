@@ -43,7 +43,7 @@ def arguments(keys: list[bytes], found: list[bytes | None]) -> tuple[Any, ...]:
     status = bytes(ERROR if one is None else ABSENT if one == b"" else STORED for one in found)
     data = [one or b"" for one in found]
     digests = b"".join(keys)
-    places = reference.routing(len(keys), digests, OWNER_HASH)
+    places = reference.places(len(keys), digests, OWNER_HASH)
     starts, lengths = int64([10 * i for i in range(len(keys))]), int64([3 + i for i in range(len(keys))])
     return (len(keys), digests, places, status, b"".join(data), offsets_of(data), KEY_VALUE, starts, lengths)
 

@@ -85,7 +85,7 @@ def a_corrupt_hint_goes_without_an_account() -> Iterator[None]:
         self._ended["dropped"] = dropped
         return gone
 
-    with replaced(HintStore, "_finish_lots", forget):
+    with replaced(HintStore, "_end", forget):
         yield
 
 

@@ -636,7 +636,9 @@ class Cluster:
                 replication.ask(transaction, options, deadline_ns, ended.set_result)
                 await ended
             elif isinstance(result, Unloaded):
-                members = await coordinator.collection_reader.indexed(result.key, result.kind, result.flushed_at)
+                members = await coordinator.collection_reader.indexed(
+                    result.key, result.kind, result.cleared_at
+                )
                 loaded[result.key.digest] = members
             elif isinstance(result, SadikError):
                 raise result

@@ -143,7 +143,7 @@ def test_a_delete_reaches_a_node_that_cannot_take_its_hints() -> None:
             await one.heal()
             # Their clocks have jumped by hours: each coordinates again once it has heard the others'.
             healthy = [one.node(name).health for name in ("n1", "n2")]
-            await one.wait_until(lambda: all(each.trouble is None for each in healthy))
+            await one.wait_until(lambda: all(each.write_error is None for each in healthy))
             for name in ("n1", "n2"):
                 assert (await one.set(name, b"new-" + name.encode(), bytes(5000))).ok
             await one.pass_s(60)

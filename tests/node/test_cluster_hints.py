@@ -366,7 +366,9 @@ def test_an_update_through_fallbacks_sees_what_they_keep() -> None:
                 one.crash(name)
             await one.wait_until(one.is_agreed)
             assert (await one.set(fallback_node, key, b"a")).ok
-            assert await one.update(fallback_node, key, lambda record: record.put(record.payload + b"b")) is None
+            assert (
+                await one.update(fallback_node, key, lambda record: record.put(record.payload + b"b")) is None
+            )
             assert (await one.get(one.preference(key)[4], key)).value == b"ab"
             assert payloads(one.kept(fallback_node, key)) == [b"ab"]
 

@@ -74,7 +74,9 @@ def test_a_node_whose_clock_is_off_names_itself() -> None:
         health.look()
         if text:
             assert isinstance(health.write_error, ClockError)
-            assert str(health.write_error).startswith(f"the clock of node n1 is {text} those of the other nodes")
+            assert str(health.write_error).startswith(
+                f"the clock of node n1 is {text} those of the other nodes"
+            )
         else:
             assert health.write_error is None
 

@@ -62,7 +62,13 @@ class Key:
     def timestamp_max(self):
         dots = [timestamp for _, dots in self.elements.values() for _, timestamp in dots]
         return max(
-            [self.flushed_at, self.expiry[0], self.kind[0], *(last for last, _ in self.series.values()), *dots]
+            [
+                self.flushed_at,
+                self.expiry[0],
+                self.kind[0],
+                *(last for last, _ in self.series.values()),
+                *dots,
+            ]
         )
 
 
@@ -278,7 +284,9 @@ class Cluster:
             for name, (seen, dots) in key.elements.items()
             if any(dots.values()) or max(seen.values()) >= horizon
         }
-        self.keys[node] = replace(key, elements=elements, flushed_at=key.flushed_at if key.flushed_at >= horizon else 0)
+        self.keys[node] = replace(
+            key, elements=elements, flushed_at=key.flushed_at if key.flushed_at >= horizon else 0
+        )
         is_lasting = key.lasting and self.bug != "what has expired is forgotten with what it replaced"
         if not is_lasting and 0 < key.expiry[1] < self.now - SKEW:
             self.keys[node] = Key(heard=key.heard)

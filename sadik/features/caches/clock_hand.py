@@ -155,7 +155,9 @@ class ClockHand:
         """Add a page's keys with a TTL. Returns the sample once it is large enough or covers the bucket."""
         bucket = self._bucket
         with_ttl = {
-            entry.digest: entry for entry in live if is_volatile(entry.value or b"", bucket.flushed_at, now_ms)
+            entry.digest: entry
+            for entry in live
+            if is_volatile(entry.value or b"", bucket.flushed_at, now_ms)
         }
         self._sample |= dict.fromkeys(with_ttl)
         self._scanned += scanned

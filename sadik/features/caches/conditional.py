@@ -106,4 +106,8 @@ def _delete(record: Record, now: int) -> Item:
     they lose to any concurrent write.
     """
     timestamp_min = now if record.kind else 0
-    return record.digest, record.name, tombstone_of(record.stored, timestamp_min, record.flushed_at, record.now_ms)
+    return (
+        record.digest,
+        record.name,
+        tombstone_of(record.stored, timestamp_min, record.flushed_at, record.now_ms),
+    )

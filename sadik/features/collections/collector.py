@@ -212,13 +212,17 @@ class CollectionCollector(Collector):
             if versions.timestamp_max(pruned) < oldest and typed.look(pruned, bucket.flushed_at, now_ms).kind:
                 # Only a single-node cluster can be sure that no other node is adding an element.
                 is_alone = past > timestamp_at(self._clock.wall_ms() + self._horizon_ms)
-                used = max(versions.timestamp_max(pruned), self._tombstones.last_used(digest_in(bucket, name)))
+                used = max(
+                    versions.timestamp_max(pruned), self._tombstones.last_used(digest_in(bucket, name))
+                )
                 is_idle = is_alone or used < aged
                 return b"" if is_idle and not self._store.may_have_elements(bucket, name) else pruned
         if pruned == stored or versions.all_gone_at(stored) > 0:
             return pruned
         # A value that hides elements stays until they are gone, or a new collection would show them.
-        before, after = (typed.look(version, bucket.flushed_at, now_ms).cleared_at for version in (stored, pruned))
+        before, after = (
+            typed.look(version, bucket.flushed_at, now_ms).cleared_at for version in (stored, pruned)
+        )
         return stored if after < before and self._store.may_have_elements(bucket, name) else pruned
 
     def _parent_of(self, key: bytes, bucket: Bucket, now_ms: int) -> _ParentKey:
@@ -227,7 +231,9 @@ class CollectionCollector(Collector):
             view = typed.look(stored or b"", bucket.flushed_at, now_ms)
             is_ended = bool(stored) and not has_value(view)
             confirmed = view.cleared_at
-            if self._has_replicas(bucket) and pruning.is_unconfirmed(stored or b"", bucket.flushed_at, now_ms):
+            if self._has_replicas(bucket) and pruning.is_unconfirmed(
+                stored or b"", bucket.flushed_at, now_ms
+            ):
                 confirmed = typed.look(stored or b"", bucket.flushed_at, 0).cleared_at
             self._parent = _ParentKey(key, now_ms, view.cleared_at, is_ended, confirmed)
         return self._parent

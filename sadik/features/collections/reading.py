@@ -92,7 +92,8 @@ class CollectionReply(Packed, array_like=True, frozen=True):
     """A replica's answer to a comparison of a collection.
 
     Attributes:
-        cleared_at: The replica's clear timestamp, if it is above the requester's. The requester must then restart.
+        cleared_at: The replica's clear timestamp, if it is above the requester's. The requester must then
+            restart.
         bits, fingerprints: The fingerprints of ``2**bits`` parts; empty if the collections are equal.
         incarnation, mark: The replica's cache entry and its sequence number, for later deltas; 0 if uncached.
         taken: How many of the requested parts the reply covers.

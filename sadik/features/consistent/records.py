@@ -338,7 +338,9 @@ class StrongRecords:
             named = HashedKey.of(term.hard_state.bucket, request.key)
             collection = await self._local_collection(term, named, request.kind)
             return (
-                LeaderReply() if collection is None else LeaderReply(collection.cleared_at, self._elements(named))
+                LeaderReply()
+                if collection is None
+                else LeaderReply(collection.cleared_at, self._elements(named))
             )
         if isinstance(request, Restore):
             read = partial(self._readable, term, request.bucket)

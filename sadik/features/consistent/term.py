@@ -196,7 +196,9 @@ class Term(DotSource):
         """Issue a timestamp above ``timestamp`` and all that the partitions ever had, whatever the clock
         says.
         """
-        self._last_issued = max(self._last_issued + 1, timestamp + 1, timestamp_at(self._host.clock.wall_ms()))
+        self._last_issued = max(
+            self._last_issued + 1, timestamp + 1, timestamp_at(self._host.clock.wall_ms())
+        )
         return self._last_issued
 
     def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:

@@ -134,7 +134,9 @@ class KeyEvents:
             return None
         announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
         event = event_id(bucket.name, key, "expired", before.expires_at_ms)
-        removal = Removal(bucket, key, None, event, before.expires_at_ms, versions.timestamp_max(stored), announce)
+        removal = Removal(
+            bucket, key, None, event, before.expires_at_ms, versions.timestamp_max(stored), announce
+        )
         return partial(self._on_expiry, removal, replacement)
 
     def _before_end_of_field(
@@ -184,11 +186,18 @@ class KeyEvents:
         """Announce an eviction if this node coordinates the key. Otherwise wait for a report."""
         timestamp, now_ms = versions.timestamp_max(stored), self._store.clock.wall_ms()
         announce = partial(self._announce_once, bucket.name, key, "evicted", timestamp)
-        if self.announcer.coordinates(bucket, key) and not self.announcer.defers_to_other_replica(bucket, key):
+        if self.announcer.coordinates(bucket, key) and not self.announcer.defers_to_other_replica(
+            bucket, key
+        ):
             announce()
         else:
-            event, newest = event_id(bucket.name, key, "evicted", timestamp), versions.timestamp_max(replacement)
-            self.announcer.wait_for(Removal(bucket, key, None, event, now_ms, max(timestamp, newest), announce))
+            event, newest = (
+                event_id(bucket.name, key, "evicted", timestamp),
+                versions.timestamp_max(replacement),
+            )
+            self.announcer.wait_for(
+                Removal(bucket, key, None, event, now_ms, max(timestamp, newest), announce)
+            )
 
     def _on_expiry(self, removal: Removal, replacement: bytes) -> None:
         """Announce an expiry at once, after a quorum read, or after waiting for a report.
@@ -235,7 +244,9 @@ class KeyEvents:
         Other replicas are assumed to have announced the expiries from before this node's start.
         """
         is_earlier = (
-            versions.timestamp_max(stored) < versions.timestamp_max(replacement) < timestamp_at(max(expiry_ms, 0))
+            versions.timestamp_max(stored)
+            < versions.timestamp_max(replacement)
+            < timestamp_at(max(expiry_ms, 0))
         )
         # The replacement has a timestamp before the expiry. If it is this node's own update, it was only
         # backdated. Any other write did replace the record before it expired.

@@ -1,9 +1,9 @@
 """The flush protocol (FLUSHDB) for eventually consistent buckets (decision 4).
 
-A flush deletes no records one by one. It sets the bucket's *flush timestamp* (``Bucket.flushed_at``), which hides
-every value at or below it. A node that writes above the flush timestamp before it has learned of it would
-build on flushed data. So the flushing node runs four rounds of ``TruncateRequest`` (``messages.py``) with all
-reachable nodes:
+A flush deletes no records one by one. It sets the bucket's *flush timestamp* (``Bucket.flushed_at``), which
+hides every value at or below it. A node that writes above the flush timestamp before it has learned of it
+would build on flushed data. So the flushing node runs four rounds of ``TruncateRequest`` (``messages.py``)
+with all reachable nodes:
 
 1. Hold: each node pauses its clients' writes to the bucket, and waits for those in flight. The pause is a
    lease, which expires if the flushing node fails.
@@ -231,7 +231,9 @@ class BucketFlusher:
                 store.hybrid.observe(timestamp)
             # Gossip may have brought the flush timestamp already, without waiting for fsync.
             buckets = self._buckets
-            store.ticket_last = buckets.advance_flushed_at(name, timestamp) or buckets.store(buckets.get(name))
+            store.ticket_last = buckets.advance_flushed_at(name, timestamp) or buckets.store(
+                buckets.get(name)
+            )
             await self._sync.durable(store.ticket_last)
         return TruncateReply(timestamp, store.hybrid.limit(), tuple(self._members.linked()))
 
@@ -250,4 +252,6 @@ def highest_timestamps(engine: Engine, bucket: Bucket) -> Iterator[int]:
     after = b""
     while bucket.stored and (page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space)):
         after = page[-1].digest
-        yield max([versions.timestamp_max(entry.value) for entry in page if entry.value is not None], default=0)
+        yield max(
+            [versions.timestamp_max(entry.value) for entry in page if entry.value is not None], default=0
+        )

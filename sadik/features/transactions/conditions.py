@@ -45,7 +45,9 @@ def version_of(record: Record) -> bytes:
     value = record.value
     if value is None:
         return b""
-    return digest.digest(versions.timestamp_max(record.stored).to_bytes(8, "big") + digest.digest(value.payload))
+    return digest.digest(
+        versions.timestamp_max(record.stored).to_bytes(8, "big") + digest.digest(value.payload)
+    )
 
 
 def failed(reason: str) -> ConditionFailed:

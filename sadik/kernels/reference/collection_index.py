@@ -5,11 +5,11 @@ Each element of a collection is stored as a record of its own. These indexes hol
 that counts, ranks and ranges need no scan of storage. ``features/collections/collection_cache.py`` loads and
 evicts them.
 
-An element is visible while its record has a value newer than the collection's clear timestamp, ``cleared_at`` (see
-``typed``). It is identified by ``low``, the second half of its digest. Its *position* is the first 52 bits of
-``low``. Scan cursors are positions, so they stay valid when the collection changes. An element of a sorted
-set also has a *rank*, counted from 0 in the order of scores and then of names. Lists and streams are ordered
-by name, and each name has a value.
+An element is visible while its record has a value newer than the collection's clear timestamp, ``cleared_at``
+(see ``typed``). It is identified by ``low``, the second half of its digest. Its *position* is the first 52
+bits of ``low``. Scan cursors are positions, so they stay valid when the collection changes. An element of a
+sorted set also has a *rank*, counted from 0 in the order of scores and then of names. Lists and streams are
+ordered by name, and each name has a value.
 
 Memory: about 90 bytes per element, plus its name and value. A sorted set takes 16 to 64 more per element, and
 at least 4 KiB.
@@ -136,8 +136,8 @@ class CollectionIndex:
         self._record: bytes | None = None
         self.is_whole = False
         self.expired_at_ms = 0
-        # Once set, ``advance_cleared_at`` refuses to advance the clear timestamp, because a later one might cancel a
-        # field's expiry and so revive its increments.
+        # Once set, ``advance_cleared_at`` refuses to advance the clear timestamp, because a later one might
+        # cancel a field's expiry and so revive its increments.
         self._must_reload_to_clear = False
         self.holder: Any = None
         self._changes = 0
@@ -426,7 +426,9 @@ class CollectionIndex:
 
     def above(self, cleared_at: int, in_memory: bool = False) -> CollectionIndex:
         """Copy the elements whose newest timestamp is above ``cleared_at``. Cost: 0.3 us for each of them."""
-        copy = CollectionIndex(self.key, self.kind, max(self.cleared_at, cleared_at), self._add_up, self.hasher)
+        copy = CollectionIndex(
+            self.key, self.kind, max(self.cleared_at, cleared_at), self._add_up, self.hasher
+        )
         copy.is_whole, copy.expired_at_ms = self.is_whole, self.expired_at_ms
         copy._must_reload_to_clear = self._must_reload_to_clear
         copy._all = [replace(element) for element in self._all if element.newest > cleared_at]

@@ -26,7 +26,9 @@ def encode(entries: Entries, digest: bytes, key: bytes, hint: int | None, cleare
     if len(entries) > ENTRIES_MAX or (len(digest), len(key)) != (16, 32):
         raise ValueError("a context has up to 64 entries, a digest of 16 bytes and a key of 32")
     numbers = (
-        [hint] * (hint is not None) + [cleared_at] * bool(cleared_at) + [part for entry in entries for part in entry]
+        [hint] * (hint is not None)
+        + [cleared_at] * bool(cleared_at)
+        + [part for entry in entries for part in entry]
     )
     body = struct.pack(f"<BB{len(numbers)}Q", 1, (hint is not None) | 2 * bool(cleared_at), *numbers)
     return urlsafe_b64encode(body + blake3(digest + body, key=key).digest(8)).rstrip(b"=")

@@ -135,8 +135,8 @@ class Keydir:
     """One table per partition (the top bits of the digest), each in digest order.
 
     Attributes:
-        unverified_below: Set when a part of the log is unreadable, and may hide newer records. Keys with a smaller
-            sequence number are unverified and read as errors, as do absent keys. 0 disables this.
+        unverified_below: Set when a part of the log is unreadable, and may hide newer records. Keys with a
+            smaller sequence number are unverified and read as errors, as do absent keys. 0 disables this.
 
     Memory: a table grows by an eighth when nine tenths full. Digests that are not evenly spread are correct,
         but slow.
@@ -483,7 +483,11 @@ class Keydir:
 
     def _may_read(self, digest: bytes, key: _Key) -> bool:
         attached = self._segments[key.segment]
-        if key.unreadable or key.seq < self.unverified_below or attached.size - key.offset < RECORD_HEADER_BYTES:
+        if (
+            key.unreadable
+            or key.seq < self.unverified_below
+            or attached.size - key.offset < RECORD_HEADER_BYTES
+        ):
             return False
         if attached.residency is None:
             return True
@@ -646,7 +650,9 @@ class Keydir:
             after, stop, count * (1 if dead is None else _SKIPS_PER_LOOK)
         ):
             key = self._keys[digest]
-            is_skipped = dead not in (None, key.dead) and not key.unreadable and key.seq >= self.unverified_below
+            is_skipped = (
+                dead not in (None, key.dead) and not key.unreadable and key.seq >= self.unverified_below
+            )
             skipped += is_skipped
             examined += not is_skipped or skipped % _SKIPS_PER_LOOK == 0
             if not is_skipped and key.space not in left_out:

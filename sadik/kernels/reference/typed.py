@@ -8,8 +8,8 @@ kinds of values:
   increments. Payload: the timestamp of the series' start (u64), and the sum (i128, in units of 10**-17). Its
   actor is derived from the node's actor and that timestamp, so only the continuation of a series replaces it.
   A node extends a series for ten days after its last increment, and then begins a new one.
-* **HEAD**: a key's metadata, as opposed to its string. Payload: its clear timestamp ``visible_after`` (u64), its
-  creation timestamp (u64), and the kind of its elements (u8, 0 for none). ``expires_at_ms`` is the key's
+* **HEAD**: a key's metadata, as opposed to its string. Payload: its clear timestamp ``visible_after`` (u64),
+  its creation timestamp (u64), and the kind of its elements (u8, 0 for none). ``expires_at_ms`` is the key's
   expiry.
 
 Reading the version set of a key:
@@ -27,19 +27,20 @@ Reading the version set of a key:
 * A counter's value is the string plus the totals above ``cleared_at``. A collection wins over both, and of
   two collections the one created later wins.
 
-Reading the version set of an element: its ``visible_after`` is the ``cleared_at`` of its key. The newest string that
-no tombstone has replaced is shown, so an add survives a remove that has not seen it (add-wins). Totals count
-if they began after the newest string or tombstone.
+Reading the version set of an element: its ``visible_after`` is the ``cleared_at`` of its key. The newest
+string that no tombstone has replaced is shown, so an add survives a remove that has not seen it (add-wins).
+Totals count if they began after the newest string or tombstone.
 
 A field of a hash expires with the value that it shows. Changing its expiry writes a HEAD into the field's own
-set. That head's metadata is a ``visible_after`` (u64), a ``reach`` (u64), and whether the head has a value (u8):
+set. That head's metadata is a ``visible_after`` (u64), a ``reach`` (u64), and whether the head has a value
+(u8):
 
-* A head with a value repeats the string as its payload. Its ``visible_after`` is the timestamp of that string, and
-  the head competes with other values under that timestamp. So a concurrent write wins, and so does a
-  tombstone above ``reach``.
-* A head without a value belongs to a counter. Its ``visible_after`` is the field's ``cleared_at``, and its ``reach``
-  is the start of the newest series. The newest such head sets the expiry, if no value is shown and that
-  series counts.
+* A head with a value repeats the string as its payload. Its ``visible_after`` is the timestamp of that
+  string, and the head competes with other values under that timestamp. So a concurrent write wins, and so
+  does a tombstone above ``reach``.
+* A head without a value belongs to a counter. Its ``visible_after`` is the field's ``cleared_at``, and its
+  ``reach`` is the start of the newest series. The newest such head sets the expiry, if no value is shown and
+  that series counts.
 * An expiry that has passed becomes ``cleared_at``, or the timestamp of its value does if that is greater. A
   series that began after both proves that the expiry has passed. So the passage of time can only remove a
   field, and never changes its value.
@@ -271,7 +272,8 @@ def _look_at_key(values: Sequence[Value], flushed_at: int, now_ms: int) -> View:
 def look(data: Buffer, visible_after: int, now_ms: int, element: bool = False) -> View:
     """Compute the visible state of a version set, ignoring everything at or below ``visible_after``.
 
-    For a key, ``visible_after`` is the bucket's flush timestamp. For an element, it is the ``cleared_at`` of its key.
+    For a key, ``visible_after`` is the bucket's flush timestamp. For an element, it is the ``cleared_at`` of
+    its key.
     """
     values = decode(data)[1]
     view = (_look_at_element if element else _look_at_key)(values, visible_after, now_ms)
@@ -288,7 +290,9 @@ def look(data: Buffer, visible_after: int, now_ms: int, element: bool = False) -
     return view._replace(total=sum(counted) if counted else None)
 
 
-def glance(data: bytes, visible_after: int, now_ms: int, element: bool) -> tuple[int, int, int, int, int, int, bool]:
+def glance(
+    data: bytes, visible_after: int, now_ms: int, element: bool
+) -> tuple[int, int, int, int, int, int, bool]:
     """Read a version set like ``look``, but return only numbers.
 
     Returns:

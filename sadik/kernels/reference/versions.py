@@ -36,9 +36,9 @@ A set of one actor and one value takes 54 bytes and its payload. A flag this ver
 invalid: its meaning could change what is alive. New flags come with a new version byte.
 
 Actors and timestamps are uint64; times are Unix milliseconds below 2**63. ``Entries`` (a causal context) is a
-sequence of (actor, timestamp), strictly ascending by actor, with timestamps from 1. ``visible_after`` is a bucket's
-flush timestamp (FLUSHDB): readers do not see values at or below it. A value is expired from the millisecond
-``expires_at_ms`` on.
+sequence of (actor, timestamp), strictly ascending by actor, with timestamps from 1. ``visible_after`` is a
+bucket's flush timestamp (FLUSHDB): readers do not see values at or below it. A value is expired from the
+millisecond ``expires_at_ms`` on.
 
 Every function raises ``CorruptRecord`` for an invalid encoded set, without reading beyond its bytes, and
 ``InvalidRequest`` for numbers out of range and entries out of order. Each costs one pass over entries and
@@ -467,7 +467,7 @@ def is_live(value: Value, now_ms: int) -> bool:
 
 
 def siblings(data: Buffer, visible_after: int, now_ms: int) -> list[Value]:
-    """The live values above ``visible_after``, newest first by (timestamp, actor). No tombstones or expired ones."""
+    """The live values above ``visible_after``, newest first by (timestamp, actor), without tombstones."""
     check_uint64(visible_after)
     check_time(now_ms)
     untyped = [value for value in decode(data)[1] if value.kind not in TYPED]

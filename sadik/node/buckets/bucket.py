@@ -55,8 +55,8 @@ class Uncopied(NamedTuple):
 
     Attributes:
         first, last: The generations before and after these conversions.
-        flushed_at: The latest flush timestamp before any of them. A strongly consistent bucket does not keep one,
-            so it is recorded here.
+        flushed_at: The latest flush timestamp before any of them. A strongly consistent bucket does not keep
+            one, so it is recorded here.
         absent: The members that missed any of them.
     """
 
@@ -336,7 +336,9 @@ def gossiped_metadata(bucket: Bucket) -> GossipedBucket:
         bucket.generation,
         bucket.timestamps,
     )
-    return GossipedBucket(bucket.name, bucket.flushed_at, bucket.stamp, non_default, bucket.resized, *newer_fields)
+    return GossipedBucket(
+        bucket.name, bucket.flushed_at, bucket.stamp, non_default, bucket.resized, *newer_fields
+    )
 
 
 def compared_metadata(bucket: Bucket) -> bytes:

@@ -48,7 +48,9 @@ def recover_lost_flushes(
             ]
             flushed = copy(known)
             flushed.space = space
-            flushed.flushed_at = max([known.flushed_at, *(timestamp_greatest(engine, number) for number in older)])
+            flushed.flushed_at = max(
+                [known.flushed_at, *(timestamp_greatest(engine, number) for number in older)]
+            )
             yield flushed
 
 
@@ -70,5 +72,7 @@ def timestamp_greatest(engine: Engine, space: int) -> int:
         after = b""
         while page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, part):
             after = page[-1].digest
-            greatest = max([greatest, *(versions.timestamp_max(entry.value) for entry in page if entry.value)])
+            greatest = max(
+                [greatest, *(versions.timestamp_max(entry.value) for entry in page if entry.value)]
+            )
     return greatest

@@ -505,7 +505,11 @@ class BucketRegistry:
             attributes["conversion"] = entry.conversion
         if attributes:
             self.update(bucket, **attributes)
-        if entry.flushed_at > bucket.flushed_at and not bucket.is_strong and entry.generation == bucket.generation:
+        if (
+            entry.flushed_at > bucket.flushed_at
+            and not bucket.is_strong
+            and entry.generation == bucket.generation
+        ):
             self.advance_flushed_at(entry.name, entry.flushed_at)
             changed = True
         return changed or bool(attributes)

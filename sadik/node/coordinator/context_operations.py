@@ -77,7 +77,9 @@ class ContextOperations:
             )
         else:
             kind, siblings = 0, versions.siblings(stored, bucket.flushed_at, now_ms)
-        context = self._contexts.seal(bucket, name, digest, bucket.flushed_at, versions.context(stored or b""))
+        context = self._contexts.seal(
+            bucket, name, digest, bucket.flushed_at, versions.context(stored or b"")
+        )
         return contexts.encode_siblings(siblings, context, kind)
 
     def _put(self, bucket: Bucket, record: Record, payload: bytes, ttl_ms: int) -> tuple[bytes, bytes]:

@@ -40,7 +40,9 @@ class Contexts:
     def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """Encode the vector clock of ``record``, or else ``entries``, as a context; ``b""`` if empty."""
         entries = record.context() if entries is None else entries
-        return self.seal(self._store.bucket(record.bucket), record.name, record.digest, record.flushed_at, entries)
+        return self.seal(
+            self._store.bucket(record.bucket), record.name, record.digest, record.flushed_at, entries
+        )
 
     def seal(
         self, bucket: Bucket, name: bytes, digest: bytes, flushed_at: int, entries: versions.Entries

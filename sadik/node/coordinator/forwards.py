@@ -45,7 +45,11 @@ class ForwardService:
     """Coordinates the operations that other nodes forward, and sends the results back."""
 
     def __init__(
-        self, batches: BatchCoordinator, peers: Peers, resume_guard: ResumeGuard, instruments: CoordinatorInstruments
+        self,
+        batches: BatchCoordinator,
+        peers: Peers,
+        resume_guard: ResumeGuard,
+        instruments: CoordinatorInstruments,
     ) -> None:
         self._batches = batches
         self._peers, self._resume_guard = peers, resume_guard

@@ -68,10 +68,10 @@ class PendingBatch:
             no direct reads.
         merged: By index of a read, its local version set merged with all replies. It has an entry only if the
             local result may be out of date.
-        returned_sets: For the stale-read metric: by index of a read with a late reply, the version set that its
-            client saw. The entry becomes None once the read has been counted as stale.
-        remote_sets: By node and index of a read, that node's version set if it differs from the local one, or None
-            if the node cannot read it. Read repair uses this.
+        returned_sets: For the stale-read metric: by index of a read with a late reply, the version set that
+            its client saw. The entry becomes None once the read has been counted as stale.
+        remote_sets: By node and index of a read, that node's version set if it differs from the local one, or
+            None if the node cannot read it. Read repair uses this.
         answered: (node, packed indices) of the primaries that have replied to reads, in order of arrival.
         reasons: (node, reason) for each node that failed, for the client's error message.
         are_updates: All operations belong to updates, whatever their kinds, and are routed as such.

@@ -1,8 +1,8 @@
 """Applies a ``ReplicaSelection`` policy to a node's batches. Without a policy, none of this code runs.
 
-The policy's ranking of peers becomes a routing table for the quorum kernel (``BatchCoordinator.route``). Its hedge
-delays are scheduled on one shared timer (``QuorumTracker``). A *hedge* repeats a slow read at other replicas.
-Default delays need no timer, because the coordinator's tick checks them.
+The policy's ranking of peers becomes a routing table for the quorum kernel (``BatchCoordinator.route``). Its
+hedge delays are scheduled on one shared timer (``QuorumTracker``). A *hedge* repeats a slow read at other
+replicas. Default delays need no timer, because the coordinator's tick checks them.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ PROBE: Final = encode(ConflictsRequest(b"", 0))
 
 
 class ResumeGuard:
-    """Detects pauses of this process. The request path consults it only past ``BatchCoordinator.awake_until_ns``."""
+    """Detects pauses of this process. Requests consult it only past ``BatchCoordinator.awake_until_ns``."""
 
     def __init__(self, config: ClusterConfig, batches: BatchCoordinator, peers: Peers) -> None:
         self._probed_ns = 0

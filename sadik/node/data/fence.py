@@ -118,5 +118,7 @@ class FencedBackdating(Backdating):
                 return known + 1
         if len(self._skipped) >= _SKIPPED_MAX:
             self._skipped.clear()
-        timestamp = self._skipped[digest] = max(self.timestamp_min, min(known + self.changes * STEP, self.fence))
+        timestamp = self._skipped[digest] = max(
+            self.timestamp_min, min(known + self.changes * STEP, self.fence)
+        )
         return timestamp

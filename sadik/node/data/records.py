@@ -404,7 +404,9 @@ class Record:
         expires_at_ms, current = self.expires_at_ms, self.stored
         if 0 <= expires_at_ms <= timestamp >> TIMESTAMP_LOGIC_BITS:
             kind = self.seen_kind
-            self._write_head(kind, typed.created(current, kind), expires_at_ms, 0, typed.may_expire_fields(current))
+            self._write_head(
+                kind, typed.created(current, kind), expires_at_ms, 0, typed.may_expire_fields(current)
+            )
 
     def open(self, kind: int, expires_at_ms: int = -1) -> None:
         """Make the key a collection of this kind, unless it is one already.
@@ -485,7 +487,12 @@ class Record:
             self._write(None, 0, payload, expires_at_ms, self._metadata(), True)
 
     def _write_head(
-        self, kind: int, created: int, expires_at_ms: int, clear_timestamp: int = 0, may_expire_fields: bool = False
+        self,
+        kind: int,
+        created: int,
+        expires_at_ms: int,
+        clear_timestamp: int = 0,
+        may_expire_fields: bool = False,
     ) -> None:
         """Write a new head with the key's kind, clear timestamp and expiry. It replaces all dead values.
 

@@ -283,7 +283,9 @@ class Collector:
         kept: list[tuple[Entry, bytes]] = []
         for entry, remaining in changes:
             stored = entry.value or b""
-            until_ms = 0 if remaining else self._store.backdating.kept_until_ms(versions.timestamp_max(stored))
+            until_ms = (
+                0 if remaining else self._store.backdating.kept_until_ms(versions.timestamp_max(stored))
+            )
             if until_ms <= now_ms or not 0 < versions.all_gone_at(stored) <= now_ms:
                 kept.append((entry, remaining))
                 continue

@@ -1,8 +1,8 @@
 """Failback: returns the keys of a ``w=local`` bucket to their usual site, once it has caught up.
 
 **Purpose.** While a site is starting, paused or partitioned, a fallback site serves its keys and marks its
-primaries as stale (``node/takeover/site_failover.py``). Local quorums of different sites do not intersect, so the
-stale nodes must get those writes before they serve again.
+primaries as stale (``node/takeover/site_failover.py``). Local quorums of different sites do not intersect, so
+the stale nodes must get those writes before they serve again.
 
 **States.** The marked nodes that are fit, and for which no hints wait, are *returning*. The one with the
 lowest name runs the hand-over, in the same steps as a planned change of the bucket's home. Each step is a

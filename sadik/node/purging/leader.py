@@ -109,7 +109,9 @@ class ProofLeader(BackgroundWorker):
         await self._step(ProofStep.GIVE_BACK)
         drained = await self._drain()
         while True:
-            timestamp = timestamp_at(max(0, min(reply.wall_ms for reply in before.values()) - self._margin_ms))
+            timestamp = timestamp_at(
+                max(0, min(reply.wall_ms for reply in before.values()) - self._margin_ms)
+            )
             before = await self._compare(drained)
             # This is the second DRAIN of this proof, and the first one of the next.
             drained = await self._drain()

@@ -130,7 +130,9 @@ class ProofParticipant:
         def is_outdated(item: Item) -> bool:
             key_digest, name, stored = item
             bucket, view = self._store.buckets.of(name), members.view
-            if versions.timestamp_max(stored) >= self.purges.cluster_cutoff(bucket, evicted.get(bucket.name, 0)):
+            if versions.timestamp_max(stored) >= self.purges.cluster_cutoff(
+                bucket, evicted.get(bucket.name, 0)
+            ):
                 return False
             owners = view.owners(view.partition_of(key_digest), bucket.properties.n, bucket.name)
             return not bucket.is_strong and not damaged.issuperset(owners)

@@ -72,7 +72,9 @@ def test_the_elements_of_a_flushed_key_are_left_to_the_full_scan(node):
 
 def test_the_latest_large_live_collections_are_not_read_again_for_the_same_bottom(node, monkeypatch):
     monkeypatch.setattr(sweeping, "_REMEMBERED_MAX", 2)
-    a, b, c = (node.plant(head(30, flushed_at=20), key=key, fields=[string(40)] * 4) for key in (b"a", b"b", b"c"))
+    a, b, c = (
+        node.plant(head(30, flushed_at=20), key=key, fields=[string(40)] * 4) for key in (b"a", b"b", b"c")
+    )
     assert [clear(node, key) for key in (a, b, a, b)] == [3, 3, 1, 1]
     node.plant(head(31, flushed_at=21), key=b"a")
     assert [clear(node, key) for key in (a, c, a, b)] == [3, 3, 1, 3]

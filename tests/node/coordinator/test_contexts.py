@@ -62,7 +62,9 @@ def test_an_eviction_explains_no_version_that_is_newer_than_the_record():
     purges.retentions.append({BUCKET: timestamp_at(50) + 1}.copy)
     bucket, other = node.store.bucket(BUCKET), node.store.bucket(b"other")
     assert purges.key_cutoff(bucket, b"", b"", []) == timestamp_at(51)
-    assert purges.key_cutoff(bucket, b"", b"", [(1, timestamp_at(10)), (2, timestamp_at(30) + 5)]) == timestamp_at(30)
+    assert purges.key_cutoff(
+        bucket, b"", b"", [(1, timestamp_at(10)), (2, timestamp_at(30) + 5)]
+    ) == timestamp_at(30)
     assert purges.key_cutoff(bucket, b"", b"", [(1, timestamp_at(70))]) == timestamp_at(51)
     # A node that has joined later knows only the stamp of all caches.
     node.store.backdating.evicted = timestamp_at(60)

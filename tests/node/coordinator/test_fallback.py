@@ -115,7 +115,9 @@ def test_a_write_over_a_hint_from_the_future_moves_the_clock_on() -> None:
             one.node("n1").hints.add_sets(NodeId("n2"), [item])
             assert (await one.set("n1", aside, b"first")).ok
             assert (await one.set("n1", own, b"second")).ok
-            stamps = [versions.timestamp_max(it) for it in (ahead, one.kept("n1", aside), one.holds("n1", own))]
+            stamps = [
+                versions.timestamp_max(it) for it in (ahead, one.kept("n1", aside), one.holds("n1", own))
+            ]
             assert stamps[0] < stamps[1] < stamps[2]
 
     run(story())

@@ -58,7 +58,10 @@ def test_a_rerun_on_another_nodes_version_skips_again() -> None:
 def test_an_update_in_a_cache_skips_from_the_last_eviction() -> None:
     backdating, _, _ = after_a_change()
     backdating.evicted = KNOWN
-    assert (least(backdating, 1), least(backdating, 1, is_cache=True)) == (backdating.timestamp_min, KNOWN + STEP)
+    assert (least(backdating, 1), least(backdating, 1, is_cache=True)) == (
+        backdating.timestamp_min,
+        KNOWN + STEP,
+    )
 
 
 def test_only_recent_changes_count() -> None:

@@ -23,7 +23,9 @@ def parts_of(*values):
 
 
 def left_by(prune, *values, flushed_at=0, now_ms=NOON + 5, horizon=0):
-    stored = prune(*parts_of(*values), flushed_at=flushed_at, now_ms=now_ms, tombstone_horizon=horizon, entry_horizon=0)
+    stored = prune(
+        *parts_of(*values), flushed_at=flushed_at, now_ms=now_ms, tombstone_horizon=horizon, entry_horizon=0
+    )
     return list(versions.decode(stored)[1])
 
 

@@ -29,7 +29,11 @@ def decoded(values):
 
 
 def pruned(prune, values, flushed_at, horizon, **options):
-    limits = {"flushed_at": timestamp_at(flushed_at), "tombstone_horizon": timestamp_at(horizon), "entry_horizon": 0}
+    limits = {
+        "flushed_at": timestamp_at(flushed_at),
+        "tombstone_horizon": timestamp_at(horizon),
+        "entry_horizon": 0,
+    }
     return prune(*decoded(values), now_ms=NOW, **limits | options)
 
 
@@ -102,7 +106,9 @@ def test_the_shortcut_takes_only_a_key_that_has_expired_by_its_only_head(values,
     ],
 )
 def test_a_key_keeps_the_values_that_decide_its_kind_expiry_and_bottom(values, flushed_at, horizon, left):
-    assert values_of(pruned(pruning.prune_key, values, flushed_at, horizon)) == (values if left == "all" else left)
+    assert values_of(pruned(pruning.prune_key, values, flushed_at, horizon)) == (
+        values if left == "all" else left
+    )
 
 
 def test_only_an_expiry_drops_the_vector_entries_of_a_counter():

@@ -339,7 +339,7 @@ def test_the_floor_of_forgotten_deletes_hides_no_old_value_from_a_write():
             await forget(one)
             record = await one.read("n1", b"h")
             context = one.node("n1").contexts.encode(record)
-            assert seen_by(context).flushed_at
+            assert seen_by(context).cleared_at
             assert (await call(one, "n1", f"SADIK.PUT h {context.decode()} v")).startswith(b"-WRONGTYPE")
 
     run(story())

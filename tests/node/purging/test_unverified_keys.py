@@ -54,7 +54,9 @@ def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
         rests.append(worked_ns)
 
     run(
-        unverified_keys.accept_lost_regions(store, member.proofs, member.participant, SimpleNamespace(rest=rest))
+        unverified_keys.accept_lost_regions(
+            store, member.proofs, member.participant, SimpleNamespace(rest=rest)
+        )
     )
     left = {versions.decode(entry.value)[1][0].payload for entry in store.engine.scan(b"", LAST_DIGEST, 9)}
     if purge == "none":
@@ -78,7 +80,9 @@ def test_a_single_node_keeps_its_doubted_records():
         pass
 
     run(
-        unverified_keys.accept_lost_regions(store, member.proofs, member.participant, SimpleNamespace(rest=rest))
+        unverified_keys.accept_lost_regions(
+            store, member.proofs, member.participant, SimpleNamespace(rest=rest)
+        )
     )
     (entry,) = store.engine.scan(b"", LAST_DIGEST, 9)
     assert versions.decode(entry.value)[1][0].payload == b"only copy"

@@ -44,7 +44,9 @@ class Node:
 
     def step(self, topology=Topology(), *, is_starting=False, **facts):  # noqa: B008
         now = situation(self.me, modes=MODES, **facts)
-        return self.site_failover.step(now, RoutingInputs(now.view, topology=topology), is_starting=is_starting)
+        return self.site_failover.step(
+            now, RoutingInputs(now.view, topology=topology), is_starting=is_starting
+        )
 
     def skipped(self, down=(), unfit=()):
         self.site_failover.note_routes(
@@ -106,7 +108,11 @@ def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
     ],
 )
 def test_a_change_of_the_available_nodes_voids_a_comparison(change, is_voided):
-    site_failover, choice, calls = Node("b1").site_failover, RoutingInputs(situation("b1").view, modes=MODES), []
+    site_failover, choice, calls = (
+        Node("b1").site_failover,
+        RoutingInputs(situation("b1").view, modes=MODES),
+        [],
+    )
     site_failover.note_routes(choice)
     site_failover.has_run_anti_entropy = True
     site_failover.on_change.subscribe(lambda: calls.append(site_failover.has_run_anti_entropy))

@@ -78,7 +78,9 @@ class ClusterPort:
         is_local: Only clients on this machine reach the address.
     """
 
-    def __init__(self, batches: BatchCoordinator, buckets: BucketRegistry, exact: StrongService, clock: Clock) -> None:
+    def __init__(
+        self, batches: BatchCoordinator, buckets: BucketRegistry, exact: StrongService, clock: Clock
+    ) -> None:
         self.address: Address | None = None
         self.is_local = False
         self._machine = ""

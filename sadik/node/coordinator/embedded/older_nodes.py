@@ -46,7 +46,9 @@ class Written(Packed, frozen=True):
 class OlderNodes:
     """Sends and answers WRITE messages."""
 
-    def __init__(self, batches: BatchCoordinator, routing: Routing, buckets: BucketRegistry, peers: Peers) -> None:
+    def __init__(
+        self, batches: BatchCoordinator, routing: Routing, buckets: BucketRegistry, peers: Peers
+    ) -> None:
         self._batches, self._routing, self._buckets, self._peers = batches, routing, buckets, peers
 
     def forward(

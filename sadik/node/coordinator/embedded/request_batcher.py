@@ -57,7 +57,12 @@ class RequestBatcher:
     """Collects requests until the end of the turn. ``pending`` holds the futures that are unresolved."""
 
     def __init__(
-        self, batches: BatchCoordinator, store: Store, readiness: Readiness, older: OlderNodes, prefetcher: Prefetcher
+        self,
+        batches: BatchCoordinator,
+        store: Store,
+        readiness: Readiness,
+        older: OlderNodes,
+        prefetcher: Prefetcher,
     ) -> None:
         self._prefetcher = prefetcher
         self._fetches: set[asyncio.Task[None]] = set()

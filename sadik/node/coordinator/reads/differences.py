@@ -131,7 +131,9 @@ class DivergentReads:
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
             return 0
-        return timestamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1)
+        return timestamp_at(
+            self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1
+        )
 
     def answer_direct(self, pending: PendingBatch, runs: list[int]) -> None:
         """Compute the results of the direct reads in these decided runs (``direct_reads.py``)."""

@@ -4,8 +4,8 @@ A forwarded batch is split among many coordinators, each of which then queries e
 replicas directly takes only one message per node. But each replica must then send its whole record instead of
 confirming a fingerprint, so this is done only for small records, and within one site.
 
-``BatchCoordinator.route`` calls ``choose``, which marks such reads as ``HERE_BLIND``. The first reply to a read
-substitutes for the local copy (``PendingBatch.fetched``), and later replies are merged with it as usual.
+``BatchCoordinator.route`` calls ``choose``, which marks such reads as ``HERE_BLIND``. The first reply to a
+read substitutes for the local copy (``PendingBatch.fetched``), and later replies are merged with it as usual.
 
 This module is compiled (``direct_reads.pxd``).
 """
