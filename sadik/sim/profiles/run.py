@@ -16,6 +16,7 @@ from sadik.sim.checkers import Oracle, Violation, examine, staleness
 from sadik.sim.history import History
 from sadik.sim.nodes.cluster import FORMED_S, formed_disks
 from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.final_state import count_client_states
 from sadik.sim.profiles.run_plan import Plan
 from sadik.sim.profiles.world import World
 from sadik.sim.records.recording import Recorder
@@ -112,7 +113,7 @@ def run_plan(plan: Plan, sink: Callable[[str], None] | None = None, *, record: b
         violations += examine(oracle)
         world.sometimes.see("order undecided", oracle.undecided)
         world.sometimes.see("stale by a sloppy quorum", staleness(oracle).stale)
-    world.count_operations()
+    count_client_states(world.sometimes, world.history)
     history = world.history
     return Result(
         seed=plan.seed,

@@ -12,7 +12,6 @@ from collections.abc import Container, Sequence
 from functools import partial
 from typing import Any, Final
 
-from sadik.client.contexts import seen_by
 from sadik.comms.transport import Identity
 from sadik.ids import NodeId, stamp_ms
 from sadik.kernels import versions
@@ -20,7 +19,6 @@ from sadik.members.proof_record import OLD_COPY
 from sadik.members.view import View
 from sadik.node import identity
 from sadik.node.repair.hints.records import Hint
-from sadik.sim.clients.changes import PREFIX
 from sadik.sim.clients.client import OperationJournal, SimClient
 from sadik.sim.clients.http_client import HttpClient
 from sadik.sim.clients.session_client import SessionClient
@@ -33,7 +31,6 @@ from sadik.sim.history import (
     FaultKind,
     History,
     MemberSeen,
-    NodeEnd,
     Owners,
     Recovery,
     Run,
@@ -41,12 +38,17 @@ from sadik.sim.history import (
     StoredSet,
     Suspicion,
 )
-from sadik.sim.history import Hints as HintsAccount
 from sadik.sim.nodes.cluster import NotInTime, SimCluster
 from sadik.sim.nodes.node import SimNode
-from sadik.sim.nodes.roots import merkle_roots
 from sadik.sim.nodes.witness import BUCKET, address_of, watch_deliveries
 from sadik.sim.profiles.fault_injection import Nemesis
+from sadik.sim.profiles.final_state import (
+    count_node_states,
+    count_purged_keys,
+    node_end,
+    partition_owners,
+    stored_sets,
+)
 from sadik.sim.profiles.healed import FinalRequests
 from sadik.sim.profiles.operators import Operators
 from sadik.sim.profiles.run_plan import Plan, Step
@@ -369,7 +371,7 @@ class World:
                 now_ms,
                 fault.kind,
                 fault.start_ms,
-                self._stored_sets(node),
+                stored_sets(self.cluster, node),
                 held if intact else None,
             )
         )
@@ -460,7 +462,7 @@ class World:
         self._sets_at_crash.pop(node.name, None)
         if node.up:
             if whole:
-                self._sets_at_crash[node.name] = self._stored_sets(node)
+                self._sets_at_crash[node.name] = stored_sets(self.cluster, node)
             self._count_rare_states(node)
             if any(share.hints for share in node.node.hints.owners().values()):
                 self.sometimes.see("hint during restart")
@@ -475,14 +477,6 @@ class World:
             suspicion.end_ms = self.now_ms()
         self._end_suspicions(node, self.cluster.nodes)
         node.actors.clear()
-
-    def _stored_sets(self, node: SimNode) -> list[StoredSet]:
-        return [
-            StoredSet.decode(key, encoded)
-            for key, encoded in sorted(self.cluster.holdings(node.node).items())
-            # The values of counters and collections name no writer, so their checkers use only replies.
-            if not key.startswith(PREFIX)
-        ]
 
     def _on_exception(self, loop: Any, context: dict[str, Any]) -> None:
         error = context.get("exception")
@@ -519,33 +513,8 @@ class World:
             self._count_rare_states(node)
             self._note_members(node)
             self._close_run(node)
-            accounts = node.node.hints.statistics()
-            layout = node.node.members.state.layout
-            end.nodes.append(
-                NodeEnd(
-                    node.name,
-                    self._stored_sets(node),
-                    str(layout.digest),
-                    layout.version,
-                    tuple(map(str, node.node.members.view.nodes)),
-                    layout.is_settled,
-                    roots=merkle_roots(node.node),
-                    hints=HintsAccount(
-                        accounts.stored,
-                        accounts.delivered,
-                        accounts.expired,
-                        accounts.dropped,
-                        accounts.present,
-                    ),
-                )
-            )
-        kept = {stored.key for node in end.nodes for stored in node.sets}
-        deleted = {
-            operation.key
-            for operation in self.history.operations
-            if operation.deletes and operation.outcome == "done"
-        }
-        self.sometimes.see("delete forgotten", len(deleted - kept))
+            end.nodes.append(node_end(cluster, node))
+        count_purged_keys(self.sometimes, self.history, end)
         end.flushed_ms = self._flushed_ms
         n = self.plan.shape.replicas
         keys = sorted({operation.key for operation in self.history.operations})
@@ -553,10 +522,7 @@ class World:
         if self.plan.rearrangements:
             self._placements.look()
             end.placements = self._placements.owners(keys, n)
-        view = cluster.up()[0].node.members.view
-        for partition in range(view.layout.partitions):
-            primaries = tuple(map(str, view.preference(partition, n)))
-            end.partitions.append(Owners(b"%d" % partition, primaries))
+        end.partitions += partition_owners(cluster.up()[0].node.members.view, n)
         self.history.add(end)
         self.history.phases[-1].end_ms = self.now_ms()
 
@@ -564,38 +530,4 @@ class World:
         """Count the rare states that a node's metrics show, and note its newest flush timestamp."""
         self._flushed_ms = max(self._flushed_ms, stamp_ms(node.node.buckets.get(BUCKET).flushed_at))
         self._strong.count(node)
-        see, metrics = self.sometimes.see, node.node.instruments
-        hints = node.node.hints.statistics()
-        see("sloppy quorum", int(metrics.sloppy.value))
-        see("read repaired", sum(int(counter.value) for counter in metrics.repaired.values()))
-        see("hint kept", hints.stored)
-        see("hint delivered", hints.delivered)
-        see("exchange repaired", int(metrics.received[3].value))
-        if any(fault.kind == "split" for fault in self.history.faults):
-            see("forwarded write after a split", int(metrics.forwarded_out.value))
-        see("torn tail", int(bool(node.node.engine.statistics().details.get("torn_bytes"))))
-        see("clock behind", int(node.node.hybrid.ahead_ms() > 0))
-        if len(node.actors) > 1:
-            see("new actor after a loss")
-
-    def count_operations(self) -> None:
-        """Count the rare states that clients have seen."""
-        see = self.sometimes.see
-        mortal = {operation.key for operation in self.history.operations if operation.ttl_ms >= 0}
-        deleted = {operation.key for operation in self.history.operations if operation.deletes}
-        for operation in self.history.operations:
-            # The context of a key that never existed has no entries.
-            read_none = operation.kind == "read" and not operation.values
-            emptied = read_none and bool(seen_by(operation.context).entries)
-            if emptied:
-                see("expired", int(operation.key in mortal - deleted))
-            if len(operation.values) > 2:
-                see("three siblings")
-            if operation.outcome == "unknown":
-                see("unknown outcome")
-                if operation.reason.startswith(("was lost", "closed")):
-                    see("connection broken in flight")
-            elif operation.outcome == "refused":
-                see("refused")
-            elif emptied:
-                see("tombstone read")
+        count_node_states(self.sometimes, self.history, node)
