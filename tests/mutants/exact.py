@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from sadik.commands.handlers import transactions
-from sadik.features.collections.marks import WatchMarks
+from sadik.features.collections.watch_marks import WatchMarks
 from sadik.features.consistent import bucket, copying, expiry, following, hard_state, term, voting
 from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.copying import CopyReceiver
@@ -299,14 +299,14 @@ def a_short_page_of_the_source_removes_what_lies_behind_it() -> Iterator[None]:
 @mutant("A4", claims=_CATCHING_UP)
 def a_short_page_of_the_receiver_stands_for_the_partition() -> Iterator[None]:
     """The receiver's page ends before the source's. Deleted records behind that end stay in the copy."""
-    question = CopyReceiver.question
+    next_request = CopyReceiver.next_request
 
     def to_the_end(self: Any) -> Any:
         bits = self._hard_state.partition_bits
-        self._asked = [one._replace(last=digest_range(one.partition, bits)[1]) for one in question(self)]
+        self._asked = [one._replace(last=digest_range(one.partition, bits)[1]) for one in next_request(self)]
         return self._asked
 
-    with replaced(CopyReceiver, "question", to_the_end):
+    with replaced(CopyReceiver, "next_request", to_the_end):
         yield
 
 

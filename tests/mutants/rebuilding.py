@@ -150,8 +150,8 @@ def a_refused_script_leaves_new_elements_in_memory() -> Iterator[None]:
         left = transaction.copies.facts.setdefault(b"", [])
         for record in transaction.changes():
             elements = record.owner.collection if record.owner and not record.first else None
-            if elements and elements.is_shared and elements.shown and record not in elements.unshown:
-                left.append((elements.shown, record.digest, record.name, record.stored))
+            if elements and elements.is_shared and elements.visible and record not in elements.unapplied:
+                left.append((elements.visible, record.digest, record.name, record.stored))
         for members, *element in left:
             members.put(*element)
         return commit(self, transaction, *rest)

@@ -81,13 +81,17 @@ class User:
                 level = granted
         return level
 
-    def may(self, right: Permission, bucket: bytes = b"") -> bool:
+    def may(self, permission: Permission, bucket: bytes = b"") -> bool:
         """Whether the user has a permission. ``bucket`` is ignored for cluster-wide permissions."""
-        return (self.everywhere if right.everywhere else self.level(bucket)) >= right.level
+        return (self.everywhere if permission.everywhere else self.level(bucket)) >= permission.level
 
-    def refusal(self, right: Permission, bucket: bytes) -> str:
+    def refusal(self, permission: Permission, bucket: bytes) -> str:
         """Return the error message for a permission that the user lacks."""
-        what = right.text if right.everywhere else f"{right.text} bucket '{bucket.decode('latin-1')}'"
+        what = (
+            permission.text
+            if permission.everywhere
+            else f"{permission.text} bucket '{bucket.decode('latin-1')}'"
+        )
         return f"user '{self.name}' may not {what}"
 
 

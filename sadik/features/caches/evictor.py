@@ -36,7 +36,7 @@ from sadik.features.caches.clock_hand import ClockHand, EvictionChoice
 from sadik.features.caches.messages import Bury
 from sadik.features.caches.recency import Recency
 from sadik.features.caches.replicas import EvictionProtocol
-from sadik.features.caches.uses import UseReporter
+from sadik.features.caches.use_reports import UseReporter
 from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
@@ -108,7 +108,7 @@ class _CacheState:
         paused_ns: When the current pause of writes began.
         headroom_until_ns: Until this time, the node evicts an extra ``_HEADROOM``.
         written: The number of operations in batches with writes since the latest step.
-        room: An upper bound on ``share``, in bytes, while the node is short of memory.
+        memory_cap: An upper bound on ``share``, in bytes, while the node is short of memory.
         excludes: The cache purges its tombstones without one unreachable node.
         throttled_at: The cache's bytes when eviction began to wait for a purge of tombstones; 0 if it is not
             waiting. Writes are throttled meanwhile.
@@ -128,7 +128,7 @@ class _CacheState:
     headroom_until_ns: int = 0
     written: int = 0
     key_count: int = 0
-    room: float = math.inf
+    memory_cap: float = math.inf
     excludes: bool = False
     throttled_at: int = 0
     has_given_up: bool = False
@@ -168,7 +168,7 @@ class Evictor(BackgroundWorker):
         self._key_count = 0
         self._settling: asyncio.Task[None] | None = None
         self._second = self._reported_tick = 0
-        self._uses = UseReporter(self._buckets.caches, lambda: core.batches.view, self._replicas.tell)
+        self._uses = UseReporter(self._buckets.caches, lambda: core.batches.view, self._replicas.send_notice)
         self._replicas.on_buried.subscribe(self._on_buried)
         self._replicas.on_used.subscribe(lambda digests: self._recency.note(digests))
         self._buckets.on_use.subscribe(self._on_use)
@@ -248,7 +248,7 @@ class Evictor(BackgroundWorker):
             self._tombstones.give_up_overdue()
         if self._reported_tick != self._recency.now:
             self._reported_tick = self._recency.now
-            self._uses.tell()
+            self._uses.flush()
         is_urgent = False
         for name, cache in list(self._active.items()):
             self._fit_memory(cache, is_due=is_due)
@@ -296,19 +296,19 @@ class Evictor(BackgroundWorker):
         """Cap a cache before the node's memory is full, and shrink it if memory stays short."""
         memory, stored = self._store.memory, self._replicas.bytes_of(cache.bucket)
         used = memory.used_bytes / (memory.bytes_max or math.inf)
-        if used >= _HOLD_AT and cache.room == math.inf:
-            cache.room = max(stored, _MEMORY_CAP_MIN)
+        if used >= _HOLD_AT and cache.memory_cap == math.inf:
+            cache.memory_cap = max(stored, _MEMORY_CAP_MIN)
         elif is_due and used >= _SHRINK_AT:
-            cache.room = max(min(cache.room, stored) / _SHRINK_FACTOR, _MEMORY_CAP_MIN)
+            cache.memory_cap = max(min(cache.memory_cap, stored) / _SHRINK_FACTOR, _MEMORY_CAP_MIN)
         elif is_due and used < _GROW_BELOW:
-            cache.room = math.inf
+            cache.memory_cap = math.inf
 
     def _compute_share(self, cache: _CacheState) -> None:
         """Compute this node's share of a cache."""
         view, bucket, is_rebalanced = self._core.batches.view, cache.bucket, self._core.moves.is_over()
         properties = bucket.properties
         if cache.share_inputs == (
-            share_inputs := (view.number, properties, is_rebalanced, bucket.flushed_at, cache.room)
+            share_inputs := (view.number, properties, is_rebalanced, bucket.flushed_at, cache.memory_cap)
         ):
             return
         targets = view.targets(properties.n, bucket.name)
@@ -320,7 +320,7 @@ class Evictor(BackgroundWorker):
         # A node on the minority side of a network partition would evict keys that are hot on the other side.
         takes_writes = held.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
         cache.evicting_replicas = min(targets.n, sum(view.up)) if takes_writes else 0
-        share = min(cache.room, cache.part * properties.bytes_max if properties.bytes_max else math.inf)
+        share = min(cache.memory_cap, cache.part * properties.bytes_max if properties.bytes_max else math.inf)
         if share != cache.share:
             cache.share, cache.ceiling = share, math.inf
         cache.share_inputs, cache.hand.dead_share = share_inputs, 0.0
@@ -397,7 +397,7 @@ class Evictor(BackgroundWorker):
             if is_volatile:
                 self._nominate(cache, choice)
             else:
-                await replicas.bury(bucket, tombstones.make(bucket, choice), forgets=can_purge)
+                await replicas.bury(bucket, tombstones.make(bucket, choice), purges=can_purge)
             wanted_bytes -= choice.size
             cache.written -= choice.records
 

@@ -89,14 +89,14 @@ class Past(Packed, frozen=True, tag=5):
     It is sent when a connection comes up, so it precedes any answer to a read.
 
     Attributes:
-        facts: The metadata of the caches (``BucketRegistry.export``), including their flush timestamps.
+        metadata: The metadata of the caches (``BucketRegistry.export``), including their flush timestamps.
         stamp: The timestamp of the latest ``Forget``.
         exclusion: The exclusion that is in force, if any.
         complete: Nodes that have settled that timestamp and have lost no data of caches. Version 0.4.0 omits
             it.
     """
 
-    facts: bytes
+    metadata: bytes
     stamp: Unsigned
     exclusion: Exclusion | None = None
     complete: tuple[NodeId, ...] | None = None

@@ -52,7 +52,7 @@ from sadik.features.caches.messages import (
     Used,
 )
 from sadik.features.caches.tombstones import EvictionTombstones
-from sadik.features.caches.uses import other_replicas
+from sadik.features.caches.use_reports import other_replicas
 from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId, node_of
 from sadik.kernels import versions
@@ -187,12 +187,12 @@ class EvictionProtocol(Feature):
     # The sending side: the node that evicts.
 
     async def bury(
-        self, bucket: Bucket, items: Sequence[Item], *, forgets: bool, is_conditional: bool = False
+        self, bucket: Bucket, items: Sequence[Item], *, purges: bool, is_conditional: bool = False
     ) -> None:
         """Store tombstones, and send them to the other replicas. Raises ``StorageError``.
 
         Args:
-            forgets: Track the tombstones as a lot, so that ``settle`` purges them.
+            purges: Track the tombstones as a lot, so that ``settle`` purges them.
             is_conditional: Revoke the tombstones that no other replica accepts. The next coordinator cannot
                 see them, and may acknowledge a PERSIST.
         """
@@ -200,7 +200,7 @@ class EvictionProtocol(Feature):
         before = dict(zip(digests, self._core.store.sets(digests), strict=True))
         if not (items := self.tombstones.store(bucket, items)):
             return
-        view, lot = self._core.batches.view, self._peers.next_request() if forgets else 0
+        view, lot = self._core.batches.view, self._peers.next_request() if purges else 0
         remote_replicas = dict(other_replicas(view, bucket, b"".join([item[0] for item in items])))
         absent = self.exclusions.absent()
         remote_replicas = {
@@ -279,7 +279,7 @@ class EvictionProtocol(Feature):
             raise Unavailable(f"node {self._me} cannot evict any of these keys")
         # Several replicas may have nominated a key.
         items = [item for item in items if item[0] not in self.tombstones.awaiting_purge]
-        await self.bury(bucket, items, forgets=can_purge, is_conditional=True)
+        await self.bury(bucket, items, purges=can_purge, is_conditional=True)
 
     def _on_answer(
         self,
@@ -331,14 +331,14 @@ class EvictionProtocol(Feature):
         """Send ``Forget`` for some lots, and apply it locally. A timestamp of 0 keeps the tombstones."""
         if lots := [lot for lot in lots if self._lots.pop(lot, None)]:
             for node in () if self._core.batches.view.holds_alone else self._others():
-                self.tell(node, Forget(lots, timestamp))
+                self.send_notice(node, Forget(lots, timestamp))
             self._forget(self._me, Forget(lots, timestamp))
 
     def _others(self, without: str = "") -> list[NodeId]:
         nodes = {*self._core.batches.view.nodes, *self._core.members.linked()} - {self._me}
         return sorted(node for node in nodes if node_of(node) != without)
 
-    def tell(self, node: NodeId, notice: Forget | Used | Past) -> None:
+    def send_notice(self, node: NodeId, notice: Forget | Used | Past) -> None:
         """Send a one-way notice. It is lost if the connection breaks."""
         self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(notice)),))
 
@@ -377,7 +377,7 @@ class EvictionProtocol(Feature):
                 complete.append(self._me)
             past = Past(self._buckets.export(self._buckets.caches), timestamp, exclusion, tuple(complete))
             for node in sorted(self._core.members.present().intersection(nodes)):
-                self.tell(node, past)
+                self.send_notice(node, past)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._newer_nodes.discard(node)
@@ -468,7 +468,7 @@ class EvictionProtocol(Feature):
 
     def _catch_up(self, node: NodeId, past: Past) -> None:
         try:
-            self._buckets.merge(past.facts)
+            self._buckets.merge(past.metadata)
         finally:
             # Gossip would resend the bucket metadata, but nothing resends the rest of this notice.
             self._drop_outdated(node, past)

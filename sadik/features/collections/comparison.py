@@ -80,7 +80,7 @@ class CollectionDelta(Packed, array_like=True, frozen=True, gc=False):
 class DeltaRequests(Packed, array_like=True, frozen=True):
     """The requests of one transaction to one node, which are the payload of a NEWS message."""
 
-    questions: tuple[DeltaRequest, ...]
+    requests: tuple[DeltaRequest, ...]
 
 
 class CollectionDeltas(Packed, array_like=True, frozen=True):
@@ -336,7 +336,7 @@ class CollectionComparer:
         for node, frame in messages:
             request, payload = frame.request, frame.payload
             try:
-                requests = decoded(payload, DeltaRequests).questions
+                requests = decoded(payload, DeltaRequests).requests
             except ProtocolError as error:
                 log.warning("node %s sent malformed questions on collections: %s", node, error)
                 continue

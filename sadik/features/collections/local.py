@@ -5,8 +5,8 @@ from __future__ import annotations
 from sadik.env.awaiting import until
 from sadik.errors import Misrouted
 from sadik.features.collections.collection_cache import CollectionCache
-from sadik.features.collections.guards import Guards
-from sadik.features.collections.marks import WatchMarks
+from sadik.features.collections.watch_guards import Guards
+from sadik.features.collections.watch_marks import WatchMarks
 from sadik.node.hooks import Feature
 from sadik.node.node import Node
 

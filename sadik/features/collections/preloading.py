@@ -59,5 +59,5 @@ class Preloader(BackgroundWorker):
             bucket, key = store.buckets.of(name), name[3 + name[0] : key_bytes(name)]
             (record,) = store.records([(bucket, key)]).values()
             if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):
-                named = HashedKey.of(bucket, key)
-                await self._reader.indexed(named, record.view.kind, record.view.cleared_at)
+                hashed_key = HashedKey.of(bucket, key)
+                await self._reader.indexed(hashed_key, record.view.kind, record.view.cleared_at)

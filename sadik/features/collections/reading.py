@@ -114,15 +114,15 @@ class LocalCopy(NamedTuple):
     """This node's copy of a collection during a quorum read.
 
     Attributes:
-        shown: The elements that clients see. They are not ``is_whole`` if a record cannot be read.
+        visible: The elements that clients see. They are not ``is_whole`` if a record cannot be read.
         is_replica: This node should hold the key.
-        apart: By digest, the name and version set of elements outside the node's own data. These are its
+        extra_sets: By digest, the name and version set of elements outside the node's own data. These are its
             hints, and the answers of other nodes if this node is no replica.
     """
 
-    shown: kernel.CollectionIndex
+    visible: kernel.CollectionIndex
     is_replica: bool
-    apart: dict[bytes, tuple[bytes, bytes]]
+    extra_sets: dict[bytes, tuple[bytes, bytes]]
 
 
 Compared = Callable[[CollectionRef, bool | LocalCopy | SadikError | None], None]
@@ -184,9 +184,9 @@ class CollectionReader(Feature):
 
         def by_parts(reference: CollectionRef) -> None:
             key_record = wanted[reference]
-            named = HashedKey(bucket, key_record.key, key_record.name, key_record.digest)
+            hashed_key = HashedKey(bucket, key_record.key, key_record.name, key_record.digest)
             task = asyncio.get_running_loop().create_task(
-                self._by_parts(named, reference, quorum_sizes, deadline_ns, done)
+                self._by_parts(hashed_key, reference, quorum_sizes, deadline_ns, done)
             )
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -219,7 +219,7 @@ class CollectionReader(Feature):
 
     async def _by_parts(
         self,
-        named: HashedKey,
+        hashed_key: HashedKey,
         reference: CollectionRef,
         quorum_sizes: QuorumSizes,
         deadline_ns: int,
@@ -228,7 +228,9 @@ class CollectionReader(Feature):
         result: LocalCopy | SadikError | None
         try:
             async with self._comparison_slots:
-                result = await self._quorum_read(named, reference[1], reference[2], quorum_sizes, deadline_ns)
+                result = await self._quorum_read(
+                    hashed_key, reference[1], reference[2], quorum_sizes, deadline_ns
+                )
         except SadikError as failure:
             result = failure
         except Exception:
@@ -236,36 +238,36 @@ class CollectionReader(Feature):
             result = InternalError("an internal error; nothing was read")
         done(reference, result)
 
-    async def _local_copy(self, named: HashedKey, kind: int, cleared_at: int) -> LocalCopy:
+    async def _local_copy(self, hashed_key: HashedKey, kind: int, cleared_at: int) -> LocalCopy:
         view = self._batches.view
-        targets = view.targets(named.bucket.properties.n, named.bucket.name)
-        is_replica = view.me in targets.primaries[view.partition_of(named.digest)]
+        targets = view.targets(hashed_key.bucket.properties.n, hashed_key.bucket.name)
+        is_replica = view.me in targets.primaries[view.partition_of(hashed_key.digest)]
         if is_replica:
-            collection = await self.indexed(named, kind, cleared_at)
+            collection = await self.indexed(hashed_key, kind, cleared_at)
         else:
             collection = kernel.CollectionIndex(
-                named.name, kind, cleared_at, amounts.add_up, named.bucket.hasher
+                hashed_key.name, kind, cleared_at, amounts.add_up, hashed_key.bucket.hasher
             )
             collection.is_whole = True
         local = LocalCopy(collection, is_replica, {})
-        if self._hints.may_have_sets(named.digest):
-            local.apart.update(self._hints.elements(named.digest))
-            for key, (name, _) in local.apart.items():
+        if self._hints.may_have_sets(hashed_key.digest):
+            local.extra_sets.update(self._hints.elements(hashed_key.digest))
+            for key, (name, _) in local.extra_sets.items():
                 collection.put(key, name, self._sets(local, [key])[key][1])
         collection.expire(self._store.clock.wall_ms())
         return local
 
-    async def indexed(self, named: HashedKey, kind: int, cleared_at: int) -> kernel.CollectionIndex:
+    async def indexed(self, hashed_key: HashedKey, kind: int, cleared_at: int) -> kernel.CollectionIndex:
         """Return this node's own copy of a collection, loading it into the cache if necessary."""
         cache = self._cache
         while True:
-            if (cached := cache.find(named.name, named.digest, kind, cleared_at)) is not None:
+            if (cached := cache.find(hashed_key.name, hashed_key.digest, kind, cleared_at)) is not None:
                 return cached.collection
-            if (other := self._loading.get(named.digest)) is not None:
+            if (other := self._loading.get(hashed_key.digest)) is not None:
                 await other
                 continue
-            steps, cold_reads = cache.read(named, kind, cleared_at), cache.cold_reads
-            done = self._loading[named.digest] = asyncio.get_running_loop().create_future()
+            steps, cold_reads = cache.read(hashed_key, kind, cleared_at), cache.cold_reads
+            done = self._loading[hashed_key.digest] = asyncio.get_running_loop().create_future()
             try:
                 while True:
                     collection, state = cold_reads.attempt(steps.__next__)
@@ -273,7 +275,7 @@ class CollectionReader(Feature):
                         return collection
                     await (result_of(partial(cold_reads.fetch, state)) if state else asyncio.sleep(0))
             finally:
-                del self._loading[named.digest]
+                del self._loading[hashed_key.digest]
                 done.set_result(None)
 
     def _sets(self, local: LocalCopy, digests: Sequence[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
@@ -282,22 +284,25 @@ class CollectionReader(Feature):
         if local.is_replica:
             for entry in self._store.engine.entries(b"".join(digests)):
                 sets[entry.digest] = (entry.name, entry.value or b"")
-        for key in digests if local.apart else ():
-            if key in local.apart:
-                name, version_set = local.apart[key]
+        for key in digests if local.extra_sets else ():
+            if key in local.extra_sets:
+                name, version_set = local.extra_sets[key]
                 sets[key] = (name, versions.merge(sets[key][1], version_set) if key in sets else version_set)
         return sets
 
     async def _quorum_read(
-        self, named: HashedKey, kind: int, cleared_at: int, quorum_sizes: QuorumSizes, deadline_ns: int
+        self, hashed_key: HashedKey, kind: int, cleared_at: int, quorum_sizes: QuorumSizes, deadline_ns: int
     ) -> LocalCopy | None:
         """Read a collection from R replicas; None if one of them has a later clear timestamp."""
-        view, properties = self._batches.view, named.bucket.properties
-        targets = view.targets(properties.n, named.bucket.name)
-        partition, by_site = view.partition_of(named.digest), self._batches.routes.local_quorums(named.bucket)
-        local = await self._local_copy(named, kind, cleared_at)
+        view, properties = self._batches.view, hashed_key.bucket.properties
+        targets = view.targets(properties.n, hashed_key.bucket.name)
+        partition, by_site = (
+            view.partition_of(hashed_key.digest),
+            self._batches.routes.local_quorums(hashed_key.bucket),
+        )
+        local = await self._local_copy(hashed_key, kind, cleared_at)
         need, live = selection.read_quorum(targets, partition, quorum_sizes.r, by_site)
-        received = int(view.me in live and local.shown.is_whole)
+        received = int(view.me in live and local.visible.is_whole)
         reachable = selection.live_primaries(targets, partition)
         if reachable and view.me not in reachable:
             # The quorum must include a primary (``kernels/reference/quorum_rule.py``).
@@ -307,7 +312,9 @@ class CollectionReader(Feature):
             timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
             primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
             asked = {
-                asyncio.ensure_future(self._compare(node, named, local, timeout_ms, node in primaries)): node
+                asyncio.ensure_future(
+                    self._compare(node, hashed_key, local, timeout_ms, node in primaries)
+                ): node
                 for node in (view.nodes[number] for number in live if number != view.me)
             }
             lacks_primary = bool(reachable) and not (received and view.me in reachable)
@@ -359,21 +366,21 @@ class CollectionReader(Feature):
     # The comparison with one replica.
 
     async def _compare(
-        self, node: NodeId, named: HashedKey, local: LocalCopy, timeout_ms: int, is_primary: bool
+        self, node: NodeId, hashed_key: HashedKey, local: LocalCopy, timeout_ms: int, is_primary: bool
     ) -> bool:
         """Exchange the differing elements with a replica; False if it has a later clear timestamp."""
-        collection = local.shown
-        target = (named.bucket.name, named.key, collection.kind, collection.cleared_at)
+        collection = local.visible
+        target = (hashed_key.bucket.name, hashed_key.key, collection.kind, collection.cleared_at)
         reply = await self._endpoint.call(
             node, CollectionRequest(*target, collection.fingerprint), timeout_ms=timeout_ms
         )
         if reply.cleared_at > collection.cleared_at:
             return False
         if reply.fingerprints and not await self._exchange_parts(
-            node, named, local, reply, timeout_ms, is_primary
+            node, hashed_key, local, reply, timeout_ms, is_primary
         ):
             return False
-        cached = self._cache.get(named.digest)
+        cached = self._cache.get(hashed_key.digest)
         if cached is not None and cached.collection is collection and reply.incarnation:
             cached.note(node, reply.incarnation, reply.mark, 0)
         return True
@@ -381,15 +388,15 @@ class CollectionReader(Feature):
     async def _exchange_parts(
         self,
         node: NodeId,
-        named: HashedKey,
+        hashed_key: HashedKey,
         local: LocalCopy,
         reply: CollectionReply,
         timeout_ms: int,
         is_primary: bool,
     ) -> bool:
         """Exchange the elements of the differing parts; False if the replica's clear timestamp is later."""
-        collection = local.shown
-        target = (named.bucket.name, named.key, collection.kind, collection.cleared_at)
+        collection = local.visible
+        target = (hashed_key.bucket.name, hashed_key.key, collection.kind, collection.cleared_at)
         if not 0 <= reply.bits <= _BITS_MAX or len(reply.fingerprints) != 8 << reply.bits:
             raise ProtocolError(f"node {node} sent fingerprints that are none")
         own = np.frombuffer(collection.fingerprints(reply.bits), np.uint64)
@@ -405,7 +412,7 @@ class CollectionReader(Feature):
                 return False
             if part.taken < 1:
                 raise ProtocolError(f"node {node} does not say what it has")
-            stale = self._merge(node, named, local, part.items)
+            stale = self._merge(node, hashed_key, local, part.items)
             if stale and is_primary:
                 payload = encode_items(stale, READ_REPAIR)
                 self._peers.send(node, Kind.SETS, self._peers.next_request(), (payload,), BULK)
@@ -413,17 +420,21 @@ class CollectionReader(Feature):
         return True
 
     def _merge(
-        self, node: NodeId, named: HashedKey, local: LocalCopy, items: Sequence[tuple[bytes, bytes, bytes]]
+        self,
+        node: NodeId,
+        hashed_key: HashedKey,
+        local: LocalCopy,
+        items: Sequence[tuple[bytes, bytes, bytes]],
     ) -> list[Item]:
         """Merge another replica's version sets of some elements; returns the sets that the replica lacks."""
-        digests = [named.digest[:8] + low for low, _, _ in items]
+        digests = [hashed_key.digest[:8] + low for low, _, _ in items]
         known = self._sets(local, digests)
         repairs: list[Item] = []
         stale: list[Item] = []
         for key, (_, name, remote_set) in zip(digests, items, strict=True):
             known_name, local_set = known.get(key, (name, b""))
             name = name or known_name
-            if not is_element(named.name, key, name, named.bucket.hasher):
+            if not is_element(hashed_key.name, key, name, hashed_key.bucket.hasher):
                 raise ProtocolError(f"node {node} sent an element that nobody asked for")
             merged = versions.merge(local_set, remote_set)
             if merged != local_set:
@@ -433,26 +444,26 @@ class CollectionReader(Feature):
         if local.is_replica and repairs:
             repair_local_replica(self._store, repairs)
         for key, name, merged in repairs:
-            local.shown.put(key, name, merged)
+            local.visible.put(key, name, merged)
             if not local.is_replica:
-                local.apart[key] = (name, merged)
+                local.extra_sets[key] = (name, merged)
         return stale
 
     # Serving other nodes' requests.
 
     async def _serve(self, peer: NodeId, request: CollectionRequest) -> CollectionReply:
         bucket = self._buckets.get(request.bucket)
-        named = HashedKey.of(bucket, request.key)
+        hashed_key = HashedKey.of(bucket, request.key)
         (record,) = self._store.records([(bucket, request.key)]).values()
         if record.readable and record.view.cleared_at > request.cleared_at:
             return CollectionReply(record.view.cleared_at)
-        local = await self._local_copy(named, request.kind, request.cleared_at)
-        collection = local.shown
+        local = await self._local_copy(hashed_key, request.kind, request.cleared_at)
+        collection = local.visible
         if not collection.is_whole:
             raise CorruptRecord("a record of this collection cannot be read")
         if request.parts:
-            return self._answer(named, local, request)
-        cached = self._cache.get(named.digest)
+            return self._answer(hashed_key, local, request)
+        cached = self._cache.get(hashed_key.digest)
         progress = (
             (0, 0)
             if cached is None or cached.collection is not collection
@@ -463,7 +474,7 @@ class CollectionReader(Feature):
         bits = min(_BITS_MAX, (len(collection) // _PART_ELEMENTS).bit_length())
         return CollectionReply(0, bits, bytes(collection.fingerprints(bits)), *progress)
 
-    def _answer(self, named: HashedKey, local: LocalCopy, request: CollectionRequest) -> CollectionReply:
+    def _answer(self, hashed_key: HashedKey, local: LocalCopy, request: CollectionRequest) -> CollectionReply:
         """Reply with this node's version sets of the differing elements, for as many parts as fit."""
         if len(request.fingerprints) % _FINGERPRINT_BYTES or not 0 <= request.bits <= _BITS_MAX:
             raise ProtocolError("fingerprints of elements that are none")
@@ -481,10 +492,10 @@ class CollectionReader(Feature):
                 break
             if not 0 <= part < 1 << request.bits:
                 raise InvalidRequest(f"there is no part {part} of 2**{request.bits}")
-            text = packed(local.shown.prints(request.bits, part))
+            text = packed(local.visible.prints(request.bits, part))
             own = {text[at : at + _FINGERPRINT_BYTES] for at in range(0, len(text), _FINGERPRINT_BYTES)}
             digests = [
-                named.digest[:8] + low
+                hashed_key.digest[:8] + low
                 for low in sorted({element_print[:8] for element_print in own ^ fingerprints})
             ]
             known = self._sets(local, digests)

@@ -11,5 +11,5 @@ cdef class SentFingerprints:
 cdef class RemoteCopies:
     cdef public Py_ssize_t asks
     cdef public set asked, compared
-    cdef public dict sets, collections, facts, failed, refused
+    cdef public dict sets, collections, leader_metadata, failed, refused
     cdef public object late

@@ -80,8 +80,8 @@ class RemoteCopies:
         asked, compared: The records and the collections that are confirmed, and are not requested again.
         sets: By digest, version sets that the local replica may lack.
         collections: By digest, collections that the local replica does not have completely.
-        facts: By digest, metadata from the leader of a strongly consistent partition: its wall clock, and
-            whether the record is a collection with an element.
+        leader_metadata: By digest, metadata from the leader of a strongly consistent partition: its wall
+            clock, and whether the record is a collection with an element.
         failed: The errors of records and collections for which too few replicas have responded.
         late: The error for any further unconfirmed data, once the deadline has passed.
         refused: By the digest of a key, the error with which a commit was rejected.
@@ -93,7 +93,7 @@ class RemoteCopies:
         self.compared: set[CollectionRef] = set()
         self.sets: dict[bytes, bytes] = {}
         self.collections: dict[bytes, kernel.CollectionIndex] = {}
-        self.facts: dict[bytes, tuple[int, bool]] = {}
+        self.leader_metadata: dict[bytes, tuple[int, bool]] = {}
         self.failed: dict[bytes | CollectionRef, SadikError] = {}
         self.late: SadikError | None = None
         self.refused: dict[bytes, SadikError] = {}

@@ -105,19 +105,19 @@ class Watches(Feature):
 
     # The node whose clients wait.
 
-    def begin(self, place: Watched, since_ms: int, wake: Callable[[int], None]) -> None:
+    def begin(self, watched: Watched, since_ms: int, wake: Callable[[int], None]) -> None:
         """Have ``wake`` called once, later, with the number of elements. This replaces an earlier watch."""
-        node = self._coordinator_of(place)
-        if place in self._own and self._own[place][0] != node:
-            self.end(place)
-        self._own[place] = node, wake
-        if not self._send(node, Kind.WATCH, place, max(since_ms, 1)):
-            self._polled[self._batches.node, place] = None
+        node = self._coordinator_of(watched)
+        if watched in self._own and self._own[watched][0] != node:
+            self.end(watched)
+        self._own[watched] = node, wake
+        if not self._send(node, Kind.WATCH, watched, max(since_ms, 1)):
+            self._polled[self._batches.node, watched] = None
 
-    def end(self, place: Watched) -> None:
+    def end(self, watched: Watched) -> None:
         """End the watch of a key, because no client waits for it any more."""
-        own = self._own.pop(place, None)
-        self._send(self._coordinator_of(place) if own is None else own[0], Kind.WATCH, place, 0)
+        own = self._own.pop(watched, None)
+        self._send(self._coordinator_of(watched) if own is None else own[0], Kind.WATCH, watched, 0)
 
     def _coordinator_of(self, watched: Watched) -> NodeId:
         return self._routing.route(watched.bucket, watched.key) or self._batches.node
@@ -235,13 +235,13 @@ class Watches(Feature):
                 self._note_served(token, watched, node)
 
     def _register(self, node: NodeId, watched: Watched, since_ms: int) -> None:
-        named = HashedKey.of(self._store.buckets.get(watched.bucket), watched.key)
-        token, view = token_of(named.digest), self._batches.view
-        targets = view.targets(named.bucket.properties.n, watched.bucket)
+        hashed_key = HashedKey.of(self._store.buckets.get(watched.bucket), watched.key)
+        token, view = token_of(hashed_key.digest), self._batches.view
+        targets = view.targets(hashed_key.bucket.properties.n, watched.bucket)
         self._note_served(token, watched, node)
         if not since_ms:
             self._drop(token, watched, node)
-        elif view.me not in targets.primaries[view.partition_of(named.digest)]:
+        elif view.me not in targets.primaries[view.partition_of(hashed_key.digest)]:
             # This node is a fallback, which stores elements only as hints, so no write would wake the watch.
             self._polled[node, watched] = None
         else:
@@ -297,9 +297,9 @@ class Watches(Feature):
     def _count(self, watched: Watched) -> int | None:
         """Return how many elements pops can take; 1 if there may be some, and None if nodes must poll."""
         store = self._store
-        named = HashedKey.of(store.buckets.get(watched.bucket), watched.key)
+        hashed_key = HashedKey.of(store.buckets.get(watched.bucket), watched.key)
         try:
-            cached = self._cache.current(named, watched.kind, store.clock.wall_ms())
+            cached = self._cache.current(hashed_key, watched.kind, store.clock.wall_ms())
             if watched.after.startswith(GROUPS):
                 # If the group is gone, wake all its consumers for the error. Only a read can search its gaps.
                 backlog = None if cached is None else backlog_of(cached.collection, watched.after)
@@ -310,7 +310,7 @@ class Watches(Feature):
                 return _ALL_READERS * (first < stop)
             if cached is not None:
                 return len(cached.collection)
-            (record,) = store.records([(named.bucket, watched.key)]).values()
+            (record,) = store.records([(hashed_key.bucket, watched.key)]).values()
             return record.kind == watched.kind and record.exists
         except SadikError:
             # Wake the client anyway: its pop gets either the error or the data of other replicas.

@@ -111,33 +111,33 @@ class StrongBatches:
 
     def __init__(
         self,
-        exact: StrongService,
+        strong: StrongService,
         store: Store,
         instruments: CoordinatorInstruments,
         answer: Answer,
         value_bytes_max: int,
     ) -> None:
-        self._strong = exact
+        self._strong = strong
         self._store = store
         self._instruments = instruments
         self._answer = answer
         self._value_bytes_max = min(value_bytes_max, REWRITE_BYTES)
         self._tables: dict[tuple[bytes, bool], tuple[list[PartitionRoute], View, quorum.Table]] = {}
 
-    def table(self, name: bytes, view: View, *, is_passed: bool) -> quorum.Table:
+    def table(self, name: bytes, view: View, *, is_forwarded: bool) -> quorum.Table:
         """Return the routing table that maps each partition to the node number of its leader.
 
         The number after the view's last node means that ``run`` handles the operation on this node.
-        ``is_passed`` is true if another node forwarded the operations.
+        ``is_forwarded`` is true if another node forwarded the operations.
         """
-        routes = self._strong.buckets[name].routes(is_passed=is_passed)
-        cached = self._tables.get((name, is_passed))
+        routes = self._strong.buckets[name].routes(is_forwarded=is_forwarded)
+        cached = self._tables.get((name, is_forwarded))
         if cached is None or cached[0] is not routes or cached[1] is not view:
             here = len(view.nodes)
             numbers: dict[PartitionRoute, int] = {node: number for number, node in enumerate(view.nodes)}
             leaders = array("H", map(numbers.get, routes, repeat(here)))
             table = quorum.Table(1, -1, here + 1, view.partition_bits, leaders, leaders, leaders)
-            cached = self._tables[name, is_passed] = routes, view, table
+            cached = self._tables[name, is_forwarded] = routes, view, table
         return cached[2]
 
     def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
@@ -195,23 +195,23 @@ class StrongBatches:
             self._end(pending, index, sub_batch)
         term.flush()
 
-    def _apply(self, term: Term, part: columns.Batch) -> None:
+    def _apply(self, term: Term, sub_batch: columns.Batch) -> None:
         """Run operations on the leader's records. A ``SadikError`` means that none was applied."""
         store = self._store
         if not term.is_open:
             raise Misrouted(LEADER_CHANGED)
-        store.lay_out(part)
+        store.lay_out(sub_batch)
         now_ms = store.clock.wall_ms()
-        stored = store.read(part)
-        if expired := _expired(term, part, stored, now_ms):
+        stored = store.read(sub_batch)
+        if expired := _expired(term, sub_batch, stored, now_ms):
             expiry.delete(term, expired)
-            stored = store.read(part)
-        if stored.taken < part.count:
-            refusals.leave(part, stored.taken)
+            stored = store.read(sub_batch)
+        if stored.taken < sub_batch.count:
+            refusals.leave(sub_batch, stored.taken)
         timestamp = term.timestamp_above(0)
-        gets = partial(store.run_context, None, part, now_ms)
+        gets = partial(store.run_context, None, sub_batch, now_ms)
         timestamp = replica.apply(
-            part,
+            sub_batch,
             stored,
             term.actor,
             timestamp,
@@ -223,29 +223,31 @@ class StrongBatches:
         if timestamp:
             try:
                 if store.memory.is_full or term in store.memory.full_terms:
-                    store.memory.refuse_growth(part)
-                term.write(part, expiry.packet_of(part), timestamp=timestamp)
+                    store.memory.refuse_growth(sub_batch)
+                term.write(sub_batch, expiry.packet_of(sub_batch), timestamp=timestamp)
             except StorageError as error:
-                refusals.fail_writes(part, error)
+                refusals.fail_writes(sub_batch, error)
 
     def _on_confirmed(
-        self, pending: PendingBatch, index: bytes, part: columns.Batch, error: Unavailable | None
+        self, pending: PendingBatch, index: bytes, sub_batch: columns.Batch, error: Unavailable | None
     ) -> None:
         took_ns = self._store.clock.monotonic_ns() - pending.started_ns
-        self._instruments.count_confirmed(error is None, took_ns, part.count - part.writes, part.writes)
+        self._instruments.count_confirmed(
+            error is None, took_ns, sub_batch.count - sub_batch.writes, sub_batch.writes
+        )
         if error is not None:
             write_error, read_error = outcome_of(error, wrote=True), outcome_of(error, wrote=False)
-            for i in range(part.count):
-                if part.status[i] <= columns.NOTHING:
-                    refusals.end(part, i, write_error if part.set(i) else read_error)
-        self._end(pending, index, part)
+            for i in range(sub_batch.count):
+                if sub_batch.status[i] <= columns.NOTHING:
+                    refusals.end(sub_batch, i, write_error if sub_batch.set(i) else read_error)
+        self._end(pending, index, sub_batch)
 
-    def _end(self, pending: PendingBatch, index: bytes, part: columns.Batch) -> None:
-        failures = encode_failures(part.errors, 0, part.count)
-        self._answer(pending, index, packets.encode_answers(part, 0, part.count, failures))
+    def _end(self, pending: PendingBatch, index: bytes, sub_batch: columns.Batch) -> None:
+        failures = encode_failures(sub_batch.errors, 0, sub_batch.count)
+        self._answer(pending, index, packets.encode_answers(sub_batch, 0, sub_batch.count, failures))
 
 
-def _expired(term: Term, part: columns.Batch, stored: ReadBatch, now_ms: int) -> list[Item]:
+def _expired(term: Term, sub_batch: columns.Batch, stored: ReadBatch, now_ms: int) -> list[Item]:
     """Return the keys and hash fields of a batch that have expired but are not deleted yet."""
     expired: dict[bytes, Item] = {}
     data, offsets = bytes(stored.data), memoryview(stored.offsets).cast("q").tolist()
@@ -253,7 +255,7 @@ def _expired(term: Term, part: columns.Batch, stored: ReadBatch, now_ms: int) ->
     for i, (start, stop) in enumerate(pairwise(offsets[: stored.taken + 1])):
         version_set = data[start:stop]
         if 0 <= next_expiry(version_set, -1) <= now_ms:
-            name = part.name(i)
+            name = sub_batch.name(i)
             if expiry.has_expired(term, name, version_set, now_ms):
-                expired[name] = part.digest(i), name, version_set
+                expired[name] = sub_batch.digest(i), name, version_set
     return list(expired.values())

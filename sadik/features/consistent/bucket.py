@@ -34,7 +34,7 @@ from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.leaders import with_common_leaders
 from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, Join, Message, NoLeader
-from sadik.features.consistent.openings import OpenedPartitions
+from sadik.features.consistent.opened_partitions import OpenedPartitions
 from sadik.features.consistent.partition_routes import PartitionRoute, PartitionRoutes
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term
@@ -122,7 +122,7 @@ class StrongBucket:
         self._may_elect, self._on_routes_changed, self._on_vacancy = may_elect, on_routes_changed, on_vacancy
         self._counts = counts
         self._schedule = ElectionSchedule(self, entropy, clock.monotonic_ns())
-        self._openings = OpenedPartitions(self)
+        self._opened = OpenedPartitions(self)
         self._followings: list[Following] = []
         self._is_settled = False
         self._routes = PartitionRoutes(self)
@@ -150,7 +150,7 @@ class StrongBucket:
 
     def give_up_on(self, suspected: Collection[NodeId]) -> None:
         """Stop following suspected leaders. If this node is suspected, it retires its own terms."""
-        for following in [candidate for candidate in self._followings if candidate.owner in suspected]:
+        for following in [role for role in self._followings if role.leader in suspected]:
             following.leave("the owner is passed over")
         for term in list(self.terms) if self.me in suspected else ():
             term.retire()
@@ -171,15 +171,15 @@ class StrongBucket:
 
     # Request routing.
 
-    def routes(self, *, is_passed: bool = False) -> list[PartitionRoute]:
+    def routes(self, *, is_forwarded: bool = False) -> list[PartitionRoute]:
         """Return the route of each partition. The list stays the same object until a route changes.
 
         Args:
-            is_passed: Another node forwarded the request. It is forwarded again only to a leader that this
+            is_forwarded: Another node forwarded the request. It is forwarded again only to a leader that this
                 node follows, which prevents forwarding loops.
         """
         self._routes_were_read = True
-        return self._routes.current(is_passed)
+        return self._routes.current(is_forwarded)
 
     def has_single_route(self) -> bool:
         """Whether the requests of all partitions run in one term, or go to one node."""
@@ -213,7 +213,7 @@ class StrongBucket:
 
     def on_link(self, node: NodeId) -> None:
         """Handle a link that has come up or gone down."""
-        self._openings.forget(node)
+        self._opened.forget(node)
         self.on_cluster_change()
 
     def on_view(self, view: View) -> None:
@@ -264,7 +264,7 @@ class StrongBucket:
         else:
             self._schedule.vacant.difference_update(partitions)
         if isinstance(role, Term | Following):
-            self._schedule.ownerless.difference_update(partitions)
+            self._schedule.leaderless.difference_update(partitions)
             self._routes.route_via(partitions, None)
         self.on_change(partitions, may_help=isinstance(role, Following))
 
@@ -299,7 +299,7 @@ class StrongBucket:
         """Record that a term's partitions have opened: a majority has stored its first position."""
         if self.hard_state.note_opened(self.hard_state.bits_of(term.partitions)):
             self.save()
-            self._openings.tell()
+            self._opened.broadcast()
             self.on_change()
 
     def on_closed(self, term: Term) -> None:
@@ -312,7 +312,7 @@ class StrongBucket:
             self._set_role(following.partitions, None)
             if self.hard_state.store.refusal is not None or self.hard_state.store.memory.is_overfull:
                 # The local disk or memory is the cause, so the leader is still available.
-                self._routes.route_via(following.partitions, following.owner)
+                self._routes.route_via(following.partitions, following.leader)
             else:
                 self._early_until_ns = self.clock.monotonic_ns() + _EARLY_ELECTION_NS
                 self._on_vacancy()
@@ -376,7 +376,7 @@ class StrongBucket:
     def _leader_in_role(self, role: Term | Following | Election | None) -> NodeId:
         """Return the node whose writes this replica accepts in a role, or the empty id."""
         if isinstance(role, Following):
-            return role.owner
+            return role.leader
         return self.me if isinstance(role, Term) or (role is not None and role.is_copying) else NodeId("")
 
     def on_new(self, session: ReplicaSession, message: Message) -> None:
@@ -443,7 +443,9 @@ class StrongBucket:
             [partition for partition, promised in enumerate(hard_state.promised) if promised == ballot],
             self.clock.monotonic_ns(),
         )
-        if not message.is_salvaged and any(hard_state.conditions[one] != INTACT for one in partitions):
+        if not message.is_salvaged and any(
+            hard_state.conditions[partition] != INTACT for partition in partitions
+        ):
             raise Unavailable("the copy is not sound")
         try:
             session.send(
@@ -476,8 +478,8 @@ class StrongBucket:
         return any(
             [
                 self._routes.end_avoidance(now_ns),
-                self._announce_no_leader(self._schedule.ownerless),
-                self._openings.tell(),
+                self._announce_no_leader(self._schedule.leaderless),
+                self._opened.broadcast(),
                 self._reunite_terms(),
                 self._start_cleanup(),
             ]
@@ -517,8 +519,8 @@ class StrongBucket:
             self._is_queued = False
             self._schedule.restart(now_ns)
         due, cut_off, next_ns = self._schedule.due(now_ns)
-        if not self._schedule.ownerless.issuperset(cut_off):
-            self._schedule.ownerless.update(cut_off)
+        if not self._schedule.leaderless.issuperset(cut_off):
+            self._schedule.leaderless.update(cut_off)
             self._announce_no_leader(cut_off)
         if due and not self._may_elect():
             self._is_queued = True
@@ -565,7 +567,7 @@ class StrongBucket:
 
     # Rebalancing.
 
-    def lacks(self) -> int | None:
+    def unready_partition(self) -> int | None:
         """Return a partition in which this node should be a voter with an intact copy but is not, or None."""
         for partition, wanted in enumerate(self.wanted):
             voters = self.hard_state.cursors[partition].voters

@@ -131,7 +131,7 @@ class CopyReceiver:
         self.left = deque(list(self.left)[:1])
         return rest
 
-    def question(self) -> list[Range]:
+    def next_request(self) -> list[Range]:
         """Build the next request: digest ranges, with the hashes of this replica's records in them."""
         self._asked = []
         records = size = 0

@@ -309,7 +309,7 @@ class Election:
 
     async def _copy_page(self, transfer: _Transfer, choices: dict[int, _ChosenCopy]) -> None:
         source, is_salvaged, copying = transfer
-        ranges = copying.question()
+        ranges = copying.next_request()
         positions = [choices[digests.partition].copy.position for digests in ranges]
         answer = await self._ask(source, Compare(self._bucket.name, ranges, positions, is_salvaged))
         if len(self._still_contested(copying.left)) < len(copying.left):

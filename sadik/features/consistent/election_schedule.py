@@ -60,12 +60,12 @@ class ElectionSchedule:
 
     Attributes:
         vacant: The partitions in which this node has no role, and may be a replica.
-        ownerless: The partitions in which this replica has failed to find a leader, or reaches no majority.
+        leaderless: The partitions in which this replica has failed to find a leader, or reaches no majority.
     """
 
     def __init__(self, bucket: ElectionHost, entropy: Entropy, now_ns: int) -> None:
         self.vacant: set[int] = set()
-        self.ownerless: set[int] = set()
+        self.leaderless: set[int] = set()
         self._bucket = bucket
         self._entropy = entropy
         # A rank's delay starts at ``_since_ns`` or at the partition's ``_free_ns``, whichever is later.
@@ -92,8 +92,8 @@ class ElectionSchedule:
 
     def on_failed(self, partitions: Collection[int], now_ns: int) -> None:
         """Back off after an election has failed to win some partitions."""
-        self._failures = self._failures + 1 if self.ownerless.issuperset(partitions) else 0
-        self.ownerless.update(partitions)
+        self._failures = self._failures + 1 if self.leaderless.issuperset(partitions) else 0
+        self.leaderless.update(partitions)
         self.free(partitions, now_ns + _RETRY_NS + random_uint64(self._entropy) % (2 * _RETRY_NS))
         self._backoff_ns = now_ns + min(_RETRY_NS << min(self._failures, 8), _BACKOFF_MAX_NS)
 
@@ -109,12 +109,12 @@ class ElectionSchedule:
                 ranks[state] = self._rank(partition)
             if (rank := ranks[state]) is None:
                 self.vacant.discard(partition)
-                self.ownerless.discard(partition)
+                self.leaderless.discard(partition)
             elif rank == _CUT_OFF:
                 cut_off.append(partition)
             else:
                 at_ns = max(self._since_ns, self._free_ns[partition]) + rank * rank_ns
-                if partition in self.ownerless:
+                if partition in self.leaderless:
                     at_ns = max(at_ns, self._backoff_ns)
                 if at_ns <= now_ns:
                     due_now.append(partition)

@@ -30,7 +30,7 @@ class Following:
     def __init__(
         self, hard_state: HardState, session: ReplicaSession, join: Join, on_end: Callable[[Following], None]
     ) -> None:
-        self.owner = session.node
+        self.leader = session.node
         self.ballot = join.position.ballot
         self.partitions = [origin.partition for origin in join.origins]
         self._hard_state = hard_state
@@ -48,7 +48,7 @@ class Following:
             own = positions[hard_state.cursors[partition]]
             is_same = is_unchanged(own, base, changed) or is_unchanged(own, join.position, changed)
             (same if is_same and hard_state.conditions[partition] == INTACT else differing).append(partition)
-        hard_state.settle(same, cursor)
+        hard_state.mark_intact(same, cursor)
         self._copying = CopyReceiver(hard_state, differing, lambda partition: cursor)
 
     def begin(self) -> None:
@@ -73,7 +73,7 @@ class Following:
 
     def _compare(self) -> None:
         name, left = self._hard_state.bucket.name, list(self._copying.left)
-        if left and not self._session.send(Compare(name, self._copying.question(), [], left=left)):
+        if left and not self._session.send(Compare(name, self._copying.next_request(), [], left=left)):
             # Otherwise this replica would acknowledge all rounds, but never finish its transfer.
             self.leave("the queue to the owner is full")
 

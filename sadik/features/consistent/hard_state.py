@@ -248,7 +248,7 @@ class HardState:
             self.emptied.discard(partition)
         self._is_saved = False
 
-    def settle(self, partitions: Iterable[int], cursor: TermCursor) -> None:
+    def mark_intact(self, partitions: Iterable[int], cursor: TermCursor) -> None:
         """Mark partitions as intact: they have exactly the records of the cursor's position."""
         for partition in partitions:
             self.cursors[partition], self.conditions[partition] = cursor, INTACT
@@ -330,7 +330,7 @@ class HardState:
         """Store records copied from another replica, and give finished partitions their ``cursors``."""
         before = [(partition, self.cursors[partition], self.conditions[partition]) for partition in cursors]
         for partition, cursor in cursors.items():
-            self.settle([partition], cursor)
+            self.mark_intact([partition], cursor)
         try:
             if batch is not None or removed:
                 self._step(batch, removed, [(self._name, self._table())] if self._is_saved else [])

@@ -59,13 +59,13 @@ class PartitionRoutes:
         # By replica: until when it is avoided in each partition.
         self._avoided: dict[NodeId, dict[int, int]] = {}
 
-    def current(self, is_passed: bool) -> list[PartitionRoute]:
-        """Return the route of each partition, without guesses for a forwarded request (``is_passed``)."""
+    def current(self, is_forwarded: bool) -> list[PartitionRoute]:
+        """Return the route of each partition, without guesses for a forwarded request (``is_forwarded``)."""
         if self._must_check_guesses:
             self._find_outdated_guesses()
         if self._stale:
             self._refresh()
-        return self._known if is_passed else self._guessed
+        return self._known if is_forwarded else self._guessed
 
     def on_layout(self) -> None:
         """Invalidate all routes, because the layout has changed the replicas."""
@@ -154,5 +154,5 @@ class PartitionRoutes:
 
 def _route_of(role: object) -> PartitionRoute:
     if isinstance(role, Following):
-        return role.owner
+        return role.leader
     return role if isinstance(role, Term) and role.is_open else None

@@ -24,13 +24,13 @@ from sadik.storage.engine import Entry
 class LeaderProtocol(BucketProtocol):
     """Sends each operation to the leader of its partition."""
 
-    def __init__(self, exact: StrongService, records: StrongRecords, batches: StrongBatches) -> None:
-        self._strong, self._records, self._batches = exact, records, batches
+    def __init__(self, strong: StrongService, records: StrongRecords, batches: StrongBatches) -> None:
+        self._strong, self._records, self._batches = strong, records, batches
 
     def route(self, pending: PendingBatch, span: BatchSpan, source: int, view: View) -> None:
         if source == quorum.CLIENT and not pending.is_part:
             leave_to_handlers(pending, span)
-        table = self._batches.table(span.bucket.name, view, is_passed=source == quorum.PEER)
+        table = self._batches.table(span.bucket.name, view, is_forwarded=source == quorum.PEER)
         if not span.first:
             # The tally records the batch's source on the first call, so make that call with an empty range.
             pending.tally.route(0, 0, table, 1, 1, 0, 0, source, False)
@@ -41,13 +41,13 @@ class LeaderProtocol(BucketProtocol):
         self._batches.run(pending, index, view)
 
     def leader(self, bucket: bytes, key: bytes) -> NodeId | None:
-        return self._records.owner(bucket, key)
+        return self._records.leader_of(bucket, key)
 
     def collect(self, entries: Sequence[Entry], now_ms: int) -> int:
         return self._strong.collect(entries, now_ms)
 
     def rebalancing_blocker(self) -> str:
-        return self._strong.lacks()
+        return self._strong.rebalancing_blocker()
 
     async def resign(self, timeout_ms: int, election_ms: int) -> None:
         self._strong.resign()

@@ -75,9 +75,9 @@ class _LeaderRequest(Packed, array_like=True, frozen=True):
 
 
 class ReadSets(_LeaderRequest, tag=1, frozen=True):
-    """Requests records. Each of ``places`` is ``(key,)`` or ``(key, element)``."""
+    """Requests records. Each of ``addresses`` is ``(key,)`` or ``(key, element)``."""
 
-    places: list[tuple[bytes, ...]]
+    addresses: list[tuple[bytes, ...]]
 
 
 class ReadCollection(_LeaderRequest, tag=2, frozen=True):
@@ -129,7 +129,7 @@ class StrongRecords:
 
     def __init__(
         self,
-        exact: StrongService,
+        strong: StrongService,
         store: Store,
         peers: Peers,
         local: LocalCollections,
@@ -138,7 +138,7 @@ class StrongRecords:
         is_stale: Callable[[NodeId], bool],
     ) -> None:
         self._is_stale = is_stale
-        self._buckets = exact.buckets
+        self._buckets = strong.buckets
         self._store = store
         self._peers = peers
         self._local, self._load = local, load
@@ -150,9 +150,9 @@ class StrongRecords:
         hard_state = self._buckets[bucket].hard_state
         return hard_state.partition_of(HashedKey.of(hard_state.bucket, key).digest)
 
-    def owner(self, bucket: bytes, key: bytes, *, is_passed: bool = False) -> NodeId | None:
+    def leader_of(self, bucket: bytes, key: bytes, *, is_forwarded: bool = False) -> NodeId | None:
         """Return the node to forward a key's requests to; None if this node leads, or knows no route."""
-        route = self._buckets[bucket].routes(is_passed=is_passed)[self.partition_of(bucket, key)]
+        route = self._buckets[bucket].routes(is_forwarded=is_forwarded)[self.partition_of(bucket, key)]
         return None if isinstance(route, Term) else route
 
     # Local records.
@@ -191,24 +191,26 @@ class StrongRecords:
     # Whole collections, and whole buckets.
 
     async def _local_collection(
-        self, term: Term | None, named: HashedKey, kind: int
+        self, term: Term | None, hashed_key: HashedKey, kind: int
     ) -> kernel.CollectionIndex | None:
         """Load this node's copy of a collection. Raises ``Misrouted`` if the term ends meanwhile."""
         loaded: kernel.CollectionIndex | None = None
         while term is None or term.is_open:
-            (record,) = self._records(term, [(named.bucket.name, named.key)]).values()
+            (record,) = self._records(term, [(hashed_key.bucket.name, hashed_key.key)]).values()
             if record.kind != kind:
                 if record.exists:
                     raise WrongType
                 return None
             if (
-                cached := self._local.cache.find(named.name, named.digest, kind, record.view.cleared_at)
+                cached := self._local.cache.find(
+                    hashed_key.name, hashed_key.digest, kind, record.view.cleared_at
+                )
             ) is not None:
-                record.dot_source.expire_fields(named.digest, cached.collection, record.now_ms)
+                record.dot_source.expire_fields(hashed_key.digest, cached.collection, record.now_ms)
                 return cached.collection
-            loaded = await self._load(named, kind, record.view.cleared_at)
+            loaded = await self._load(hashed_key, kind, record.view.cleared_at)
             if not loaded.is_whole:
-                self.mark_unverified(term, named.bucket.name, named.digest)
+                self.mark_unverified(term, hashed_key.bucket.name, hashed_key.digest)
                 raise CorruptRecord("a record of this collection cannot be read")
         raise Misrouted(LEADER_CHANGED)
 
@@ -260,16 +262,16 @@ class StrongRecords:
         """
         while True:
             try:
-                return await self._run_or_forward(request, deadline_ns, is_passed=False)
+                return await self._run_or_forward(request, deadline_ns, is_forwarded=False)
             except Misrouted as error:
                 await self._pause(error, deadline_ns)
 
     async def _run_or_forward(
-        self, request: LeaderRequest, deadline_ns: int, *, is_passed: bool
+        self, request: LeaderRequest, deadline_ns: int, *, is_forwarded: bool
     ) -> LeaderReply:
         if (bucket := self._buckets.get(request.bucket)) is None:
             raise Unavailable("the bucket has just become plain; nothing was done")
-        route = bucket.routes(is_passed=is_passed)[request.partition]
+        route = bucket.routes(is_forwarded=is_forwarded)[request.partition]
         if route is None:
             raise no_leader(bucket, request.partition)
         if isinstance(route, Term):
@@ -302,13 +304,13 @@ class StrongRecords:
         if request.partition >= len(self._buckets[request.bucket].roles):
             raise InvalidRequest(f"there is no partition {request.partition}")
         deadline_ns = self._now_ns() + request.timeout_ms * 1_000_000
-        return encode(await self._run_or_forward(request, deadline_ns, is_passed=True))
+        return encode(await self._run_or_forward(request, deadline_ns, is_forwarded=True))
 
     async def _answer(self, term: Term, request: LeaderRequest) -> LeaderReply:
         """Execute a request as the leader. The caller must still have a majority confirm the reply."""
         if isinstance(request, ReadSets):
             now_ms = self._store.clock.wall_ms()
-            addresses = [(request.bucket, *names) for names in request.places]
+            addresses = [(request.bucket, *names) for names in request.addresses]
             by_address = self._records(term, addresses)
             records = [by_address[address] for address in addresses]
             exist = [not record.element and bool(record.kind) and record.exists for record in records]
@@ -335,12 +337,12 @@ class StrongRecords:
                     )
             return LeaderReply(self._local.marks.of(record.digest, term))
         if isinstance(request, ReadCollection):
-            named = HashedKey.of(term.hard_state.bucket, request.key)
-            collection = await self._local_collection(term, named, request.kind)
+            hashed_key = HashedKey.of(term.hard_state.bucket, request.key)
+            collection = await self._local_collection(term, hashed_key, request.kind)
             return (
                 LeaderReply()
                 if collection is None
-                else LeaderReply(collection.cleared_at, self._elements(named))
+                else LeaderReply(collection.cleared_at, self._elements(hashed_key))
             )
         if isinstance(request, Restore):
             read = partial(self._readable, term, request.bucket)
@@ -355,11 +357,11 @@ class StrongRecords:
             record.begin_with(b"")
         return record
 
-    def _elements(self, named: HashedKey) -> list[Item]:
+    def _elements(self, hashed_key: HashedKey) -> list[Item]:
         items: list[Item] = []
-        (after, last), size = range_of(named.digest), 0
+        (after, last), size = range_of(hashed_key.digest), 0
         while page := self._store.engine.scan(
-            after, last, _PAGE_KEYS, _PAGE_BYTES, named.bucket.space | ELEMENTS
+            after, last, _PAGE_KEYS, _PAGE_BYTES, hashed_key.bucket.space | ELEMENTS
         ):
             for digest, _, _, name, stored in page:
                 if stored is None:

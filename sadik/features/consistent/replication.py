@@ -68,14 +68,14 @@ class StrongReplication(Feature):
 
     def __init__(
         self,
-        exact: StrongService,
+        strong: StrongService,
         records: StrongRecords,
         store: Store,
         local: LocalCollections,
         limits: LimitsConfig,
         instruments: CoordinatorInstruments,
     ) -> None:
-        self._buckets = exact.buckets
+        self._buckets = strong.buckets
         self._records = records
         self._store = store
         self._local = local
@@ -106,7 +106,7 @@ class StrongReplication(Feature):
         ):
             return None
         # A node that forwarded the command may not have known the leader, so route it again.
-        route = strong_bucket.routes(is_passed=is_sent)[partition]
+        route = strong_bucket.routes(is_forwarded=is_sent)[partition]
         if route is None:
             raise no_leader(strong_bucket, partition)
         return None if isinstance(route, Term) else route
@@ -256,7 +256,7 @@ class StrongReplication(Feature):
         for record, (_, _, stored), exists in zip(records, reply.items, reply.exist, strict=True):
             copies.asked.add(record.digest)
             copies.sets[record.digest] = stored
-            copies.facts[record.digest] = reply.number, exists
+            copies.leader_metadata[record.digest] = reply.number, exists
 
     async def _copy_collection(
         self, copies: RemoteCopies, reference: CollectionRef, key_record: Record, deadline_ns: int
@@ -370,6 +370,6 @@ def _make_copy(transaction: Transaction, record: Record) -> None:
     record.begin_with(copies.sets.get(record.digest, b""))
     if record.owner is not None:
         record.now_ms = record.owner.now_ms
-    elif metadata := copies.facts.get(record.digest):
+    elif metadata := copies.leader_metadata.get(record.digest):
         record.now_ms, exists = metadata
         transaction.trust(record, exists)

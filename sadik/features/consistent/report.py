@@ -97,7 +97,7 @@ def summarize_roles(bucket: StrongBucket) -> RoleSummary:
     served = owned = leaderless = behind = 0
     conditions = bucket.hard_state.conditions
     for partition, (known, guessed) in enumerate(
-        zip(bucket.routes(is_passed=True), bucket.routes(), strict=True)
+        zip(bucket.routes(is_forwarded=True), bucket.routes(), strict=True)
     ):
         is_wanted = bucket.me in bucket.wanted[partition]
         # A replica has a guessed route only if another replica has reported a leader to it.

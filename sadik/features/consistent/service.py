@@ -184,7 +184,7 @@ class StrongService(Feature):
         if self._sessions.unsent:
             self._sessions.on_tick()
         if self.buckets and not self._is_unverified():
-            for bucket in [candidate for candidate in self.buckets.values() if candidate.due_ns <= now_ns]:
+            for bucket in [due for due in self.buckets.values() if due.due_ns <= now_ns]:
                 bucket.on_tick(now_ns)
 
     def _on_link(self, node: NodeId) -> None:
@@ -220,10 +220,10 @@ class StrongService(Feature):
         tasks = [task for bucket in self.buckets.values() for task in bucket.stop()]
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def lacks(self) -> str:
+    def rebalancing_blocker(self) -> str:
         """Return why rebalancing must wait for this node's strongly consistent partitions, or ``""``."""
         for name, bucket in self.buckets.items():
-            if (partition := bucket.lacks()) is not None:
+            if (partition := bucket.unready_partition()) is not None:
                 bucket_name = name.decode(errors="replace")
                 return f"partition {partition} of bucket {bucket_name} has not reached its new replicas"
         return ""
@@ -254,7 +254,7 @@ class StrongService(Feature):
         for numbers, partitions in groups.items():
             voters = tuple(sorted(Voter(view.nodes[number], incarnation) for number in numbers))
             hard_state.promise(partitions, ballot)
-            hard_state.settle(
+            hard_state.mark_intact(
                 partitions, hard_state.new_cursor(Position(ballot, timestamp, (voters,)), partitions[0])
             )
         hard_state.note_opened(hard_state.bits_of(range(len(hard_state.cursors))))

@@ -138,7 +138,7 @@ class Term(DotSource):
         bases: The position from which each partition continues.
         position: The first position of the term.
         is_salvaged: The copy may lack records, because a majority has lost data.
-        patience: The number of pages that followers may copy before a term that is not open is divided.
+        wait_pages: The number of pages that followers may copy before a term that is not open is divided.
 
     Attributes:
         wanted: The replicas according to the layout, with the preferred leader first.
@@ -154,7 +154,7 @@ class Term(DotSource):
         wanted: tuple[NodeId, ...],
         *,
         is_salvaged: bool,
-        patience: int = WAIT_PAGES,
+        wait_pages: int = WAIT_PAGES,
     ) -> None:
         super().__init__(STRONG_ACTOR, 0)
         self.partitions = sorted(bases)
@@ -165,7 +165,7 @@ class Term(DotSource):
         self.cursor = self.hard_state.new_cursor(position, self.partitions[0])
         self._host = host
         self._bases = bases
-        self._wait_pages, self._pages = patience, 0
+        self._wait_pages, self._pages = wait_pages, 0
         self._own = Follower(incarnation=self.hard_state.incarnation, is_whole=True)
         self._followers = {node: Follower() for node in (*wanted, *nodes_of(position.voters))}
         self._followers[host.me] = self._own
@@ -184,7 +184,7 @@ class Term(DotSource):
 
     def begin(self) -> None:
         """Store the first position, and invite the followers. Raises ``StorageError``."""
-        self.hard_state.settle(self.partitions, self.cursor)
+        self.hard_state.mark_intact(self.partitions, self.cursor)
         self.hard_state.save()
         self.invite(self._majority_seen_ns)
         self._update_open()
@@ -369,7 +369,7 @@ class Term(DotSource):
                 position,
                 self.wanted,
                 is_salvaged=self.is_salvaged,
-                patience=2 * self._wait_pages,
+                wait_pages=2 * self._wait_pages,
             )
             for group in groups
         ]

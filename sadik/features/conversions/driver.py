@@ -110,7 +110,7 @@ class Conversions(Feature):
         pauses: WritePauses,
         participant: ConversionParticipant,
         flusher: BucketFlusher,
-        exact: StrongRecords,
+        strong: StrongRecords,
         peers: Peers,
     ) -> None:
         self.waits: dict[bytes, str] = {}
@@ -121,7 +121,7 @@ class Conversions(Feature):
         self._participant = participant
         self._now_ns = store.clock.monotonic_ns
         self._flusher = flusher
-        self._strong = exact
+        self._strong = strong
         self._is_up, self._limits = peers.is_up, peers.limits
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
         self._unfinished = {name: None for name, bucket in self._buckets.by_name.items() if bucket.conversion}
@@ -150,7 +150,7 @@ class Conversions(Feature):
         if self._buckets.get(name).is_converting:
             raise being_converted(name)
         try:
-            self._require_all_members(self._dispensable(name, removes=removes))
+            self._require_all_members(self._skippable_members(name, removes=removes))
         except Unavailable as error:
             raise Unavailable(f"{error}; {NOTHING_DONE}") from None
 
@@ -283,7 +283,7 @@ class Conversions(Feature):
 
     async def _begin(self, name: bytes, target: bytes, named: tuple[str, ...]) -> None:
         try:
-            conversion = await self._decide(name, target, named)
+            conversion = await self._run_to_commit_point(name, target, named)
         except SadikError as error:
             await self._announce(name)
             kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
@@ -294,11 +294,11 @@ class Conversions(Feature):
             text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the change has gone on"
             raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
 
-    async def _decide(self, name: bytes, target: bytes, named: tuple[str, ...]) -> Conversion:
+    async def _run_to_commit_point(self, name: bytes, target: bytes, named: tuple[str, ...]) -> Conversion:
         """Bring a conversion to its commit point, after which it can no longer be cancelled."""
         copies, attempts = False, 0
         while True:
-            absent = self._dispensable(name, removes=not target)
+            absent = self._skippable_members(name, removes=not target)
             # Hold first, so that multi-step commands can finish. The conversion would interrupt them.
             replies = await self._pauses.hold(name, self._require_all_members(absent))
             if self._buckets.get(name).is_converting:
@@ -356,7 +356,7 @@ class Conversions(Feature):
 
     async def _pause_empty(self, name: bytes, conversion: Conversion) -> Conversion:
         await self._propose_phase(name, conversion)
-        await self._without_hints(name, conversion, _HINTS_ROUNDS)
+        await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
         replies = await self._propose_phase(name, conversion)
         if conversion.target and any(reply.has_records for reply in replies.values()):
@@ -370,7 +370,7 @@ class Conversions(Feature):
         """Have all members stage a complete copy of a bucket, and switch this node to it."""
         bucket, target = self._buckets.get(name), conversion.properties
         assert target is not None
-        replies = await self._without_hints(name, conversion, _HINTS_ROUNDS)
+        replies = await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
         if not await until(lambda: self._members.view.layout.is_settled, 1000 + self._limits.extra_ms(2)):
             raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
         self._check_capacity(name, target, replies)
@@ -386,7 +386,7 @@ class Conversions(Feature):
         await ask(Action.STAGE)
         held = sum(reply.usage.held.records for reply in replies.values() if reply.usage)
         await self._copy_pages(name, ask, held / self._members.view.effective_n(bucket.properties.n))
-        await self._without_hints(name, conversion, _HINTS_ROUNDS)
+        await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
         for _ in range(_CATCH_UPS_MAX):
             began_ns = self._now_ns()
             await ask(Action.CATCH_UP)
@@ -396,7 +396,7 @@ class Conversions(Feature):
         await self._pauses.hold(name, self._require_all_members())
         conversion = self._advance(name, conversion, ConversionPhase.PAUSED)
         await self._propose_phase(name, conversion)
-        await self._without_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
+        await self._wait_for_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
         await ask(Action.SEAL)
         timestamp = max(reply.stamp for reply in await ask(Action.FINISH))
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
@@ -424,7 +424,7 @@ class Conversions(Feature):
             replies = await ask(Action.COPY)
         self._progress[name] = WorkProgress.of(_BEGUN.name, 1, 0)
 
-    async def _without_hints(
+    async def _wait_for_hints(
         self, name: bytes, conversion: Conversion, rounds: int
     ) -> dict[NodeId, PauseReply]:
         """Poll the members until no hint holds a write that all replicas may lack; return their replies."""
@@ -519,7 +519,7 @@ class Conversions(Feature):
         assert conversion is not None, "the bucket was never converted"
         return conversion
 
-    def _dispensable(self, name: bytes, *, removes: bool) -> tuple[NodeId, ...]:
+    def _skippable_members(self, name: bytes, *, removes: bool) -> tuple[NodeId, ...]:
         """Return the members that are down, if a change without a copy can do without them; else ``()``."""
         members, bucket = self._members, self._buckets.get(name)
         absent = tuple(sorted(members.absent()))

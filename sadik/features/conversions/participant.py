@@ -78,7 +78,7 @@ class ConversionParticipant:
         store: Store,
         sync: SyncService,
         peers: Peers,
-        exact: StrongService,
+        strong: StrongService,
         throttle: Throttle,
     ) -> None:
         self.on_cancel: Listeners[[bytes]] = Listeners()
@@ -86,7 +86,7 @@ class ConversionParticipant:
         self._store, self._buckets = store, store.buckets
         self._sync = sync
         self._peers = peers
-        self._strong = exact
+        self._strong = strong
         self._throttle = throttle
         self._copies: dict[bytes, _Copy] = {}
         self.endpoint = Endpoint(

@@ -3,8 +3,8 @@
 The node that commits a command publishes ("announces") its events (``commands/monitoring/events.py``). Expiry
 and
 eviction have no command: each replica removes the key on its own. For these, the store's change feed calls
-``KeyEvents._before_end`` before it replaces or removes a record. That method decides whether the write ends a
-key or a hash field, and ``removals.py`` then ensures that only one replica announces it.
+``KeyEvents._before_removal`` before it replaces or removes a record. That method decides whether the write
+ends a key or a hash field, and ``removals.py`` then ensures that only one replica announces it.
 
 An event's class is one letter of Redis's ``notify-keyspace-events`` setting.
 """
@@ -91,7 +91,7 @@ class KeyEvents:
         self.of_commands = not self.classes.isdisjoint("g$lshztmn")
         self.of_fast_writes = not self.classes.isdisjoint("g$shzn")
         self.announcer.is_on = not self.classes.isdisjoint("xeh")
-        self._store.changes.listen_to_ends(self._before_end if self.announcer.is_on else None)
+        self._store.changes.listen_to_ends(self._before_removal if self.announcer.is_on else None)
 
     def announce(self, bucket: bytes, key: bytes, event: str, removal: EventId | None = None) -> None:
         """Publish an event, if its class is switched on."""
@@ -102,7 +102,7 @@ class KeyEvents:
         if "E" in self.classes:
             self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket, key, removal)
 
-    def _before_end(self, entry: Entry, replacement: bytes) -> Callable[[], None] | None:
+    def _before_removal(self, entry: Entry, replacement: bytes) -> Callable[[], None] | None:
         """Inspect a record that a write is about to replace or remove (``feed.EndListener``).
 
         Args:
@@ -119,7 +119,7 @@ class KeyEvents:
         if not bucket.has(entry.space) or (bucket.is_strong and not self.announcer.coordinates(bucket, key)):
             return None
         if key_end < len(entry.name):
-            return self._before_end_of_field(bucket, key, entry, replacement)
+            return self._before_field_removal(bucket, key, entry, replacement)
         if has_value(typed.look(stored, bucket.flushed_at, now_ms)):
             is_gone = is_evicting and not has_value(typed.look(replacement, bucket.flushed_at, now_ms))
             return partial(self._on_eviction, bucket, key, stored, replacement) if is_gone else None
@@ -139,10 +139,10 @@ class KeyEvents:
         )
         return partial(self._on_expiry, removal, replacement)
 
-    def _before_end_of_field(
+    def _before_field_removal(
         self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes
     ) -> Callable[[], None] | None:
-        """Like ``_before_end``, for an element: announces ``hexpired``, and ``del`` for the last field."""
+        """Like ``_before_removal``, for an element: announces ``hexpired``, and ``del`` for the last field."""
         head_digest, stored, now_ms = (
             digest_in_bucket(bucket, key),
             entry.value or b"",

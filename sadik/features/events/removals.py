@@ -79,7 +79,7 @@ class Removal(NamedTuple):
 
     Attributes:
         field: The field of a hash, or None for a whole key.
-        ended_ms: The time of the expiry or eviction. No node has announced it before this time.
+        time_ms: The time of the expiry or eviction. No node has announced it before this time.
         stamp: The newest timestamp that this replica has of the record.
         announce: Publishes the event.
     """
@@ -88,7 +88,7 @@ class Removal(NamedTuple):
     key: bytes
     field: bytes | None
     id: EventId
-    ended_ms: int
+    time_ms: int
     stamp: int
     announce: Callable[[], None]
 
@@ -276,7 +276,7 @@ class RemovalAnnouncer(Feature):
 
     def _is_unannounced(self, removal: Removal) -> bool:
         """Whether no node has announced an ending, and this node would still remember if one had."""
-        return removal.ended_ms > self._forgotten_ms and self._announcer(removal.id) is None
+        return removal.time_ms > self._forgotten_ms and self._announcer(removal.id) is None
 
     def on_tick(self, now_ns: int) -> None:
         """Check the endings that no node has reported in time."""
@@ -304,7 +304,7 @@ class RemovalAnnouncer(Feature):
             return
         for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):
             since_ns, removal = self._waiting_long[0]
-            is_due = removal.ended_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
+            is_due = removal.time_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
             if (is_open := self._is_unannounced(removal)) and not (
                 is_due and self._has_majority(removal.bucket)
             ):

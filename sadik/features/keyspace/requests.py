@@ -65,7 +65,7 @@ class BucketRequests:
         store: Store,
         peers: Peers,
         hints: HintStore,
-        exact: StrongService,
+        strong: StrongService,
         listing: BucketLister,
         reports: RebalancingReports,
         entropy: Entropy,
@@ -75,7 +75,7 @@ class BucketRequests:
         self._store = store
         self._buckets = store.buckets
         self._hints = hints
-        self._strong = exact.buckets
+        self._strong = strong.buckets
         self.random_key = KeySampler(listing, store.buckets, lambda: batches.view, entropy).random_key
         counter = KeyCounter(listing, store, lambda: batches.view, reports, peers, timeout_ms)
         self.count, self.keys_here = counter.count, counter.keys_here
@@ -94,10 +94,10 @@ class BucketRequests:
         roles = dict.fromkeys(view.preference(partition, targets.n, copies), "primary")
         for node in view.owners(partition, copies, bucket):
             roles.setdefault(node, "next")
-        if (exact := self._strong.get(bucket)) is not None:
+        if (strong_bucket := self._strong.get(bucket)) is not None:
             # The preferred leader comes first.
             roles = {
-                node: "primary" for node in exact.wanted[partition] if roles.get(node) == "primary"
+                node: "primary" for node in strong_bucket.wanted[partition] if roles.get(node) == "primary"
             } | roles
         else:
             # Also ask the next two fallbacks of the preference list, and all fallbacks that are in use.
@@ -156,10 +156,12 @@ class BucketRequests:
 
     def _explain_here(self, sender: NodeId, request: ExplainRequest) -> ExplainReply:
         reply = self._explain_record(request)
-        if (exact := self._strong.get(request.bucket)) is None:
+        if (strong_bucket := self._strong.get(request.bucket)) is None:
             return reply
-        partition = exact.hard_state.partition_of(HashedKey.of(exact.hard_state.bucket, request.key).digest)
-        return msgspec.structs.replace(reply, exact=state_of(exact, partition))
+        partition = strong_bucket.hard_state.partition_of(
+            HashedKey.of(strong_bucket.hard_state.bucket, request.key).digest
+        )
+        return msgspec.structs.replace(reply, exact=state_of(strong_bucket, partition))
 
     def _explain_record(self, request: ExplainRequest) -> ExplainReply:
         address = (self._buckets.get(request.bucket), request.key)

@@ -39,13 +39,13 @@ class StrongLister(BucketLister):
         self,
         batches: BatchCoordinator,
         store: Store,
-        exact: StrongService,
+        strong: StrongService,
         peers: Peers,
         is_complete: Callable[[], bool],
         timeout_ms: int,
     ) -> None:
         super().__init__(batches, store, peers, is_complete, timeout_ms)
-        self._strong = exact.buckets
+        self._strong = strong.buckets
 
     def _listers(self, view: View, bucket: bytes) -> Numbers:
         """Return the number of the node that lists each partition, or ``NO_NODE``."""
@@ -60,9 +60,9 @@ class StrongLister(BucketLister):
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
         """List the confirmed keys of some partitions. A follower passes the request on to its leader."""
-        if (exact := self._strong.get(request.bucket)) is None:
+        if (bucket := self._strong.get(request.bucket)) is None:
             return await super()._list_local(request)
-        hard_state, routes = exact.hard_state, exact.routes(is_passed=True)
+        hard_state, routes = bucket.hard_state, bucket.routes(is_forwarded=True)
         first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
         by_node: dict[NodeId | None, list[int]] = {}
         terms: dict[Term, None] = {}

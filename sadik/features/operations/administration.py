@@ -81,7 +81,7 @@ class Administration:
         self._members = members
         self._demoted = demoted
         self._topology = topology
-        self._about = about
+        self._documents = about
         self._peers = peers
         self._buckets = buckets
         self._hints = hints
@@ -112,7 +112,7 @@ class Administration:
 
     def layout(self) -> dict[str, Any]:
         """The layout and its staged changes."""
-        return self._about.layout()
+        return self._documents.layout()
 
     async def tokens(self) -> dict[str, Any]:
         """All tokens of the layout; none unless its placement is ``tokens``."""

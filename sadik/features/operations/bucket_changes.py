@@ -47,17 +47,17 @@ class BucketChanges(PropertyChanges):
         members: Membership,
         store: Store,
         sync: SyncService,
-        whole: BucketRequests,
+        requests: BucketRequests,
         flusher: BucketFlusher,
-        exact: StrongRecords,
+        strong: StrongRecords,
         paused: WritePauses,
         conversions: Conversions,
         usages_of: Callable[[bytes], Awaitable[Mapping[NodeId, Usage]]],
     ) -> None:
-        super().__init__(members, store, sync, paused, whole.count)
-        self._whole = whole
+        super().__init__(members, store, sync, paused, requests.count)
+        self._requests = requests
         self._flusher = flusher
-        self._strong = exact
+        self._strong = strong
         self._conversions = conversions
         self._usages_of = usages_of
 
@@ -146,7 +146,7 @@ class BucketChanges(PropertyChanges):
 
     async def _remove(self, bucket: bytes) -> bool:
         known = self._buckets.get(bucket)
-        if bucket not in self._buckets.listed() and not await self._whole.count(bucket):
+        if bucket not in self._buckets.listed() and not await self._requests.count(bucket):
             return False
         if bucket.startswith(SPARE_PREFIX):
             await self._conversions.remove_unused(bucket)

@@ -53,7 +53,7 @@ class RebalancingOverview:
     ) -> None:
         self._amount_of = amount_of
         self._members = members
-        self._moves = moves
+        self._rebalancing = moves
         self._bytes_per_second = _ASSUMED_BYTES_PER_SECOND
         self._endpoint = Endpoint(
             peers, Kind.MOVES, RebalancingRequest, RebalancingStatistics, self._answer, timeout_ms=timeout_ms
@@ -61,9 +61,9 @@ class RebalancingOverview:
 
     def _answer(self, sender: NodeId, request: RebalancingRequest) -> RebalancingStatistics:
         if request.bytes_per_second_max is not None:
-            self._moves.limit(request.bytes_per_second_max)
+            self._rebalancing.limit(request.bytes_per_second_max)
         return replace(
-            self._moves.statistics(), buckets={name: self._amount_of(name) for name in request.buckets}
+            self._rebalancing.statistics(), buckets={name: self._amount_of(name) for name in request.buckets}
         )
 
     async def parts(self, buckets: Iterable[bytes] = ()) -> dict[NodeId, RebalancingStatistics]:
@@ -97,7 +97,7 @@ class RebalancingOverview:
 
     def takes_ms(self, size: int) -> int:
         """Estimate the time to receive some bytes, by the last unlimited rate and the present limit."""
-        limit = self._moves.bytes_per_second_max
+        limit = self._rebalancing.bytes_per_second_max
         return 1000 * size // min(self._bytes_per_second, limit or self._bytes_per_second)
 
     async def _ask(self, request: RebalancingRequest) -> dict[str, Any]:
@@ -111,13 +111,13 @@ class RebalancingOverview:
         layout = self._members.state.layout
         parts = [part for part in answers.values() if part is not None]
         fastest_rate = max((part.bytes_per_second for part in parts), default=0)
-        limit = self._moves.bytes_per_second_max
+        limit = self._rebalancing.bytes_per_second_max
         if fastest_rate and not limit:
             self._bytes_per_second = fastest_rate
         bytes_left = max((part.bytes_total - part.bytes for part in parts), default=0)
         is_moving = not layout.is_settled
         # Only a node that is fetching data knows why it is stalled. The others just wait for that node.
-        waits = self._moves.waits or next(
+        waits = self._rebalancing.waits or next(
             (part.error for part in parts if part.error and not fastest_rate), ""
         )
         return {

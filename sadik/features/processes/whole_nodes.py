@@ -22,7 +22,14 @@ _REPAIR_SUMS: Final = (
     *("partitions_total", "partitions_done", "partitions_unbuilt"),
     *("keys_compared", "keys_repaired", "bytes"),
 )
-_MOVES_SUMS: Final = ("partitions_total", "partitions_done", "keys", "bytes", "bytes_per_second", "surplus")
+_REBALANCING_SUMS: Final = (
+    "partitions_total",
+    "partitions_done",
+    "keys",
+    "bytes",
+    "bytes_per_second",
+    "surplus",
+)
 
 
 def by_node(entries: Iterable[Mapping[str, Any]], key: str = "node") -> dict[NodeId, list[Mapping[str, Any]]]:
@@ -129,7 +136,7 @@ def moves(entries: Parts) -> list[Document]:
         {
             "node": node,
             "up": all(process["up"] for process in group),
-            **sums(group, _MOVES_SUMS),
+            **sums(group, _REBALANCING_SUMS),
             "error": next((process["error"] for process in group if process["error"]), ""),
         }
         for node, group in by_node(entries).items()

@@ -173,7 +173,7 @@ class QuorumReplication:
         if not record.exists:
             return ""
         values = [] if record.kind else [(sibling.actor, sibling.stamp) for sibling in record.siblings()]
-        collection = record.collection.shown if record.kind else None
+        collection = record.collection.visible if record.kind else None
         return repr(
             (
                 record.kind,
@@ -295,7 +295,7 @@ class QuorumReplication:
         is_update: bool = False,
     ) -> Failures | None:
         records, bucket = transaction.changes(), transaction.bucket
-        given, tell = None if options is DEFAULT else options, partial(_tell, done)
+        given, tell = None if options is DEFAULT else options, partial(_report_commit, done)
         # Taking or releasing a guard is not a result that later reads must see.
         may_write_back = is_update and transaction.asks and not transaction.changes_guards
         if (
@@ -320,7 +320,7 @@ def _uncovered(records: list[Record], covered: set[bytes]) -> list[Record]:
     return [record for record in records if record.digest not in covered]
 
 
-def _tell(done: Callable[[CommitOutcome], None], failures: Failures) -> None:
+def _report_commit(done: Callable[[CommitOutcome], None], failures: Failures) -> None:
     done(CommitOutcome(failures, {}) if failures else SUCCESS)
 
 
@@ -362,8 +362,10 @@ class PendingReads:
             if (result is True or result is False) and reference[1] != CLOCKS:
                 copies.asked.add(reference[0])
             elif isinstance(result, LocalCopy):
-                copies.collections[reference[0]] = result.shown
-                copies.sets.update({digest: version_set for digest, (_, version_set) in result.apart.items()})
+                copies.collections[reference[0]] = result.visible
+                copies.sets.update(
+                    {digest: version_set for digest, (_, version_set) in result.extra_sets.items()}
+                )
         self.count()
 
     def count(self) -> None:

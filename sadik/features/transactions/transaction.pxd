@@ -10,7 +10,7 @@ from sadik.features.transactions.keys_ahead cimport KeysAhead
 from sadik.node.data.records cimport Record, RecordOwner
 from sadik.features.collections.remote_copies cimport RemoteCopies
 from sadik.features.collections.collection_cache cimport CacheEntry, CollectionCache
-from sadik.features.collections.used cimport UsedElements
+from sadik.features.collections.used_elements cimport UsedElements
 
 
 cdef int _HASH, _LIST

@@ -31,7 +31,7 @@ from sadik.errors import CorruptRecord, LimitReached, SadikError, WrongType
 from sadik.features.collections.collection_cache import search_elements
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.remote_copies import CLOCKS, CollectionRef, RemoteCopies, Unloaded, Unread
-from sadik.features.collections.used import UsedElements
+from sadik.features.collections.used_elements import UsedElements
 from sadik.features.transactions.keys_ahead import KeysAhead
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import digest, typed, versions
@@ -185,8 +185,8 @@ class Transaction(RecordOwner):
             # The local record is unreadable. Only other replicas know which versions a write must supersede,
             # and ``close`` could not restore the element in the shared collection.
             self._note_unconfirmed(record)
-            if elements.shown is not None and elements.is_shared:
-                elements.shown, elements.is_shared = elements.shown.above(0), False
+            if elements.visible is not None and elements.is_shared:
+                elements.visible, elements.is_shared = elements.visible.above(0), False
         return record
 
     def new_element(self, owner: Record, kind: int, name: bytes) -> Record:
@@ -353,13 +353,13 @@ class Transaction(RecordOwner):
         self._undo_log.append(record.stored if record.changed else None)
         if record.owner is not None:
             elements = record.owner.collection
-            if elements.shown is not None:
+            if elements.visible is not None:
                 elements.note_change(record)
         elif ends_key and record.readable and _kind_of(record):
             # This write's timestamp must be above all elements that are stored before the commit.
             self.is_fragile = True
             elements = self._elements_of(record)
-            elements.shown, elements.is_ended = None, True
+            elements.visible, elements.is_ended = None, True
 
     def resolved(self, record: Record) -> bytes | None:
         """The result of the bucket's resolver (``RecordOwner``)."""
@@ -388,7 +388,7 @@ class Transaction(RecordOwner):
     def _visible_collection(self, owner: Record) -> kernel.CollectionIndex:
         """Return a key's collection, after applying the transaction's element changes to it."""
         elements, kind = self._elements_of(owner), _kind_of(owner)
-        collection = elements.shown
+        collection = elements.visible
         if collection is None or collection.kind != kind:
             collection = self._unmodified(owner, elements, kind)
             elements.is_shared = collection is not None
@@ -399,16 +399,16 @@ class Transaction(RecordOwner):
             for record in elements.records:
                 if record.changed:
                     elements.note_change(record)
-            elements.shown = collection
+            elements.visible = collection
         if owner.changed and collection.cleared_at < owner.cleared_at:
             # The transaction has ended elements. Use a private copy, as other clients must not see that yet.
-            collection = elements.shown = collection.above(owner.cleared_at)
+            collection = elements.visible = collection.above(owner.cleared_at)
             elements.is_shared = False
-        if elements.unshown:
-            for record in elements.unshown:
+        if elements.unapplied:
+            for record in elements.unapplied:
                 if collection.put(record.digest, record.name, record.stored) and elements.is_shared:
                     self._applied_to_cache[record] = collection
-            elements.unshown.clear()
+            elements.unapplied.clear()
             collection.expire(owner.now_ms)
         return collection
 
@@ -456,7 +456,7 @@ class Transaction(RecordOwner):
     def has_elements(self, owner: Record) -> bool:
         """Whether a collection has a live element. One is enough, so the rest need not be loaded."""
         elements = self._elements_of(owner)
-        if elements.shown is not None or elements.is_ended:
+        if elements.visible is not None or elements.is_ended:
             return len(self._visible_collection(owner)) > 0
         if elements.witness is not None and elements.witness.exists:
             return True
@@ -481,7 +481,7 @@ class Transaction(RecordOwner):
         if not _kind_of(owner):
             return owner._exists()
         elements = owner.collection
-        return elements is None or elements.shown is None or len(elements.shown) > 0
+        return elements is None or elements.visible is None or len(elements.visible) > 0
 
     def trust(self, owner: Record, exists: bool) -> None:
         """Accept another node's report on whether a stored collection has an element."""
@@ -608,7 +608,7 @@ class Transaction(RecordOwner):
                 elements.note_change(record)
             elif record.collection is not None:
                 elements = record.collection
-                elements.shown = None
+                elements.visible = None
                 if elements.is_ended:
                     first = typed.look(record.first, record.flushed_at, record.now_ms)
                     elements.is_ended = record.readable and record.view.cleared_at > first.cleared_at

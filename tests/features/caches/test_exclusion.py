@@ -114,12 +114,12 @@ def test_an_excluded_node_durably_drops_its_copy_despite_an_obstacle(obstacle):
             one, node = cache.one, cache.one.node("n1")
             await one.set("n1", b"k", b"deleted", w=3)
             tickets = {log: log.system_put(b"test", b"1") for log in (node.engine, node.hint_engine)}
-            facts = node.buckets.export([])
+            metadata = node.buckets.export([])
             if obstacle == "bucket table":
-                facts = b"cannot be merged"
+                metadata = b"cannot be merged"
             else:
                 (node.sync if obstacle == "data sync" else node.hint_sync).sync_soon()
-            notice = Notice(Past(facts, 0, Exclusion("n1", 7, (BUCKET,))))
+            notice = Notice(Past(metadata, 0, Exclusion("n1", 7, (BUCKET,))))
             node.evictor._replicas._on_notices([("n2", SimpleNamespace(payload=encode(notice)))])
             assert node.engine.count(node.buckets.get(BUCKET).space) == 0
             assert node.evictor.exclusions.latest.stamp == 7

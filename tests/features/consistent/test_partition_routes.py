@@ -18,8 +18,8 @@ def check_against_a_new_computation(one, name):
     kept, new = bucket._routes, PartitionRoutes(bucket)
     new.down, new._via, new._avoided = kept.down, dict(kept._via), deepcopy(kept._avoided)
     new.on_layout()
-    for is_passed in (False, True):
-        assert kept.current(is_passed) == new.current(is_passed)
+    for is_forwarded in (False, True):
+        assert kept.current(is_forwarded) == new.current(is_forwarded)
     hard_state = bucket.hard_state
     hard_state.save()
     stored = stored_states(dict(hard_state.store.engine.system_items()), hard_state.bucket.space)

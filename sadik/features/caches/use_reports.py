@@ -51,9 +51,9 @@ class UseReporter:
         unsent = self._unsent.setdefault(bucket.name, bytearray())
         unsent += memoryview(digests)
         if len(unsent) >= _UNSENT_BYTES_MAX:
-            self.tell()
+            self.flush()
 
-    def tell(self) -> None:
+    def flush(self) -> None:
         """Send the buffered accesses to the other replicas, and empty the buffer."""
         unsent, self._unsent = self._unsent, {}
         for name, digests in unsent.items():

@@ -1,6 +1,6 @@
 """The state that a ``Transaction`` keeps for the elements of one key, in ``Record.collection``.
 
-This module is compiled (``used.pxd``).
+This module is compiled (``used_elements.pxd``).
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ class UsedElements:
 
     Attributes:
         records: The elements that commands have used.
-        unshown: The changed elements that have not been applied to ``shown`` yet.
-        shown: The collection as commands see it, with the transaction's changes; None until one reads it.
-        is_shared: ``shown`` is the collection in the node's cache, and not a private copy.
+        unapplied: The changed elements that have not been applied to ``visible`` yet.
+        visible: The collection as commands see it, with the transaction's changes; None until one reads it.
+        is_shared: ``visible`` is the collection in the node's cache, and not a private copy.
         is_ended: A write to the key has hidden all stored elements.
         is_compared: The whole collection is compared with the replicas, so single elements need no quorum
             read.
@@ -37,8 +37,8 @@ class UsedElements:
 
     def __init__(self) -> None:
         self.records = _NO_RECORDS
-        self.unshown = _NO_CHANGES
-        self.shown: kernel.CollectionIndex | None = None
+        self.unapplied = _NO_CHANGES
+        self.visible: kernel.CollectionIndex | None = None
         self.is_shared = self.is_ended = self.is_compared = False
         self.witness: Record | None = None
         self.exists: bool | None = None
@@ -54,12 +54,12 @@ class UsedElements:
             self.records.append(record)
 
     def note_change(self, record: Record) -> None:
-        if self.unshown is _NO_CHANGES:
-            self.unshown = {}
-        self.unshown[record] = None
+        if self.unapplied is _NO_CHANGES:
+            self.unapplied = {}
+        self.unapplied[record] = None
 
     def may_expire_fields(self) -> bool:
         """Whether all fields of a hash may expire, as far as ``Transaction.has_elements`` has seen."""
-        if self.shown is not None:
-            return self.shown.next_expiry() >= 0
+        if self.visible is not None:
+            return self.visible.next_expiry() >= 0
         return self.witness is not None and self.witness.expires_at_ms != -1

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sadik.features.collections.guards import Guards
+from sadik.features.collections.watch_guards import Guards
 
 
 def test_a_guard_that_is_taken_again_expires_at_its_new_time():

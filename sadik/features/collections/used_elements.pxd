@@ -12,8 +12,8 @@ cdef dict _NO_CHANGES
 @cython.final
 cdef class UsedElements:
     cdef public list records
-    cdef public dict unshown
-    cdef public CollectionIndex shown, seen
+    cdef public dict unapplied
+    cdef public CollectionIndex visible, seen
     cdef public object exists, was_guarded
     cdef public bint is_shared, is_ended, is_compared
     cdef public Record witness

@@ -2,7 +2,7 @@
 
 A partition whose replicas have all lost their disks looks like a new one, and only the other members can tell
 the difference. An election for a partition without a copy polls all members, and their replies list the
-opened partitions. ``bucket.py`` calls ``tell`` when a partition opens, and repeats it as maintenance.
+opened partitions. ``bucket.py`` calls ``broadcast`` when a partition opens, and repeats it as maintenance.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class OpenedPartitions:
         """Forget what a node has acknowledged, because it may come back with another disk."""
         self._known.pop(node, None)
 
-    def tell(self) -> bool:
+    def broadcast(self) -> bool:
         """Send the bitmap to the live members that have not acknowledged it. False if there are none."""
         bucket, opened = self._bucket, self._bucket.hard_state.opened
         members = sorted(bucket.members() - {bucket.me}) if any(opened) else []
