@@ -14,14 +14,13 @@ from functools import partial
 from itertools import pairwise, repeat
 from typing import Final
 
-from sadik.errors import Misrouted, QuorumMissed, SadikError, StorageError, Unavailable
-from sadik.features.consistent import expiry, voting
-from sadik.features.consistent.bucket import StrongBucket
+from sadik.errors import Misrouted, SadikError, StorageError, Unavailable
+from sadik.features.consistent import expiry
 from sadik.features.consistent.hard_state import TIMESTAMP_LIMIT
 from sadik.features.consistent.partition_routes import PartitionRoute
+from sadik.features.consistent.request_errors import LEADER_CHANGED, no_leader, with_outcome
 from sadik.features.consistent.service import StrongService
-from sadik.features.consistent.term import LEADER_CHANGED, Term, outcome_of
-from sadik.features.consistent.voting import INCOMPLETE, INTACT
+from sadik.features.consistent.term import Term
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum, replica, resp, versions
 from sadik.members.view import View
@@ -42,45 +41,6 @@ Answer = Callable[[PendingBatch, bytes, bytes], None]
 _READS: Final = bytes(kind for kind in range(256) if not kind & columns.WRITES)
 _TIMES_LEFT: Final = frozenset(1 << 8 | resp.FAST_PATH.index(name) for name in ("ttl", "pttl"))
 """The values that stand for TTL and PTTL in a batch's ``commands`` column."""
-
-
-def _missing_majority_error(bucket: StrongBucket, partition: int) -> QuorumMissed | None:
-    """Return a quorum error if too few replicas are reachable to elect a leader, or else None."""
-    cursor = bucket.hard_state.cursors[partition]
-    is_voter = (
-        bucket.me in voting.nodes_of(cursor.voters) and bucket.hard_state.conditions[partition] > INCOMPLETE
-    )
-    sets = (
-        [[voter.node for voter in voter_set] for voter_set in cursor.voters]
-        if is_voter
-        else [bucket.wanted[partition]]
-    )
-    for nodes in sets:
-        # A sole replica that is shutting down has no successor, so requests must not wait for one.
-        is_last = bucket.has_resigned and len(sets) == 1 and list(nodes) == [bucket.me]
-        down = [node for node in nodes if is_last or not bucket.is_up(node)]
-        needed = len(nodes) // 2 + 1
-        if len(nodes) - len(down) < needed:
-            return QuorumMissed(
-                f"{len(nodes) - len(down)} of {needed} replicas of the exact partition can be reached; "
-                "nothing was done",
-                required=needed,
-                reasons=tuple((str(node), "down") for node in down),
-            )
-    return None
-
-
-def no_leader(bucket: StrongBucket, partition: int) -> Unavailable:
-    """Return the error for a request on a partition that currently has no reachable leader."""
-    if (shortage := _missing_majority_error(bucket, partition)) is not None:
-        return shortage
-    text = f"partition {partition} of the exact bucket has no owner now"
-    # Without an intact copy, the election waits for all members, even those that hold no data.
-    if bucket.hard_state.conditions[partition] != INTACT and (
-        down := [node for node in sorted(bucket.members()) if not bucket.is_up(node)]
-    ):
-        text += f", and {', '.join(down)} cannot be reached"
-    return Misrouted(f"{text}; nothing was done")
 
 
 def leave_to_handlers(pending: PendingBatch, span: BatchSpan) -> None:
@@ -236,7 +196,7 @@ class StrongBatches:
             error is None, took_ns, sub_batch.count - sub_batch.writes, sub_batch.writes
         )
         if error is not None:
-            write_error, read_error = outcome_of(error, wrote=True), outcome_of(error, wrote=False)
+            write_error, read_error = with_outcome(error, wrote=True), with_outcome(error, wrote=False)
             for i in range(sub_batch.count):
                 if sub_batch.status[i] <= columns.NOTHING:
                     refusals.end(sub_batch, i, write_error if sub_batch.set(i) else read_error)

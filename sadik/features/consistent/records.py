@@ -31,9 +31,9 @@ from sadik.errors import (
 )
 from sadik.features.collections.local import LocalCollections
 from sadik.features.consistent import expiry, restoring
-from sadik.features.consistent.batches import no_leader
+from sadik.features.consistent.request_errors import LEADER_CHANGED, no_leader, with_outcome
 from sadik.features.consistent.service import StrongService
-from sadik.features.consistent.term import LEADER_CHANGED, Term, outcome_of
+from sadik.features.consistent.term import Term
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
@@ -281,7 +281,7 @@ class StrongRecords:
                     partial(route.confirm, deadline_ns=deadline_ns, used=lambda: [request.partition])
                 )
             except Unavailable as error:
-                raise outcome_of(error, wrote=isinstance(request, Clear | Restore)) from None
+                raise with_outcome(error, wrote=isinstance(request, Clear | Restore)) from None
             return reply
         left_ms = max(1, (deadline_ns - self._now_ns()) // 1_000_000)
         payload = encode(msgspec.structs.replace(request, timeout_ms=left_ms))

@@ -26,11 +26,11 @@ from sadik.features.collections.remote_copies import (
     SentFingerprints,
 )
 from sadik.features.consistent import expiry
-from sadik.features.consistent.batches import no_leader
 from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.records import COPIED, Mark, ReadCollection, ReadSets, StrongRecords
+from sadik.features.consistent.request_errors import LEADER_CHANGED, no_leader, with_outcome
 from sadik.features.consistent.service import StrongService
-from sadik.features.consistent.term import LEADER_CHANGED, Term, outcome_of
+from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import INTACT
 from sadik.features.transactions.interface import LIST_READER, THIS_NODE, CommitOutcome
 from sadik.features.transactions.transaction import Transaction
@@ -333,8 +333,8 @@ class StrongReplication(Feature):
                 took_ns = self._now_ns() - began_ns
                 self._instruments.count_confirmed(error is None, took_ns, len(records) - writes, writes)
             if error is not None:
-                outcome.of_writes.update(by_key(records, outcome_of(error, wrote=True)))
-                outcome.of_reads.update(by_key(records, outcome_of(error, wrote=False)))
+                outcome.of_writes.update(by_key(records, with_outcome(error, wrote=True)))
+                outcome.of_reads.update(by_key(records, with_outcome(error, wrote=False)))
             outstanding -= 1
             if not outstanding:
                 done(outcome)

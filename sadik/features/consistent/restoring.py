@@ -16,7 +16,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from sadik.errors import CorruptRecord, InvalidRequest, Misrouted
-from sadik.features.consistent.term import LEADER_CHANGED, Term
+from sadik.features.consistent.request_errors import LEADER_CHANGED
+from sadik.features.consistent.term import Term
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.data.items import EXCHANGE, Item, encode_items, key_bytes

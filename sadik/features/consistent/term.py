@@ -61,8 +61,6 @@ The text of an error does not say whether a write was applied.
 Used = Callable[[], Iterable[int]]
 """Returns the partitions that a request has used. It is called only when a term is divided."""
 
-LEADER_CHANGED: Final = "the owner of the exact partition has just changed; nothing was done"
-"""The error message for a request whose term has ended."""
 NO_MAJORITY_NS: Final = 2_000_000_000
 """A leader steps down after this long without a majority of followers."""
 _INVITE_NS: Final = 250_000_000
@@ -572,16 +570,6 @@ class Term(DotSource):
         waiters, self._waiters = self._waiters, deque()
         for waiter in waiters:
             _notify(waiter.done, error)
-
-
-def outcome_of(error: Unavailable, *, wrote: bool) -> Unavailable:
-    """Extend the error of an unconfirmed request with whether it may have been applied."""
-    text = f"{error}; {'may have been applied' if wrote else 'nothing was read'}"
-    if not isinstance(error, QuorumMissed):
-        return Unavailable(text, maybe_applied=wrote)
-    return QuorumMissed(
-        text, maybe_applied=wrote, required=error.required, received=error.received, reasons=error.reasons
-    )
 
 
 def _confirm_in_all(terms: Sequence[Term], waiter: _RoundWaiter, error: Unavailable | None) -> None:

@@ -142,7 +142,7 @@ class KeyEvents:
     def _before_field_removal(
         self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes
     ) -> Callable[[], None] | None:
-        """Like ``_before_removal``, for an element: announces ``hexpired``, and ``del`` for the last field."""
+        """``_before_removal`` for an element: announces ``hexpired``, and ``del`` for the last field."""
         head_digest, stored, now_ms = (
             digest_in_bucket(bucket, key),
             entry.value or b"",

@@ -20,8 +20,9 @@ from sadik.comms.peers import Peers
 from sadik.env.awaiting import result_of
 from sadik.errors import ProtocolError, Unavailable
 from sadik.features.consistent.partition_routes import PartitionRoute
+from sadik.features.consistent.request_errors import with_outcome
 from sadik.features.consistent.service import StrongService
-from sadik.features.consistent.term import Term, outcome_of
+from sadik.features.consistent.term import Term
 from sadik.ids import NodeId
 from sadik.members.view import NO_NODE, View
 from sadik.node.coordinator.batches import BatchCoordinator
@@ -94,7 +95,7 @@ class StrongLister(BucketLister):
                 *(result_of(partial(term.confirm, deadline_ns=deadline_ns)) for term in terms)
             )
         except Unavailable as error:
-            raise outcome_of(error, wrote=False) from None
+            raise with_outcome(error, wrote=False) from None
         last = min(ends, default=request.stop)
         return NodeList(
             {digest: found[digest] for digest in sorted(found) if digest <= last}, last if ends else b""
