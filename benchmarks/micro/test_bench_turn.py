@@ -114,7 +114,7 @@ class Node:
             view=view,
             fallback=fallback_node,
             health=NodeHealth(me, self.store, 500, MemberHealth(clock), lambda is_degraded: None),
-            on_behind=lambda node: None,
+            on_layout_mismatch=lambda node: None,
             **parts,
         )
         ReplicaService(hint_sync=hint_sync, view=lambda: view, **parts)

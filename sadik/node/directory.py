@@ -14,7 +14,7 @@ from sadik.node.environment import Environment
 from sadik.node.identity import (
     FROM_BACKUP,
     IdentityRecord,
-    check_away,
+    check_stored_state,
     copy_to_engine,
     found_by,
     read_or_found,
@@ -103,6 +103,6 @@ def open_directory(
         copy_to_engine(files, config.data_directory, identity)
         if config.storage.accept_loss:
             engine.accept_loss()
-        check_away(engine, identity, clock, config)
+        check_stored_state(engine, identity, clock, config)
         undo.pop_all()
     return DataDirectory(config.data_directory, files, lock, identity, engine, hint_engine)

@@ -60,9 +60,9 @@ class EmbeddedNode(Node):
         config: NodeConfig,
         environment: Environment,
         directory: DataDirectory,
-        kept: Mapping[str, bytes],
+        seed_state: Mapping[str, bytes],
     ) -> None:
-        super().__init__(config, environment, directory, kept)
+        super().__init__(config, environment, directory, seed_state)
         members, store, timeout_ms = self.members, self.store, config.limits.request_timeout_ms
         self._stopping: asyncio.Task[None] | None = None
         self._was_in_layout = False

@@ -257,12 +257,12 @@ def _check_features(record: IdentityRecord, features: Sequence[str], subject: st
         raise WrongFormat(f"{subject} was created without features that this node has: {', '.join(extra)}")
 
 
-def _check_hash(record: IdentityRecord, parts: Parts, who_has: str) -> None:
+def _check_hash(record: IdentityRecord, parts: Parts, subject: str) -> None:
     """Raise WrongFormat unless the hash of a record is installed."""
     try:
         hash_with(record.hash_label, parts.hashes)
     except InvalidRequest as error:
-        raise WrongFormat(f"{who_has} hash {name_in(record.hash_label)!r}, but {error}") from error
+        raise WrongFormat(f"{subject} hash {name_in(record.hash_label)!r}, but {error}") from error
 
 
 def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord | None:
@@ -272,19 +272,19 @@ def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord |
     """
     path = f"{directory}/{FILE_NAME}"
     if not files.exists(path):
-        refusal = None
+        damage = None
     else:
         try:
             return _read(files, path)
         except WrongFormat as error:
-            refusal = error
+            damage = error
     # Each engine has a directory of its name.
     copy = next(filter(None, (_read_copy(files, directory, name) for name in parts.engines.names())), None)
     if copy is not None:
         log.warning("%s is missing or damaged, and is made again from its copy", path)
         write(files, directory, copy)
-    elif refusal is not None:
-        raise refusal
+    elif damage is not None:
+        raise damage
     return copy
 
 
@@ -486,7 +486,7 @@ def stored_cluster_state(engine: Engine) -> dict[str, bytes]:
     }
 
 
-def check_away(engine: Engine, identity: IdentityRecord, clock: Clock, config: NodeConfig) -> None:
+def check_stored_state(engine: Engine, identity: IdentityRecord, clock: Clock, config: NodeConfig) -> None:
     """Reject a directory that was unused for longer than tombstones last, or whose state is unreadable."""
     try:
         stored = stored_cluster_state(engine)

@@ -129,11 +129,11 @@ def scan_jobs(
 
     slow_throttle = Throttle(admission, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
     expiry_throttle = Throttle(admission, share_min=_EXPIRED_SHARE_MIN)
-    walk_throttle = Throttle(admission, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
+    first_scan_throttle = Throttle(admission, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
     for name, step, idle_s, throttle in (
         ("collection", lambda: scans.step(), _GARBAGE_IDLE_S, slow_throttle),
         ("expiry", lambda: collector.expire(), _EXPIRED_IDLE_S, expiry_throttle),
-        ("first walk", scans.step_first, _EXPIRED_IDLE_S, walk_throttle),
+        ("first walk", scans.step_first, _EXPIRED_IDLE_S, first_scan_throttle),
     ):
         yield BackgroundJob(name, partial(with_horizon, step), idle_s, throttle)
     tree_throttle = Throttle(admission, busy_share_max=CATCH_UP_SHARE)

@@ -231,7 +231,7 @@ class Node:
             hints=hints,
             fallback=self.fallback,
             health=self.health,
-            on_behind=members.catch_up,
+            on_layout_mismatch=members.catch_up,
             read_repair=self.policies.read_repair,
             replica_selection=self.policies.replica_selection,
             instruments=self.instruments,

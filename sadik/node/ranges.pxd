@@ -1,7 +1,7 @@
 cimport cython
 
 cdef bytes _LAST_HALF
-cdef list _ENDINGS
+cdef list _SUFFIXES
 cdef Py_ssize_t _HALF_BYTES
 
 @cython.locals(half=bytes, last=cython.uchar, text=cython.p_char)

@@ -16,7 +16,7 @@ LAST_DIGEST: Final = b"\xff" * DIGEST_BYTES
 _BITS: Final = 8 * DIGEST_BYTES
 _HALF_BYTES: Final = DIGEST_BYTES // 2
 _LAST_HALF: Final = LAST_DIGEST[_HALF_BYTES:]
-_ENDINGS: Final = [bytes((byte,)) + _LAST_HALF for byte in range(256)]
+_SUFFIXES: Final = [bytes((byte,)) + _LAST_HALF for byte in range(256)]
 
 
 def digest_range(number: int, bits: int, stop_number: int | None = None) -> tuple[bytes, bytes]:
@@ -61,6 +61,6 @@ def range_of(digest: bytes) -> tuple[bytes, bytes]:
     last, text = digest[_HALF_BYTES - 1], digest
     half = text[:_HALF_BYTES]
     if last:
-        return text[: _HALF_BYTES - 1] + _ENDINGS[last - 1], half + _LAST_HALF
+        return text[: _HALF_BYTES - 1] + _SUFFIXES[last - 1], half + _LAST_HALF
     number = int.from_bytes(half)
     return (number - 1).to_bytes(_HALF_BYTES) + _LAST_HALF if number else b"", half + _LAST_HALF

@@ -365,7 +365,7 @@ def rank_of(gossiped: GossipedBucket) -> tuple[object, ...]:
     return *precedence, msgspec.msgpack.encode(properties), gossiped.updates or "", not gossiped.is_removed
 
 
-def check_shared(entry: GossipedBucket) -> None:
+def check_gossiped(entry: GossipedBucket) -> None:
     """Raise ``InvalidRequest`` or a decoding error for gossiped metadata that no valid node can send."""
     check_properties(with_updates(entry.properties, entry.updates))
     if not 1 <= len(entry.name) <= 255:

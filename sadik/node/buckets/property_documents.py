@@ -33,12 +33,12 @@ _WITH_UNITS: Final = {
     "ttl_ms": Setting("milliseconds", "", low=1, high=3650 * 86_400_000),
     "bytes_max": Setting("bytes", "", low=1, high=1 << 50),
 }
-_FAULT: Final = "these are no bucket properties"
+_ERROR_PREFIX: Final = "these are no bucket properties"
 
 
 def decode_changes(body: bytes) -> dict[str, Any]:
     """Decode a document that names some properties. ``with_changes`` checks the names and values."""
-    return decode_document(body, dict[str, Any], _FAULT)
+    return decode_document(body, dict[str, Any], _ERROR_PREFIX)
 
 
 def with_changes(known: BucketProperties, changes: Mapping[str, Any]) -> BucketProperties:
@@ -50,7 +50,7 @@ def with_changes(known: BucketProperties, changes: Mapping[str, Any]) -> BucketP
 
 def decode_properties(body: bytes) -> BucketProperties:
     """Decode the properties of a bucket. Missing ones take their defaults. Ranges are not checked."""
-    given = decode_document(body, _Properties, _FAULT)
+    given = decode_document(body, _Properties, _ERROR_PREFIX)
     n = by_site(given.n) if isinstance(given.n, dict) else given.n
     fields = msgspec.to_builtins(given) | {"n": n}
     fields.pop("use", None)
@@ -59,7 +59,7 @@ def decode_properties(body: bytes) -> BucketProperties:
             try:
                 fields[name] = setting.number(text)
             except InvalidRequest as error:
-                raise InvalidRequest(f"{_FAULT}: {name} {error}") from None
+                raise InvalidRequest(f"{_ERROR_PREFIX}: {name} {error}") from None
     return msgspec.convert(fields, BucketProperties)
 
 
@@ -71,13 +71,13 @@ def properties_document(properties: BucketProperties) -> dict[str, Any]:
     return document
 
 
-def decode_document(body: bytes, kind: type[_Document], fault: str) -> _Document:
+def decode_document(body: bytes, kind: type[_Document], error_prefix: str) -> _Document:
     """Decode a client's JSON with ``from_json``.
 
     Raises:
-        InvalidRequest: The document is invalid. The message begins with ``fault``.
+        InvalidRequest: The document is invalid. The message begins with ``error_prefix``.
     """
     try:
         return from_json(body, kind)
     except InvalidRequest as error:
-        raise InvalidRequest(f"{fault}: {error}") from None
+        raise InvalidRequest(f"{error_prefix}: {error}") from None

@@ -41,7 +41,7 @@ from sadik.node.buckets.bucket import (
     GossipedBucket,
     StagedCopy,
     StoredBucket,
-    check_shared,
+    check_gossiped,
     compared_metadata,
     gossiped_metadata,
     stored_metadata,
@@ -85,7 +85,7 @@ class BucketRegistry:
         paused, together, with_one_coordinator: By name, the buckets that are paused, have ``together``, or
             have ``updates=one``.
         converted: By name, the buckets with a conversion in progress.
-        unbatched: By name, the buckets that the fast path must not serve: paused ones, and those with a
+        slow_path_only: By name, the buckets that the fast path must not serve: paused ones, and those with a
             resolver.
         caches: By name, the buckets with ``evict``.
         on_caches: Called after the metadata of a cache has changed.
@@ -128,7 +128,7 @@ class BucketRegistry:
         self.converted: dict[bytes, Bucket] = {}
         self.together: dict[bytes, Bucket] = {}
         self.with_one_coordinator: dict[bytes, Bucket] = {}
-        self.unbatched: dict[bytes, Bucket] = {}
+        self.slow_path_only: dict[bytes, Bucket] = {}
         self.caches: dict[bytes, Bucket] = {}
         self.on_caches: Listeners[[]] = Listeners()
         self.on_use: Listeners[[Bucket, Buffer, bool, bool]] = Listeners()
@@ -361,16 +361,16 @@ class BucketRegistry:
             properties = merging.without_single_coordinator(properties)
         return properties
 
-    def remove(self, name: bytes, timestamp: int, **facts: Any) -> int:
+    def remove(self, name: bytes, timestamp: int, **attributes: Any) -> int:
         """Remove an empty, eventually consistent bucket: reset it, and unlist it until its next write.
 
         Its flush timestamp stays, because other nodes may still send old values.
         """
         bucket = self.for_merge(name)
         timestamp = max(timestamp, bucket.stamp + 1)
-        facts["timestamps"] = FieldTimestamps.whole(timestamp, begins_incarnation=True)
+        attributes["timestamps"] = FieldTimestamps.whole(timestamp, begins_incarnation=True)
         return self.update(
-            bucket, properties=self.initial_properties(name), stamp=timestamp, is_removed=True, **facts
+            bucket, properties=self.initial_properties(name), stamp=timestamp, is_removed=True, **attributes
         )
 
     def convert(self, name: bytes, conversion: Conversion) -> int:
@@ -481,7 +481,7 @@ class BucketRegistry:
         try:
             entries = _DECODER.decode(data)
             for entry in entries:
-                check_shared(entry)
+                check_gossiped(entry)
         except (*DECODE_ERRORS, InvalidRequest) as error:
             raise ProtocolError(f"not a list of buckets: {error}") from None
         # Nodes that create buckets at the same time may exceed the limit together.
@@ -577,7 +577,9 @@ class BucketRegistry:
         """Pause or resume the writes of clients, after ``is_held`` or ``is_write_throttled`` has changed."""
         bucket.is_paused = bucket.is_held or bucket.is_write_throttled or bucket.stops_writes
         _set_indexed(self.paused, bucket, belongs=bucket.is_paused)
-        _set_indexed(self.unbatched, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver))
+        _set_indexed(
+            self.slow_path_only, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver)
+        )
 
 
 def _set_attributes(bucket: Bucket, attributes: dict[str, Any]) -> Bucket:

@@ -19,7 +19,7 @@ cdef class BatchCoordinator:
     cdef readonly QuorumTracker quorums
     cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, tag, protocol
     cdef readonly bint is_alone, has_earlier
-    cdef public object on_behind, may_forward_contexts
+    cdef public object on_layout_mismatch, may_forward_contexts
     cdef BatchStore _store
     cdef object _fallback, _instruments, _timeout_ms
     cdef Py_ssize_t _bytes_max

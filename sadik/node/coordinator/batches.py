@@ -101,7 +101,8 @@ class BatchCoordinator:
         now_ns: Returns the monotonic time.
         quorums: Tracks the batches that are waiting for replies.
         updates: Runs read-modify-writes: a quorum read, followed by the write.
-        on_behind: Called with a peer whose request shows that it has a different layout than this node.
+        on_layout_mismatch: Called with a peer whose request shows that it has a different layout than this
+            node.
         may_forward_contexts: Returns False while a connected peer may run a version that is too old to accept
             forwarded operations with a causal context.
     """
@@ -118,7 +119,7 @@ class BatchCoordinator:
         hints: HintStore,
         fallback: FallbackCoordinator,
         health: NodeHealth,
-        on_behind: Callable[[NodeId], None],
+        on_layout_mismatch: Callable[[NodeId], None],
         instruments: CoordinatorInstruments,
         read_repair: ReadRepair | None = None,
         replica_selection: ReplicaSelection | None = None,
@@ -126,7 +127,7 @@ class BatchCoordinator:
         self.node = node
         self.health = health
         self.now_ns = store.clock.monotonic_ns
-        self.on_behind = on_behind
+        self.on_layout_mismatch = on_layout_mismatch
         self.may_forward_contexts: Callable[[], bool] = lambda: True
         self._timeout_ms = config.limits.request_timeout_ms
         self._bytes_max = config.peers.in_flight_bytes_max
@@ -218,7 +219,7 @@ class BatchCoordinator:
         """
         own_mark = self.layout_mark
         if mark != own_mark:
-            self.on_behind(node)
+            self.on_layout_mismatch(node)
         if mark > own_mark:
             raise Misrouted(f"node {self.node} does not know the newest layout yet; nothing was done")
 
@@ -277,8 +278,8 @@ class BatchCoordinator:
         try:
             route_flags = ticket = 0
             if self._admit(pending, source):
-                if self._store.buckets.unbatched:
-                    refusals.leave_unbatched(pending.batch, source == _CLIENT)
+                if self._store.buckets.slow_path_only:
+                    refusals.leave_slow_path_buckets(pending.batch, source == _CLIENT)
                 route_flags = self.route(pending, source)
                 if (
                     pending.batch.has_contexts()

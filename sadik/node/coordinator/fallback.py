@@ -101,7 +101,9 @@ class FallbackCoordinator(DotSource):
                 try:
                     if self._store.memory.is_full and not is_delete(batch, i):
                         raise self._store.memory.error()
-                    ticket = max(ticket, self._keep(view, batch.digest(i), batch.name(i), new_set, targets))
+                    ticket = max(
+                        ticket, self._store_hint(view, batch.digest(i), batch.name(i), new_set, targets)
+                    )
                 except (StorageError, LimitReached) as error:
                     # A version set that this node could not store must not be sent to other nodes.
                     batch.routing[i] = columns.END
@@ -134,7 +136,7 @@ class FallbackCoordinator(DotSource):
         merged = versions.merge(record.first, hinted) if hinted else b""
         return versions.keep_newest(merged) if self._store.bucket(record.bucket).lww else merged
 
-    def held(self, batch: columns.Batch) -> ReadBatch:
+    def read_with_hints(self, batch: columns.Batch) -> ReadBatch:
         """Read this node's version sets for a batch, each merged with the hints for its key.
 
         A key of which this node is not a replica reads as absent. An unreadable record keeps the status
@@ -157,7 +159,7 @@ class FallbackCoordinator(DotSource):
                 read_batch.status[i] = ERROR
         return read_batch
 
-    def keep(self, records: Iterable[Record], view: View) -> int:
+    def store_as_hints(self, records: Iterable[Record], view: View) -> int:
         """Store a transaction's changed records as hints for their primaries, and return the ticket.
 
         Raises:
@@ -168,7 +170,9 @@ class FallbackCoordinator(DotSource):
             n = self._store.buckets.get(record.bucket).properties.n
             targets = view.targets(n, record.bucket)
             try:
-                ticket = max(ticket, self._keep(view, record.digest, record.name, record.stored, targets))
+                ticket = max(
+                    ticket, self._store_hint(view, record.digest, record.name, record.stored, targets)
+                )
             except (StorageError, LimitReached) as error:
                 failed = error if isinstance(error, StorageError) else StorageError(str(error))
                 # The hints that were already stored will be delivered.
@@ -181,7 +185,7 @@ class FallbackCoordinator(DotSource):
         """Merge another fallback's version set into the hints, unless their store is full or failing."""
         bucket = self._store.buckets.of(item[1])
         with suppress(StorageError, LimitReached):
-            self._keep(view, *item, view.targets(bucket.properties.n, bucket.name))
+            self._store_hint(view, *item, view.targets(bucket.properties.n, bucket.name))
 
     async def copy_into_hints(self, digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:
         """Durably replace key-only hints by whole version sets, before this node drops those keys.
@@ -200,7 +204,9 @@ class FallbackCoordinator(DotSource):
                 log.warning("%d hints for %s have lost their keys: %s", len(indices), owner, error)
         await self.sync.secure(ticket)
 
-    def _keep(self, view: View, digest: bytes, name: bytes, version_set: bytes, targets: Targets) -> int:
+    def _store_hint(
+        self, view: View, digest: bytes, name: bytes, version_set: bytes, targets: Targets
+    ) -> int:
         """Store a version set as a hint for each primary that this node replaces, or else for the first."""
         partition = view.partition_of(digest)
         primaries, asked = (

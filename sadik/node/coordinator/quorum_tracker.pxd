@@ -55,7 +55,7 @@ cdef class QuorumTracker:
     @cython.locals(pending=PendingBatch)
     cpdef settle(self, ReplicaRequest request, is_counted)
     cpdef decide(self, PendingBatch pending, runs)
-    cdef bint _waits(self, PendingBatch pending) except -1
+    cdef bint _expects_replies(self, PendingBatch pending) except -1
     @cython.locals(tally=Tally, seconds=double, reads=Py_ssize_t, writes=Py_ssize_t, missed=Py_ssize_t)
     cdef _answer(self, PendingBatch pending, runs)
     cpdef deliver(self, PendingBatch pending, runs)

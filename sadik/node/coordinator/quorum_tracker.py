@@ -225,7 +225,7 @@ class QuorumTracker:
             self._send(pending, self._nodes, shares, ticket)
         if runs := pending.tally.take():
             self._answer(pending, runs)
-        if not self._waits(pending):
+        if not self._expects_replies(pending):
             return
         self.in_flight[pending] = self._view_number
         batch = pending.batch
@@ -267,7 +267,7 @@ class QuorumTracker:
                 pending.outstanding -= 1
                 continue
             if share_kind == _FORWARD and peers.is_silent(nodes[number]):
-                self.unanswered.hold_back(pending, index)
+                self.unanswered.leave_to_handlers(pending, index)
                 continue
             request = peers.next_request()
             pending.outstanding += 1
@@ -400,7 +400,7 @@ class QuorumTracker:
                 # in memory until the batch ends.
                 pending.size += len(payload)
                 self.bytes_held += len(payload)
-                is_counted = self.differences.learn(request, payload, self.in_flight)
+                is_counted = self.differences.merge_reply(request, payload, self.in_flight)
             if request.owner is None:
                 pending.answered.append((node, request.index))
             self.settle(request, is_counted)
@@ -461,13 +461,13 @@ class QuorumTracker:
         """Answer newly decided runs. If nothing is outstanding, release the batch and start read repair."""
         if runs:
             self._answer(pending, runs)
-        if self._waits(pending) or self.in_flight.pop(pending, None) is None:
+        if self._expects_replies(pending) or self.in_flight.pop(pending, None) is None:
             return
         self.bytes_held -= pending.size
         if pending.remote_sets:
             self.differences.repair(pending, self.view)
 
-    def _waits(self, pending: PendingBatch) -> bool:
+    def _expects_replies(self, pending: PendingBatch) -> bool:
         """Return True if more replies will come. This sends the deferred reads if they are still needed."""
         return pending.outstanding > 0 or (pending.deferred is not None and self.send_deferred_reads(pending))
 
@@ -482,7 +482,7 @@ class QuorumTracker:
         if (
             pending.merged
             and not pending.is_internal
-            and not self.differences.show(pending, runs, self.decide)
+            and not self.differences.recompute_results(pending, runs, self.decide)
         ):
             return
         if not tally.waiting and not pending.is_counted:

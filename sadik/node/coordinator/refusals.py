@@ -138,7 +138,7 @@ def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_for
     )
 
 
-def leave_unbatched(batch: columns.Batch, is_of_clients: bool) -> None:
+def leave_slow_path_buckets(batch: columns.Batch, is_from_clients: bool) -> None:
     """Leave the operations on paused buckets, and on buckets with a resolver, to the command handlers.
 
     Only a handler calls a bucket's conflict resolver. Only a handler can wait for a pause to end, so all
@@ -146,11 +146,11 @@ def leave_unbatched(batch: columns.Batch, is_of_clients: bool) -> None:
     sealed.
     """
     for span in batch.spans:
-        is_resolved = is_of_clients and span.bucket.properties.resolver
+        is_resolved = is_from_clients and span.bucket.properties.resolver
         if is_resolved and not min(batch.kinds[span.first : span.stop]) & columns.CONTEXTS:
             batch.routing[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
-        if span.bucket.is_paused if is_of_clients else span.bucket.is_sealed:
+        if span.bucket.is_paused if is_from_clients else span.bucket.is_sealed:
             leave(batch, span.first)
             return
 
@@ -190,7 +190,7 @@ def set_refusal_errors(
     routes: Routes,
     options: RequestOptions | None,
     health: NodeHealth,
-    is_of_clients: bool,
+    is_from_clients: bool,
 ) -> int:
     """Set the errors of the operations that routing has rejected, and return their number.
 
@@ -205,7 +205,7 @@ def set_refusal_errors(
         replicas = [
             (
                 side_targets,
-                routes.asked(bucket, side_targets),
+                routes.reachable(bucket, side_targets),
                 quorum_sizes_of(bucket.properties, options, side_targets.n),
                 serving and serving.quorums[side],
             )
@@ -214,7 +214,7 @@ def set_refusal_errors(
         ]
         for index in range(span.first, span.stop):
             partition = view.partition_of(batch.digest(index))
-            if is_of_clients and serving and serving.is_relayed[partition] and not bucket.is_strong:
+            if is_from_clients and serving and serving.is_relayed[partition] and not bucket.is_strong:
                 # This includes a write that could reach its quorum, because it must stay with the read that
                 # produces its reply.
                 end(batch, index, batch.errors.get(index))

@@ -39,12 +39,12 @@ class RelayedSets(Packed, array_like=True, frozen=True):
 
     Attributes:
         request: The coordinator's request number, which the replica uses in its acknowledgement.
-        places: The positions of the replica's version sets in the packet, as packed int32.
+        positions: The positions of the replica's version sets in the packet, as packed int32.
     """
 
     node: str
     request: Unsigned
-    places: bytes
+    positions: bytes
 
 
 class RelayRequest(Packed, array_like=True, frozen=True):
@@ -54,7 +54,7 @@ class RelayRequest(Packed, array_like=True, frozen=True):
     others: tuple[RelayedSets, ...]
 
 
-class Passed(Packed, array_like=True, frozen=True):
+class ForwardedSets(Packed, array_like=True, frozen=True):
     """PASSED: version sets that a relay forwards on behalf of the coordinator ``origin``."""
 
     origin: str
@@ -146,7 +146,7 @@ class Relays:
                 relay_request = decoded(frame.payload, RelayRequest)
                 batch, _, _, _ = packets.decode_sets([relay_request.packet])
                 others = [
-                    (target, packets.pass_sets(batch, target.places, WRITE))
+                    (target, packets.pass_sets(batch, target.positions, WRITE))
                     for target in relay_request.others
                 ]
             except (ProtocolError, ValueError) as error:
@@ -154,7 +154,7 @@ class Relays:
                 continue
             local_sets.append((node, Frame(Kind.SETS, frame.request, relay_request.packet)))
             for target, packet in others:
-                payload = encode(Passed(node, packet))
+                payload = encode(ForwardedSets(node, packet))
                 if not self._peers.send(NodeId(target.node), Kind.PASSED, target.request, (payload,)):
                     self._peers.send(node, Kind.SPREAD | REPLY, target.request, (b"",))
         if local_sets:
@@ -164,7 +164,7 @@ class Relays:
         unwrapped: list[tuple[NodeId, Frame]] = []
         for node, frame in messages:
             try:
-                passed = decoded(frame.payload, Passed)
+                passed = decoded(frame.payload, ForwardedSets)
             except ProtocolError as error:
                 log.warning("node %s passed on malformed sets: %s", node, error)
                 continue

@@ -432,7 +432,7 @@ class Routes:
         ]
         return needs[0] | needs[-1]
 
-    def asked(self, bucket: Bucket, targets: Targets) -> Numbers:
+    def reachable(self, bucket: Bucket, targets: Targets) -> Numbers:
         """Return the node to contact for each primary: itself or its fallback (``selection.reachable``).
 
         With ``w=each``, an indirect primary gets no fallback, because it still serves local reads.
@@ -454,7 +454,7 @@ class Routes:
             r, w, pr, _ = quorum_sizes_of(properties, None, targets.n)
             # Unless R and W overlap, only the usual coordinator is sure to have this node's earlier writes.
             intersects = (r > 1 and r + w > targets.n) or max(r, w) < 0
-            live = (self.asked(bucket, targets) == targets.primaries).sum(axis=1)
+            live = (self.reachable(bucket, targets) == targets.primaries).sum(axis=1)
             is_direct = (targets.primaries != view.me).all(axis=1) & (
                 live >= (max(r, pr) if r > 0 else targets.n)
             )
@@ -489,11 +489,11 @@ class Routes:
                 len(view.nodes),
                 view.partition_bits,
                 targets.primaries.tobytes(),
-                self.asked(bucket, targets).tobytes(),
+                self.reachable(bucket, targets).tobytes(),
                 self.coordinators(bucket, ranking=ranking).tobytes(),
                 also.n if also else 0,
                 also.primaries.tobytes() if also else None,
-                self.asked(bucket, also).tobytes() if also else None,
+                self.reachable(bucket, also).tobytes() if also else None,
                 bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
                 updaters,
                 serving.quorums[0].packed() if serving else None,

@@ -96,7 +96,7 @@ class UnansweredRequests:
 
     # Operations that another node coordinates.
 
-    def hold_back(self, pending: PendingBatch, index: bytes) -> None:
+    def leave_to_handlers(self, pending: PendingBatch, index: bytes) -> None:
         """Leave an unresponsive coordinator's operations to the handlers, which can wait for a takeover."""
         for i in memoryview(index).cast("i"):
             pending.batch.status[i] = columns.AGAIN

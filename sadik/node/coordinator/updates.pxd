@@ -28,13 +28,13 @@ cdef class Updates:
     cdef object _refused, _fallback, _hints
 
     @cython.locals(batches=BatchCoordinator, pending=PendingBatch)
-    cpdef ask(self, Batch batch, deadline_ns, options, then, bint is_update=*)
+    cpdef read_from_replicas(self, Batch batch, deadline_ns, options, on_read, bint is_update=*)
     @cython.locals(newer_sets=dict, is_view_changed=bint)
     cpdef _on_read(self, PendingBatch pending, view, on_read, batch, runs)
-    cpdef run(self, PendingBatch part, Batch question)
+    cpdef run(self, PendingBatch part, Batch reads)
     @cython.locals(batches=BatchCoordinator, batch=Batch)
     cpdef _run(self, PendingBatch part, routes, PendingBatch quorum_read, dict newer_sets)
-    cpdef read(self, list records, options, deadline_ns, then, refuse, bint is_update=*)
+    cpdef read(self, list records, options, deadline_ns, on_read, refuse, bint is_update=*)
     @cython.locals(
         batches=BatchCoordinator, commit=PendingCommit, pending=PendingBatch, batch=Batch, part=list,
         pending_batches=list,

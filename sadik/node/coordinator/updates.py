@@ -111,18 +111,18 @@ class Updates:
         self._hints = hints
         self._fallback = fallback
 
-    def ask(
+    def read_from_replicas(
         self,
         batch: columns.Batch,
         deadline_ns: int,
         options: RequestOptions | None,
-        then: Callable[[PendingBatch, NewerSets], None],
+        on_read: Callable[[PendingBatch, NewerSets], None],
         is_update: bool = False,
     ) -> bool:
         """Read a batch of GETs from R replicas, with this node as coordinator.
 
         Args:
-            then: Called once all reads are decided, with the version sets that the local replica may lack.
+            on_read: Called once all reads are decided, with the version sets that the local replica may lack.
             is_update: The reads belong to updates, whose quorums must intersect (``quorum_rule.py``).
         Returns:
             True if the batch needs a reply from another site.
@@ -136,8 +136,10 @@ class Updates:
         pending.is_internal, pending.are_updates = True, is_update
         batches.route(pending, _READER)
         uses_hints = self._uses_hints(batch)
-        pending.done = partial(self._on_read, pending, None if uses_hints else batches.view, then)
-        stored = pending.stored = self._fallback.held(batch) if uses_hints else self._store.read(batch)
+        pending.done = partial(self._on_read, pending, None if uses_hints else batches.view, on_read)
+        stored = pending.stored = (
+            self._fallback.read_with_hints(batch) if uses_hints else self._store.read(batch)
+        )
         if stored.taken < batch.count:
             refusals.leave(batch, stored.taken)
         replica.look(batch, stored)
@@ -176,14 +178,14 @@ class Updates:
 
     # Updates that a kernel computes.
 
-    def run(self, part: PendingBatch, question: columns.Batch) -> bool:
+    def run(self, part: PendingBatch, reads: columns.Batch) -> bool:
         """Run a sub-batch after a quorum read of its keys. Returns True if the read needs another site.
 
         Args:
-            question: A batch that reads the addresses of ``part``, in the same order.
+            reads: A batch that reads the addresses of ``part``, in the same order.
         """
         on_read = partial(self._run, part, self._batches.routes)
-        return self.ask(question, part.deadline_ns, part.options, on_read, True)
+        return self.read_from_replicas(reads, part.deadline_ns, part.options, on_read, True)
 
     def _run(
         self, part: PendingBatch, routes: Routes, quorum_read: PendingBatch, newer_sets: NewerSets
@@ -263,16 +265,16 @@ class Updates:
         records: list[Record],
         options: RequestOptions | None,
         deadline_ns: int,
-        then: Callable[[PendingBatch, NewerSets], None],
+        on_read: Callable[[PendingBatch, NewerSets], None],
         refuse: Callable[[SadikError], None],
         is_update: bool = False,
     ) -> None:
-        """Read some records from R replicas, like ``ask``. An overloaded node calls ``refuse`` instead."""
+        """Call ``read_from_replicas`` for some records. An overloaded node calls ``refuse`` instead."""
         if (overload := self._batches.overload()) is not None:
             self._refused.value += len(records)
             refuse(overload)
             return
-        self.ask(_reads_of(records), deadline_ns, options, then, is_update)
+        self.read_from_replicas(_reads_of(records), deadline_ns, options, on_read, is_update)
 
     def commit(
         self,
@@ -348,7 +350,7 @@ class Updates:
         batch = pending.batch
         if pending.is_fallback:
             batch.routing[:] = bytes((columns.HERE,)) * batch.count
-            return self._fallback.keep(records, self._batches.view)
+            return self._fallback.store_as_hints(records, self._batches.view)
         return self._store.commit_batch(batch, records)
 
 

@@ -7,7 +7,7 @@ from sadik.kernels.native.batch cimport Batch
 cdef class ChangeFeed:
     cdef public bint has_listeners, is_evicting
     cdef readonly dict _of_keys, _of_buckets, _tracked
-    cdef readonly bytearray _sieve
+    cdef readonly bytearray _filter
     cdef object _engine, _of_ends
     cdef list _ends, _removed
 
@@ -16,6 +16,6 @@ cdef class ChangeFeed:
     digests=bytearray, indices=list, i=Py_ssize_t, high=Py_ssize_t, low=Py_ssize_t, token=cython.ulonglong,
     offset=Py_ssize_t
 )
-cdef list _with_listeners(Batch batch, bytearray sieve, dict tokens)
+cdef list _with_listeners(Batch batch, bytearray key_filter, dict tokens)
 @cython.locals(writes=list, i=Py_ssize_t)
 cdef list _written(Batch batch, Py_ssize_t first, Py_ssize_t stop)

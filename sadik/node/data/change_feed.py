@@ -32,8 +32,8 @@ BucketListener = Callable[[bytes, list[Item]], None]
 EndListener = Callable[[Entry, bytes], "Callable[[], None] | None"]
 """Takes a stored record and the version set that will replace it. May return a callback for afterwards."""
 
-_SIEVE_BYTES: Final = 1 << 16
-_SIEVE_SHIFT: Final = 48
+_FILTER_BYTES: Final = 1 << 16
+_FILTER_SHIFT: Final = 48
 _COUNT_MAX: Final = 255
 
 
@@ -54,7 +54,7 @@ class ChangeFeed:
         self._tracked: dict[bytes, dict[bytes, bytes]] = {}
         # A counting filter: by two bytes of a digest, the number of such keys with listeners. It saves most
         # writes a dict lookup. A counter that reaches ``_COUNT_MAX`` stays there.
-        self._sieve = bytearray(_SIEVE_BYTES)
+        self._filter = bytearray(_FILTER_BYTES)
         # The notifications that ``prepare`` has collected for the current write.
         self._ends: list[Callable[[], None]] = []
         self._removed: list[Item] = []
@@ -64,8 +64,8 @@ class ChangeFeed:
     def listen(self, token: int, listener: KeyListener) -> None:
         """Report each change of a key and of its elements. ``token`` identifies the key (``token_of``)."""
         listeners = self._of_keys.get(token, ())
-        if not listeners and self._sieve[token >> _SIEVE_SHIFT] < _COUNT_MAX:
-            self._sieve[token >> _SIEVE_SHIFT] += 1
+        if not listeners and self._filter[token >> _FILTER_SHIFT] < _COUNT_MAX:
+            self._filter[token >> _FILTER_SHIFT] += 1
         if listener not in listeners:
             self._of_keys[token] = (*listeners, listener)
         self.has_listeners = True
@@ -75,8 +75,8 @@ class ChangeFeed:
         listeners = self._of_keys.pop(token)
         if len(listeners) > 1:
             self._of_keys[token] = tuple([other for other in listeners if other != listener])
-        elif self._sieve[token >> _SIEVE_SHIFT] < _COUNT_MAX:
-            self._sieve[token >> _SIEVE_SHIFT] -= 1
+        elif self._filter[token >> _FILTER_SHIFT] < _COUNT_MAX:
+            self._filter[token >> _FILTER_SHIFT] -= 1
         self._note_listeners()
 
     def listen_to_buckets(self, listeners: dict[bytes, BucketListener]) -> None:
@@ -153,7 +153,7 @@ class ChangeFeed:
             self._notify_key(digest, name, stored)
             by_bucket.setdefault(name[1 : 1 + name[0]], []).append((digest, name, stored))
         if batch is not None:
-            for i in _with_listeners(batch, self._sieve, self._of_keys):
+            for i in _with_listeners(batch, self._filter, self._of_keys):
                 if stored := batch.set(i):
                     self._notify_key(batch.digest(i), batch.name(i), stored)
             for bucket, first, stop, _ in batch.buckets() if self._of_buckets or self._tracked else ():
@@ -186,12 +186,12 @@ def _written(batch: columns.Batch, first: int, stop: int) -> list[Item]:
     return writes
 
 
-def _with_listeners(batch: columns.Batch, sieve: bytearray, tokens: dict[int, Any]) -> list[int]:
+def _with_listeners(batch: columns.Batch, key_filter: bytearray, tokens: dict[int, Any]) -> list[int]:
     """Return the indices of the operations whose keys have a listener."""
     digests, indices = batch.digests, []
     for i in range(batch.count):
         low, high = digests[16 * i + 6], digests[16 * i + 7]
-        if sieve[high << 8 | low]:
+        if key_filter[high << 8 | low]:
             token = 0
             for offset in range(16 * i + 7, 16 * i - 1, -1):
                 token = token << 8 | digests[offset]

@@ -35,7 +35,7 @@ def first_timestamp(value: versions.Value) -> int | None:
 
 
 def with_expiry(
-    stored: bytes, view: typed.View, actor: int, timestamp: int, expires_at_ms: int, forgotten: int
+    stored: bytes, view: typed.View, actor: int, timestamp: int, expires_at_ms: int, purged_before: int
 ) -> bytes:
     """Return the version set of a live field with a new head that holds another expiry.
 
@@ -43,14 +43,14 @@ def with_expiry(
     at the old expiry. A counter's totals are kept as they are, so concurrent increments still count.
 
     Args:
-        forgotten: This replica may have purged the tombstones below this timestamp.
+        purged_before: This replica may have purged the tombstones below this timestamp.
     """
     totals = [] if view.total is None else _totals_above(versions.decode(stored)[1], view.cleared_at)
     if view.value is None:
         metadata, payload = _METADATA.pack(view.cleared_at, max(map(series_start, totals)), False), b""
     else:
         written, reach, _ = _METADATA.unpack_from(metadata_of(view.value, 0))
-        reach = max(reach, view.cleared_at, min(forgotten, timestamp))
+        reach = max(reach, view.cleared_at, min(purged_before, timestamp))
         metadata, payload = _METADATA.pack(written, reach, True), view.value.payload
     if 0 <= versions.all_gone_at(stored) <= expires_at_ms:
         actor = versions.ephemeral(actor)

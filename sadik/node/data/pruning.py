@@ -25,7 +25,7 @@ from sadik.node.data.amounts import series_start
 
 _FOLD_STEP: Final = 1 << 42
 """A fold ends at a multiple of this many timestamps, which is 18.6 hours."""
-_QUIET: Final = 864_000_000 << 16
+_SERIES_IDLE: Final = 864_000_000 << 16
 """Ten days in timestamps. A series may be continued for this long after its last increment."""
 _BACKDATED: Final = 3_600_000 << 16
 """An hour in timestamps. EXPIRE and PERSIST backdate a string by up to this much (``Record.expire``)."""
@@ -131,11 +131,11 @@ def _without_entries_of(entries: versions.Entries, expired: Iterable[versions.Va
     An entry without its value would delete that value on the other replicas, too, although they may know of a
     later expiry.
     """
-    actors = {value.actor for value in expired if _is_part(value)}
+    actors = {value.actor for value in expired if _is_counter_value(value)}
     return [entry for entry in entries if entry[0] not in actors]
 
 
-def _is_part(value: versions.Value) -> bool:
+def _is_counter_value(value: versions.Value) -> bool:
     """Return True for a counter's total or base value that would survive a TTL renewal on any replica."""
     return value.kind == typed.TOTAL or (not value.kind and value == base_without_expiry(value))
 
@@ -148,7 +148,7 @@ def _tombstone_of(newest: versions.Value, values: Sequence[versions.Value]) -> v
     """
     metadata = b""
     if newest.kind == typed.HEAD and newest.expires_at_ms >= 0 and not newest.payload[16]:
-        covered = [value for value in values if not _is_part(value)]
+        covered = [value for value in values if not _is_counter_value(value)]
         if all(value.kind == typed.HEAD and _clear_order(value) <= _clear_order(newest) for value in covered):
             metadata = newest.payload[:8]
     return newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=metadata, payload=b"")
@@ -218,14 +218,16 @@ def prune_key(
             for head in heads
             if not head.payload[16] or (_sets_expiry(head) and _creation(head)[0] > cleared_at)
         ]
-        kept.update({head.payload[16]: head for head in sorted(expiries, key=_age)}.values())
+        kept.update({head.payload[16]: head for head in sorted(expiries, key=_write_order)}.values())
         # Keep concurrent expiries. Together they decide whether an earlier expiry has hidden what was written
         # before the creation.
         kept.update(head for head in expiries if head.stamp > cleared_at)
         # Keep the string or tombstone that defines ``cleared_at``. Only the tombstone of a renewed counter
         # lies above that, and it holds a clear timestamp.
         kept.update(value for value in untyped if value.stamp >= cleared_at)
-        if (last_untyped := max(untyped, key=_age, default=None)) and last_untyped.stamp >= tombstone_horizon:
+        if (
+            last_untyped := max(untyped, key=_write_order, default=None)
+        ) and last_untyped.stamp >= tombstone_horizon:
             kept.add(last_untyped)
     elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
         is_deleted = newest.flags & versions.TOMBSTONE
@@ -240,7 +242,7 @@ def prune_key(
             kept = {*heads, *untyped}
     totals = live_totals(values, view.cleared_at)
     fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
-    fold_end = max(0, fold_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP
+    fold_end = max(0, fold_horizon - _SERIES_IDLE) // _FOLD_STEP * _FOLD_STEP
     ended = [value for value in totals if value.stamp <= fold_end]
     newest_ended = max((value.stamp for value in ended if value.actor != typed.FOLD), default=0)
     if newest_ended:
@@ -271,7 +273,7 @@ def live_totals(values: Sequence[versions.Value], cleared_at: int) -> list[versi
     return [value for value in totals if value.stamp > folded or value.actor == typed.FOLD]
 
 
-def _age(value: versions.Value) -> tuple[int, int]:
+def _write_order(value: versions.Value) -> tuple[int, int]:
     return value.stamp, value.actor
 
 
@@ -286,9 +288,9 @@ def _sets_expiry(head: versions.Value) -> bool:
 
 def _clear_order(head: versions.Value) -> tuple[int, int, int]:
     """Return the sort key of a head by its clear timestamp."""
-    return int.from_bytes(head.payload[:8], "little"), *_age(head)
+    return int.from_bytes(head.payload[:8], "little"), *_write_order(head)
 
 
 def _creation(head: versions.Value) -> tuple[int, int, int, int]:
     """Return the sort key of a head by its creation time."""
-    return int.from_bytes(head.payload[8:16], "little"), head.payload[16], *_age(head)
+    return int.from_bytes(head.payload[8:16], "little"), head.payload[16], *_write_order(head)

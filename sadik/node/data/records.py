@@ -465,9 +465,9 @@ class Record:
         """
         view, dot_source = self._whole_view(), self.dot_source
         timestamp = self._ttl_timestamp(max(versions.timestamp_max(self.stored), self.cleared_at))
-        forgotten = max(proven, dot_source.horizon)
+        purged_before = max(proven, dot_source.horizon)
         written = field_heads.with_expiry(
-            self.stored, view, dot_source.actor, timestamp, expires_at_ms, forgotten
+            self.stored, view, dot_source.actor, timestamp, expires_at_ms, purged_before
         )
         self._set_stored(versions.forget(written, dot_source.horizon), False)
         if self.owner is not None:

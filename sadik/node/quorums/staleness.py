@@ -43,11 +43,11 @@ class TimeHistogram(NamedTuple):
     bounds: Sequence[float]
     counts: Sequence[float]
 
-    def times_ms(self, chances: Times) -> Times:
+    def times_ms(self, quantiles: Times) -> Times:
         """The time at each quantile in [0, 1). Times are log-uniform within a bucket of the histogram."""
         edges = np.log([self.bounds[0] / 2, *self.bounds, 2 * self.bounds[-1]])
         below = np.concatenate(([0], np.cumsum(self.counts)))
-        times: Times = 1000 * np.exp(np.interp(chances * below[-1], below, edges))
+        times: Times = 1000 * np.exp(np.interp(quantiles * below[-1], below, edges))
         return times
 
 
@@ -93,17 +93,21 @@ class QuorumPrediction(NamedTuple):
 
 
 def predict(
-    taken: Mapping[str, TimeHistogram], n: int, *, times_ms: Sequence[float] = (0.0,), points: int = _POINTS
+    histograms: Mapping[str, TimeHistogram],
+    n: int,
+    *,
+    times_ms: Sequence[float] = (0.0,),
+    points: int = _POINTS,
 ) -> list[QuorumPrediction]:
     """Predict the latency and staleness for every R and W from 1 to N.
 
     Args:
-        taken: The latency histograms by operation, from ``sadik_replica_seconds``. "read" and "write" need at
-            least one sample. "disk" is empty if the coordinator does not wait for fsync.
+        histograms: The latency histograms by operation, from ``sadik_replica_seconds``. "read" and "write"
+            need at least one sample. "disk" is empty if the coordinator does not wait for fsync.
         times_ms: The times after a write at which ``fresh`` is evaluated.
         points: The number of simulated pairs of a write and a read.
     """
-    reads, writes, disks = (taken[operation] for operation in OPERATIONS)
+    reads, writes, disks = (histograms[operation] for operation in OPERATIONS)
     quantiles = _lattice(3 * n + 2, points)
     return_trip = reads.times_ms(quantiles[:n]) / 2
     written = np.maximum(writes.times_ms(quantiles[:n]), return_trip)

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from sadik.errors import InvalidRequest
-from sadik.node.buckets.bucket import Bucket, Conversion, GossipedBucket, check_shared, compared_metadata
+from sadik.node.buckets.bucket import Bucket, Conversion, GossipedBucket, check_gossiped, compared_metadata
 from sadik.node.buckets.bucket import ConversionPhase as Phase
 from sadik.node.buckets.properties import LIMIT_MAX, BucketProperties, has_several_coordinators
 
@@ -74,10 +74,10 @@ def test_facts_are_taken_up_to_their_limits(field, valid, invalid):
         return GossipedBucket(b"b", 0, 0, BucketProperties(n="a=1,b=1,c=1", **{field: value}))
 
     for value in valid:
-        check_shared(facts(value))
+        check_gossiped(facts(value))
     for value in invalid:
         with pytest.raises(InvalidRequest):
-            check_shared(facts(value))
+            check_gossiped(facts(value))
 
 
 @pytest.mark.parametrize(

@@ -70,7 +70,7 @@ def test_only_a_whole_copy_of_the_next_generation_replaces_a_bucket(
     assert (bucket.is_sealed, list(buckets.paused)) == (is_prepared, [BUCKET])
     buckets.update(bucket, conversion=replace(COPY, phase=ConversionPhase.OVER), generation=generation)
     assert (count(engine, old), count(engine, new)) == left
-    assert (bucket.is_sealed, buckets.unbatched, buckets.converted) == (False, {}, {})
+    assert (bucket.is_sealed, buckets.slow_path_only, buckets.converted) == (False, {}, {})
     assert on_switch.called == bool(generation)
     other = BucketRegistry(MemoryEngine())
     assert [other.merge(buckets.export()) for _ in range(2)] == [True, False]

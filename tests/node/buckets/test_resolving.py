@@ -170,7 +170,7 @@ def test_default_leaves_no_trace_in_the_properties(default: str | None) -> None:
             assert await change(nodes, resolver=default, w=None) == before
             assert await client("GET", "k") == "bread"
             assert (await client("SADIK.GET", "k", "resolve", "R", 3))[2] is None
-            assert not nodes.node("n2").buckets.unbatched
+            assert not nodes.node("n2").buckets.slow_path_only
 
     run(story())
 

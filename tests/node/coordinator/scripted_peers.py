@@ -118,7 +118,7 @@ class Scripted:
             fallback=FallbackCoordinator(store, self.hints, hint_sync, SeededEntropy(2)),
             instruments=self.instruments,
             health=NodeHealth(ME, store, 500, MemberHealth(clock)),
-            on_behind=lambda node: None,
+            on_layout_mismatch=lambda node: None,
             read_repair=read_repair,
             replica_selection=policy,
         )

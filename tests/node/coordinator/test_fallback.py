@@ -214,7 +214,7 @@ def test_a_fallback_learns_that_its_hinted_collection_was_deleted() -> None:
             (record,) = other.store.records([(other.buckets.get(BUCKET), b"h")]).values()
             other.fallback.adopt(record)
             record.delete()
-            other.fallback.keep([record], other.batches.view)
+            other.fallback.store_as_hints([record], other.batches.view)
             await nodes.pass_s(0.1)
             nodes.delay = lambda: 0.01
             began_s = nodes.loop.time()

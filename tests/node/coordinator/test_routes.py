@@ -93,7 +93,7 @@ def test_commands_are_relayed_if_running_primaries_are_missing_from_the_quorum(p
 def test_no_fallback_replaces_an_unlinked_primary_that_serves_its_own_site(layout, w, has_fallback):
     bucket = bucket_with(w=w)
     routes = Routes(choice_of(bucket, layout, unlinked=["n001"]))
-    assert (NO_NODE not in routes.asked(bucket, routes.view.targets(3))) == has_fallback
+    assert (NO_NODE not in routes.reachable(bucket, routes.view.targets(3))) == has_fallback
 
 
 def test_updates_wait_only_where_their_coordinator_is_missing_or_changing():

@@ -130,7 +130,7 @@ class RequestBatcher:
                 retries.append(index)
         if reads:
             part = group.pick(reads)
-            self._batches.updates.ask(
+            self._batches.updates.read_from_replicas(
                 part.batch, part.deadline_ns, part.options, partial(self._on_read, part)
             )
         if retries:

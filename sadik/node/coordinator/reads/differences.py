@@ -2,8 +2,8 @@
 
 ``QuorumTracker`` calls ``DivergentReads`` at three points:
 
-1. ``learn``, for each reply that contains version sets. They are merged into ``PendingBatch.merged``.
-2. ``show``, when a run has its quorum. Its results are recomputed from the merged version sets.
+1. ``merge_reply``, for each reply that contains version sets. They are merged into ``PendingBatch.merged``.
+2. ``recompute_results``, when a run has its quorum. Its results are recomputed from the merged version sets.
 3. ``repair``, when the batch ends. Stale replicas are sent the merged version sets.
 
 ``merged_reads.py`` and ``read_repair.py`` do the work on the version sets.
@@ -74,7 +74,7 @@ class DivergentReads:
         self._instruments = instruments
         self._run, self._keep_hint = run, keep_hint
 
-    def learn(
+    def merge_reply(
         self, request: ReplicaRequest, payload: bytes, in_flight: Iterable[PendingBatch]
     ) -> bytes | None:
         """Merge the version sets in a replica's reply to READS into the pending batch.
@@ -139,7 +139,7 @@ class DivergentReads:
         """Compute the results of the direct reads in these decided runs (``direct_reads.py``)."""
         direct_reads.answer_direct(pending, runs, self._store)
 
-    def show(self, pending: PendingBatch, runs: list[int], decide: Decide) -> bool:
+    def recompute_results(self, pending: PendingBatch, runs: list[int], decide: Decide) -> bool:
         """Recompute the reads of decided runs from the merged version sets of the replies so far.
 
         Returns:

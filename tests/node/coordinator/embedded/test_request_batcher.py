@@ -183,7 +183,7 @@ async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again(monkeyp
         node, keys = cluster.node(order[-1]), cluster.keys_of(order, 3)
         for key in keys:
             await node.put(key, key, w=3)
-        ask, counts = node.batches.updates.ask, []
+        ask, counts = node.batches.updates.read_from_replicas, []
 
         def leave_out_the_last(batch, deadline_ns, options, then):
             def on_read(pending, news):
@@ -195,6 +195,6 @@ async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again(monkeyp
             return ask(batch, deadline_ns, options, on_read)
 
         node.batches.may_forward_contexts = lambda: False
-        monkeypatch.setattr(node.batches.updates, "ask", leave_out_the_last)
+        monkeypatch.setattr(node.batches.updates, "read_from_replicas", leave_out_the_last)
         reads = await asyncio.wait_for(asyncio.gather(*(node.get(key, r=1) for key in keys)), 5)
         assert ([read.values for read in reads], counts) == ([[key] for key in keys], [3, 1])

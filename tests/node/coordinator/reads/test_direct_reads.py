@@ -26,7 +26,9 @@ def count_reads(one):
     messages = []
     for life in one.lives.values():
         differences = life.node.batches.quorums.differences
-        differences.learn = lambda *given, learn=differences.learn: messages.append(1) or learn(*given)
+        differences.merge_reply = lambda *given, merge=differences.merge_reply: (
+            messages.append(1) or merge(*given)
+        )
     return messages
 
 
