@@ -80,22 +80,7 @@ def open_directory(
             undo.callback(lock.release)
             backup_mark.check_location(files, directory)
             backup_mark.check_copy(files, directory, config.parts.engines.names())
-            identity = read_or_found(
-                files,
-                directory,
-                cluster=config.cluster,
-                node_id=config.member,
-                partitions=config.partitions,
-                engine=config.storage.engine,
-                clock=clock,
-                entropy=entropy,
-                await_layout=config.await_layout,
-                slots=not config.without_slots,
-                hash=config.hash,
-                parts=config.parts,
-                features=features,
-                fresh=identity,
-            )
+            identity = read_or_found(files, config, clock, entropy, features, fresh=identity)
         engine = environment.open_engine(config, identity, files, clock, entropy)
         undo.callback(engine.close)
         hint_engine = environment.open_hint_engine(config, identity, files, clock, entropy)

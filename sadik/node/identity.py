@@ -145,57 +145,34 @@ class IdentityRecord(msgspec.Struct, frozen=True):
 
 def read_or_found(
     files: Files,
-    directory: str,
-    *,
-    cluster: str | None,
-    node_id: str | None,
-    partitions: int | None,
-    engine: str,
+    config: NodeConfig,
     clock: Clock,
     entropy: Entropy,
-    await_layout: bool = False,
-    slots: bool = False,
-    hash: str | None = None,
-    parts: Parts = INSTALLED,
     features: Sequence[str] = ALL_FEATURES,
     fresh: IdentityRecord | None = None,
 ) -> IdentityRecord:
-    """Read a directory's identity record. In an empty directory, found a cluster of one node.
-
-    Arguments that are None take their value from the record. All others must match it.
+    """Read the identity record of a node's data directory. In an empty one, found a cluster of one node.
 
     Args:
         fresh: The record for an empty directory, instead of founding a cluster.
     Raises:
-        WrongFormat: A newer format, a directory that is not Sadik's, or an argument that does not match.
+        WrongFormat: As ``read``.
         StorageFull: There is no disk space for the record of an empty directory.
     """
     record = read(
         files,
-        directory,
-        cluster=cluster,
-        node_id=node_id,
-        partitions=partitions,
-        engine=engine,
-        hash=hash,
-        parts=parts,
+        config.data_directory,
+        cluster=config.cluster,
+        node_id=config.member,
+        partitions=config.partitions,
+        engine=config.storage.engine,
+        hash=config.hash,
+        parts=config.parts,
         features=features,
     )
     if record is None:
-        record = fresh or found(
-            cluster=cluster,
-            node_id=node_id,
-            partitions=partitions,
-            engine=engine,
-            clock=clock,
-            entropy=entropy,
-            await_layout=await_layout,
-            slots=slots,
-            hash=hash,
-            parts=parts,
-            features=features,
-        )
-        write(files, directory, record)
+        record = fresh or found_by(config, clock, entropy, features)
+        write(files, config.data_directory, record)
     return record
 
 
@@ -211,7 +188,13 @@ def read(
     parts: Parts = INSTALLED,
     features: Sequence[str] = ALL_FEATURES,
 ) -> IdentityRecord | None:
-    """Read a directory's identity record; None if the directory is empty. See ``read_or_found``."""
+    """Read and verify a directory's identity record; None if the directory is empty.
+
+    Arguments that are None accept any value in the record. All others must match it.
+
+    Raises:
+        WrongFormat: A newer format, a directory that is not Sadik's, or an argument that does not match.
+    """
     record = _read_either(files, directory, parts)
     if record is None:
         foreign = [name for name in files.names(directory) if not name.startswith(_IGNORED_NAMES)]

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from sadik.features.caches.evictor import Evictor
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.node.coordinator.resume_guard import ResumeGuard
-from sadik.node.coordinator.routing import Topology
+from sadik.node.coordinator.routing_inputs import Topology
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.quorums import selection
 from sadik.node.takeover import scopes

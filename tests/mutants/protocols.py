@@ -26,7 +26,8 @@ class Protocol(NamedTuple):
 PROTOCOLS = {
     "witness": Protocol(
         "node/quorums/selection.py::LocalQuorums,local_quorums,nearest_quorums,sites_with_quorum,"
-        "read_quorum,comparison_quorum node/coordinator/routing.py::ranks,_serving_by "
+        "read_quorum,comparison_quorum node/coordinator/routing.py::_serving_by "
+        "node/coordinator/routing_inputs.py::ranks "
         "node/takeover/scopes.py::SiteScope",
         "node/quorums/test_witnesses.py node/quorums/test_selection_rules.py node/coordinator/test_routes.py",
         "slow_links/test_witness_choice.py slow_links/test_failback.py",
@@ -35,7 +36,7 @@ PROTOCOLS = {
         "node/keyspace/failback.py node/takeover/site_failover.py "
         "node/takeover/service.py::enable_site_failover,_on_failover_write,ready_to_return,"
         "finish_failback,_follow_marks "
-        "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing.py::skipped "
+        "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing_inputs.py::skipped "
         "node/quorums/selection.py::joint_quorums,serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "
         "node/coordinator/test_routes.py",
@@ -113,6 +114,7 @@ PROTOCOLS = {
         "api/resp/sentinel/test_service.py",
     ),
     "sites": Protocol(
+        "node/coordinator/routing_inputs.py "
         "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
         "features/transactions/write_back.py node/keyspace/pauses.py",
         "node/quorums/test_*.py node/coordinator/test_routes.py node/replica/test_*.py members/test_view.py "

@@ -10,7 +10,7 @@ from sadik.comms import mailbox
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
-from sadik.node.coordinator import routing
+from sadik.node.coordinator import routing_inputs
 from sadik.node.coordinator.reads import merged_reads, read_repair
 from sadik.node.data import pruning
 from sadik.node.data.items import Item, key_bytes
@@ -120,7 +120,7 @@ def any_replica_counts() -> Iterator[None]:
     def anywhere(choice: Any, rule: Any) -> Any:
         return selection.coordinators(rule.targets)
 
-    with replaced(routing.RoutingInputs, "coordinators", anywhere):
+    with replaced(routing_inputs.RoutingInputs, "coordinators", anywhere):
         yield
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from sadik.config import NodeConfig, StorageConfig
 from sadik.env.clock import SystemClock
 from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
@@ -26,11 +28,17 @@ from sadik.sim.runtime.files import SimFiles
 from tests.installed import installed
 
 
-def born(directory: Path, **wanted: object) -> IdentityRecord:
-    facts: dict[str, object] = {"cluster": None, "node_id": None, "partitions": None, "engine": "log"}
-    return read_or_found(
-        SystemFiles(), str(directory), clock=SystemClock(), entropy=SystemEntropy(), **{**facts, **wanted}
-    )  # type: ignore[arg-type]
+def born(
+    directory: Path,
+    *,
+    engine: str = "log",
+    slots: bool = False,
+    fresh: IdentityRecord | None = None,
+    **options: Any,
+) -> IdentityRecord:
+    storage = StorageConfig(engine=engine)
+    config = NodeConfig(data_directory=str(directory), storage=storage, without_slots=not slots, **options)
+    return read_or_found(SystemFiles(), config, SystemClock(), SystemEntropy(), fresh=fresh)
 
 
 def test_an_empty_directory_founds_a_cluster_and_keeps_its_facts(tmp_path: Path) -> None:
@@ -120,16 +128,7 @@ def test_a_crash_while_founding_leaves_a_directory_that_can_be_founded(tmp_path:
 
 def born_on(files: SimFiles) -> IdentityRecord:
     """The same on a simulated disk with a directory ``/data``."""
-    return read_or_found(
-        files,
-        "/data",
-        cluster=None,
-        node_id=None,
-        partitions=None,
-        engine="log",
-        clock=SystemClock(),
-        entropy=SystemEntropy(),
-    )
+    return read_or_found(files, NodeConfig(data_directory="/data"), SystemClock(), SystemEntropy())
 
 
 @pytest.mark.parametrize("unused_bytes", [0, 1, 100])

@@ -8,7 +8,7 @@ from typing import Any
 from sadik.api.overview.buckets import Findings
 from sadik.api.overview.report import NodeReport
 from sadik.ids import NodeId, node_of
-from sadik.node.coordinator.routing import Topology
+from sadik.node.coordinator.routing_inputs import Topology
 
 BrokenLinks = Mapping[frozenset[NodeId], str]
 """The nodes at the ends of each broken link, with the reason if it is refused and ``""`` otherwise."""

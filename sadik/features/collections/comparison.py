@@ -26,7 +26,8 @@ from sadik.ids import NodeId
 from sadik.kernels import digest, replica, typed
 from sadik.kernels.buffers import Hasher
 from sadik.node.buckets.bucket import Bucket
-from sadik.node.coordinator.routing import Routes, RoutingRule
+from sadik.node.coordinator.routing import Routes
+from sadik.node.coordinator.routing_inputs import RoutingRule
 from sadik.node.data.items import CollectionKind, Digest, Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store

@@ -1,7 +1,7 @@
 """Sets a bucket to ``updates=one`` before its first transaction on keys of several partitions.
 
 Such a transaction is isolated only if no other node coordinates updates of its keys. With ``updates=one``, a
-single node coordinates all updates of the bucket (``coordinator/routing.py``), and fails over like any other
+single node coordinates all updates of the bucket (``routing_inputs.py``), and fails over like any other
 coordinator (``node/takeover``). That works only while each node holds all keys. In a larger cluster the
 property changes no route, and only marks the bucket as one that needs ``together`` (``scattering.py``).
 

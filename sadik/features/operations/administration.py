@@ -39,7 +39,7 @@ from sadik.members.placements import Placement, tokens
 from sadik.members.plan import LayoutPlan
 from sadik.members.rebalancing_reports import changes_of, missing_majority
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.coordinator.routing import Topology
+from sadik.node.coordinator.routing_inputs import Topology
 from sadik.node.repair.anti_entropy.rounds import Exchanges
 from sadik.node.repair.hints.store import HintStore
 

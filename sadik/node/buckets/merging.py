@@ -17,12 +17,15 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import asdict, replace
 
+from sadik.causality import resolvers
 from sadik.members.metadata import FieldTimestamps, RecordVersion, merge_versions, timestamps_or_whole
 from sadik.node.buckets.bucket import GossipedBucket, rank_of, split_updates, with_updates
 from sadik.node.buckets.properties import DEFAULTS, PLACEMENT_PROPERTIES, BucketProperties, conflicts
 
 _PLACEMENT: Final = "placement"
 _REMOVED: Final = "is_removed"
+# The properties that keep their value if a change leaves them unset.
+_STICKY: Final = ("slots", "consistent", "together")
 _ORDINARY_PROPERTIES: Final = tuple(name for name in asdict(DEFAULTS) if name not in PLACEMENT_PROPERTIES)
 
 
@@ -47,6 +50,29 @@ def named_properties(
     before, after = asdict(normalized(current)), asdict(normalized(wanted))
     explicit = set(given).intersection(_ORDINARY_PROPERTIES)
     return tuple(name for name in before if name in explicit or before[name] != after[name])
+
+
+def completed(known: BucketProperties, properties: BucketProperties) -> BucketProperties:
+    """Fill in the properties that keep their ``known`` values when a change leaves them unset.
+
+    A bucket that becomes strongly consistent gets slots unless it has tags, so that keys can share a
+    partition.
+    """
+    kept: dict[str, object] = {field: bool(getattr(known, field)) for field in _STICKY}
+    if properties.consistent and not known.consistent and not properties.tags:
+        kept["slots"] = True
+    kept["partition"] = known.partition
+    missing = {field: value for field, value in kept.items() if getattr(properties, field) is msgspec.UNSET}
+    properties = replace(properties, **missing)
+    if properties.resolver in (None, resolvers.DEFAULT):
+        properties = replace(properties, resolver=msgspec.UNSET)
+    if properties.eviction in (None, "allkeys-lru"):
+        properties = replace(properties, eviction=msgspec.UNSET)
+    if not properties.together:
+        properties = replace(properties, partition=msgspec.UNSET)
+    if properties.together or known.updates == "one":
+        properties = without_single_coordinator(properties)
+    return properties
 
 
 def normalized(properties: BucketProperties) -> BucketProperties:

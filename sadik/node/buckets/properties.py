@@ -49,7 +49,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
             ``slots``.
         together: All keys are in one partition, whatever their tags and slots. True or unset, like ``slots``.
         partition: The partition of a bucket with ``together``. If a change names none, the node chooses it.
-        updates: The coordinator of a key's updates (``node/coordinator/routing.py``). ``spread``: the key's
+        updates: The coordinator of a key's updates (``coordinator/routing_inputs.py``). ``spread``: the key's
             first live primary. ``one``: the same node for all keys, while each node holds all keys.
             ``anywhere``: any replica of the key, so two clients may get the same number from INCR. Unset:
             ``spread``, until a transaction needs ``one`` (``features/keyspace/one_coordinator.py``).

@@ -21,7 +21,6 @@ from typing import Any, Final
 
 import msgspec
 
-from sadik.causality import resolvers
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
@@ -62,8 +61,6 @@ _PREFIX = b"bucket:"
 BUCKETS_MAX = 1 << 16
 """The most buckets that clients may create. All are kept in memory."""
 
-# The properties that keep their value if a change leaves them unset.
-_STICKY: Final = ("slots", "consistent", "together")
 _WITH_SLOTS: Final = BucketProperties(slots=True)
 _DECODER: Final = msgspec.msgpack.Decoder(list[GossipedBucket])
 
@@ -337,29 +334,8 @@ class BucketRegistry:
         )
 
     def completed(self, name: bytes, properties: BucketProperties) -> BucketProperties:
-        """Fill in the properties that keep their values when a change leaves them unset.
-
-        A bucket that becomes strongly consistent gets slots unless it has tags, so that keys can share a
-        partition.
-        """
-        known = self.get(name).properties
-        kept: dict[str, object] = {field: bool(getattr(known, field)) for field in _STICKY}
-        if properties.consistent and not known.consistent and not properties.tags:
-            kept["slots"] = True
-        kept["partition"] = known.partition
-        missing = {
-            field: value for field, value in kept.items() if getattr(properties, field) is msgspec.UNSET
-        }
-        properties = msgspec.structs.replace(properties, **missing)
-        if properties.resolver in (None, resolvers.DEFAULT):
-            properties = msgspec.structs.replace(properties, resolver=msgspec.UNSET)
-        if properties.eviction in (None, "allkeys-lru"):
-            properties = msgspec.structs.replace(properties, eviction=msgspec.UNSET)
-        if not properties.together:
-            properties = msgspec.structs.replace(properties, partition=msgspec.UNSET)
-        if properties.together or known.updates == "one":
-            properties = merging.without_single_coordinator(properties)
-        return properties
+        """Fill in the properties that a change of this bucket leaves unset (``merging.completed``)."""
+        return merging.completed(self.get(name).properties, properties)
 
     def remove(self, name: bytes, timestamp: int, **attributes: Any) -> int:
         """Remove an empty, eventually consistent bucket: reset it, and unlist it until its next write.

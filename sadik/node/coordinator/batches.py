@@ -50,7 +50,8 @@ from sadik.node.coordinator.reads import direct_reads
 from sadik.node.coordinator.reads.differences import DivergentReads
 from sadik.node.coordinator.reads.read_repair import ReadRepair
 from sadik.node.coordinator.refusals import encode_failures
-from sadik.node.coordinator.routing import Routes, RoutingInputs
+from sadik.node.coordinator.routing import Routes
+from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.coordinator.updates import Updates
 from sadik.node.data.store import Store

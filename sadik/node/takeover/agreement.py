@@ -41,7 +41,7 @@ from enum import Enum
 from sadik.comms.messages import encode
 from sadik.ids import NodeId
 from sadik.kernels import digest
-from sadik.node.coordinator.routing import RoutingInputs
+from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.takeover.messages import ReportedView, RoutingTerms
 
 

@@ -9,7 +9,7 @@ import msgspec
 
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.routing import RoutingMode, mode_of
+from sadik.node.coordinator.routing_inputs import RoutingMode, mode_of
 
 
 class BucketModes:

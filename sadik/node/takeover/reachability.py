@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from sadik.ids import NodeId
-from sadik.node.coordinator.routing import Topology
+from sadik.node.coordinator.routing_inputs import Topology
 from sadik.node.takeover.messages import ReportedView, RoutingTerms
 
 

@@ -26,7 +26,7 @@ import msgspec
 
 from sadik.ids import NodeId, is_node_majority, node_of
 from sadik.members.view import View
-from sadik.node.coordinator.routing import Lag, RoutingInputs, RoutingMode
+from sadik.node.coordinator.routing_inputs import Lag, RoutingInputs, RoutingMode
 from sadik.node.takeover.absence import STARTS, DemotionBackoff
 from sadik.node.takeover.agreement import Agreement, Change, demoting, merged
 from sadik.node.takeover.conflicts import EarlierUpdates

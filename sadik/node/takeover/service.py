@@ -30,7 +30,8 @@ from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.resume_guard import PROBE, TICK_NS, ResumeGuard
-from sadik.node.coordinator.routing import Routes, RoutingInputs, RoutingMode
+from sadik.node.coordinator.routing import Routes
+from sadik.node.coordinator.routing_inputs import RoutingInputs, RoutingMode
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.selection import mask_of

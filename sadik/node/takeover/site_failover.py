@@ -26,7 +26,7 @@ from sadik.errors import InvalidRequest, StorageError
 from sadik.ids import NodeId
 from sadik.members.persistence import reading
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.routing import Lag, RoutingInputs
+from sadik.node.coordinator.routing_inputs import Lag, RoutingInputs
 from sadik.node.takeover.messages import Marks, ReportedView
 from sadik.node.takeover.scopes import NodeSituation
 

@@ -13,7 +13,8 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest
 from sadik.members.view import View
 from sadik.node.coordinator import policy_selector
-from sadik.node.coordinator.routing import Routes, RoutingInputs
+from sadik.node.coordinator.routing import Routes
+from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.quorums import selection
 from sadik.node.quorums.selection_policy import ReplicaSelection
 from tests.members.layouts import layout_of, nodes_of

@@ -9,7 +9,8 @@ from sadik.kernels import quorum
 from sadik.members.view import NO_NODE, View
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.coordinator.routing import Lag, Routes, Routing, RoutingInputs, Topology, mode_of
+from sadik.node.coordinator.routing import Routes, Routing
+from sadik.node.coordinator.routing_inputs import Lag, RoutingInputs, Topology, mode_of
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes
 from tests.node.coordinator.scripted_peers import LAYOUT, ME, THREE_SITES, Scripted

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.routing import RoutingInputs, RoutingMode
+from sadik.node.coordinator.routing_inputs import RoutingInputs, RoutingMode
 from tests.node.cluster import cluster, run
 
 

@@ -15,7 +15,8 @@ from sadik.members.layout_node import LayoutNode
 from sadik.members.view import NO_NODE, View
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.coordinator.routing import Routes, RoutingInputs, mode_of
+from sadik.node.coordinator.routing import Routes
+from sadik.node.coordinator.routing_inputs import RoutingInputs, mode_of
 from sadik.node.quorums import selection
 from tests.members.layouts import layout_of
 

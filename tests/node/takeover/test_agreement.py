@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sadik.node.coordinator.routing import RoutingInputs
+from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.takeover.agreement import Agreement, Change, demoting, merged
 from sadik.node.takeover.messages import ReportedView, RoutingTerms
 

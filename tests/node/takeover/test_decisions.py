@@ -15,7 +15,8 @@ from sadik.env.listeners import Listeners
 from sadik.kernels import batch as columns
 from sadik.metrics.registry import Registry
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.routing import Routes, RoutingInputs, RoutingMode
+from sadik.node.coordinator.routing import Routes
+from sadik.node.coordinator.routing_inputs import RoutingInputs, RoutingMode
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.sizes import QuorumSizes

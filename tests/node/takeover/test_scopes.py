@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sadik.node.coordinator.routing import RoutingInputs
+from sadik.node.coordinator.routing_inputs import RoutingInputs
 from sadik.node.takeover.absence import SUSPECTED
 from sadik.node.takeover.messages import RoutingTerms
 from sadik.node.takeover.scopes import SiteScope

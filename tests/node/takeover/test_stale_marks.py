@@ -10,7 +10,7 @@ import pytest
 from sadik.errors import StorageFull
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.coordinator.routing import RoutingInputs, Topology, mode_of
+from sadik.node.coordinator.routing_inputs import RoutingInputs, Topology, mode_of
 from sadik.node.takeover.site_failover import SiteFailover
 from tests.members.layouts import layout_of
 from tests.node.takeover.situations import LAYOUT, NAMES, situation, view_told_by

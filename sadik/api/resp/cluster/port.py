@@ -33,7 +33,7 @@ from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.coordinator.routing import RoutingRule
+from sadik.node.coordinator.routing_inputs import RoutingRule
 from sadik.settings import Address
 
 _ASK_MS: Final = 1000

@@ -15,7 +15,7 @@ from sadik.api.resp.cluster.slot_map import Master, SlotMap, id_of
 from sadik.ids import NodeId
 from sadik.members.layout import Layout
 from sadik.members.view import View
-from sadik.node.coordinator.routing import RoutingInputs, RoutingRule
+from sadik.node.coordinator.routing_inputs import RoutingInputs, RoutingRule
 from sadik.settings import Address
 from tests.api.resp_harness import decode
 from tests.members.layouts import layout_of, nodes_of

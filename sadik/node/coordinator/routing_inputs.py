@@ -1,0 +1,206 @@
+"""Chooses the coordinator of each partition's updates, as a pure function of the cluster state.
+
+Any replica can coordinate a read or a blind write. An *update* (read-modify-write) needs a single order,
+because clients act on its result: a client that gets 1 from INCR sets the expiry, and one that gets 0 from
+SETNX does not hold the lock. So all nodes send a key's updates to its first primary that is not demoted,
+which serializes them. With ``updates=one``, one node gets the updates of all keys, as long as each node holds
+all keys.
+
+In a cluster with several sites, two bucket properties tie all commands on a key to one site:
+
+| bucket | site that serves a key | one order among |
+|---|---|---|
+| ``w=local`` | the client's, or else the nearest with a running primary | the clients of one site |
+| ``home=SITE`` | that site, or else the next by name | all clients |
+
+``node/takeover`` collects the cluster state in ``RoutingInputs``, and gets the nodes to agree on it.
+``RoutingInputs.rule`` resolves one bucket's ``RoutingMode`` to a ``RoutingRule``, from which ``coordinators``
+computes one node per partition. ``routing.py`` builds the routing tables from that. Arrays have one row per
+partition, and hold node numbers (``members/view.py``).
+
+Invariant: nodes that agree on the inputs choose the same primary for a key. So the choice must not depend on
+measured latencies, or on a replica selection policy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal, NamedTuple
+
+import numpy as np
+
+from sadik.ids import NodeId
+from sadik.kernels import digest
+from sadik.members.view import NO_NODE, Targets, View
+from sadik.node.buckets.properties import are_updates_anywhere
+from sadik.node.buckets.registry import Bucket
+from sadik.node.quorums import selection
+from sadik.node.quorums.selection import Mask, Numbers, mask_of
+
+
+class RoutingMode(NamedTuple):
+    """The bucket properties that affect the choice of coordinators. ``is_local`` stands for ``w=local``."""
+
+    updates: Literal["one", "anywhere", "spread"] = "spread"
+    is_local: bool = False
+    home: str = ""
+
+
+def mode_of(bucket: Bucket) -> RoutingMode | None:
+    """Return a bucket's routing mode, or None if it is routed in the default way."""
+    properties = bucket.properties
+    is_local, home, updates = properties.w == "local", properties.home or "", properties.updates
+    if bucket.is_strong or not (is_local or home or updates in ("one", "anywhere")):
+        return None
+    if are_updates_anywhere(properties):
+        return RoutingMode("anywhere", is_local, home)
+    return RoutingMode("one" if updates == "one" else "spread", is_local, home)
+
+
+class Lag(NamedTuple):
+    """The failback state of a ``w=local`` bucket while a site catches up (``node/takeover``).
+
+    Attributes:
+        stale: The primaries that may lack writes which a fallback site has acknowledged in their place.
+        bypassed: The stale primaries whose keys are still served by the next site.
+        voters: The nodes that respond and accept writes.
+        is_contested: A bypassed node may still be coordinating, so updates wait.
+    """
+
+    stale: frozenset[NodeId] = frozenset()
+    bypassed: frozenset[NodeId] = frozenset()
+    voters: frozenset[NodeId] = frozenset()
+    is_contested: bool = False
+
+
+class RoutingRule(NamedTuple):
+    """A bucket's routing mode, resolved against one view of the cluster.
+
+    Attributes:
+        leader: With ``updates=one``, the number of the node that coordinates all keys; otherwise None.
+        is_anywhere: Any replica may coordinate an update.
+        ranks: The rank of each node's site (lowest first) if one site serves each key; otherwise empty.
+        is_local: The bucket has ``w=local``, so a site keeps serving even if all its primaries are demoted.
+        has_home: The bucket has a home site, so all sites compute the same ``ranks``.
+    """
+
+    targets: Targets
+    leader: int | None = None
+    is_anywhere: bool = False
+    ranks: tuple[int, ...] = ()
+    is_local: bool = False
+    has_home: bool = False
+    lag: Lag = Lag()
+
+
+class Topology(NamedTuple):
+    """The broken links between running nodes, as far as this node knows them.
+
+    Attributes:
+        indirect: The nodes that this node has no link to, but can reach through other nodes.
+        demoted: The indirect nodes that are demoted.
+        broken: The two ends of each broken link.
+    """
+
+    indirect: frozenset[NodeId] = frozenset()
+    demoted: frozenset[NodeId] = frozenset()
+    broken: frozenset[frozenset[NodeId]] = frozenset()
+
+    def links(self, view: View) -> Mask:
+        """Return the adjacency matrix of the running nodes. A link counts as up unless reported broken."""
+        is_live = np.array(view.up, dtype=np.bool_) | mask_of(view.nodes, self.indirect)
+        links = is_live[:, None] & is_live
+        numbers = {node: number for number, node in enumerate(view.nodes)}
+        for first, second in self.broken:
+            if first in numbers and second in numbers:
+                links[numbers[first], numbers[second]] = links[numbers[second], numbers[first]] = False
+        return links
+
+
+class RoutingInputs(NamedTuple):
+    """The cluster state from which each key's coordinator is computed.
+
+    Attributes:
+        demoted: The demoted nodes. They are up, but coordinate only keys with no other primary left.
+        missing: The nodes that are down, but not demoted yet. Updates of their keys wait.
+        modes: The routing mode of each bucket that has one (``mode_of``).
+        nearest: The sites in order of distance, as agreed by the nodes of this site.
+        unfit: The nodes that refuse writes or are catching up. A site with only such nodes is bypassed.
+        lags: The failback state of each bucket that has stale replicas.
+    """
+
+    view: View
+    demoted: frozenset[NodeId] = frozenset()
+    missing: frozenset[NodeId] = frozenset()
+    modes: Mapping[bytes, RoutingMode] = {}
+    topology: Topology = Topology()
+    nearest: tuple[str, ...] = ()
+    unfit: frozenset[NodeId] = frozenset()
+    lags: Mapping[bytes, Lag] = {}
+
+    def rule(self, bucket: Bucket) -> RoutingRule:
+        """Resolve a bucket's mode. With ``updates=one``, its name picks the node, which spreads the load."""
+        view, mode = self.view, self.modes.get(bucket.name)
+        targets, count = view.targets(bucket.properties.n, bucket.name), len(view.nodes)
+        if mode is None:
+            return RoutingRule(targets)
+        rule = RoutingRule(targets, is_anywhere=mode.updates == "anywhere")
+        if len(view.site_names) > 1 and (mode.is_local or mode.home):
+            ranks, lag = self.ranks(mode.home), self.lags.get(bucket.name, rule.lag)
+            rule = RoutingRule(targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), lag)
+        if mode.updates != "one" or not targets.everywhere:
+            return rule
+        first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
+        order = np.array([[(first + step) % count for step in range(count)]], dtype=np.uint16)
+        leader = int(self._best(order, rule, np.array([NO_NODE], dtype=np.uint16))[0])
+        return rule._replace(leader=None if leader == NO_NODE else leader)
+
+    def ranks(self, home: str = "") -> tuple[int, ...]:
+        """Rank each node's site: by distance, or with a ``home`` that site first and the rest by name."""
+        names = self.view.site_names
+        order = [home, *sorted(names)] if home else [names[0], *self.nearest, *sorted(names)]
+        return tuple([order.index(names[site]) for site in self.view.sites])
+
+    def coordinators(self, rule: RoutingRule) -> Numbers:
+        """Return the coordinator of each partition's updates, which is a fallback if no primary is left."""
+        nearest = selection.coordinators(rule.targets)
+        if rule.leader is not None:
+            return np.full_like(nearest, rule.leader)
+        return self._best(rule.targets.primaries, rule, nearest)
+
+    def skipped(self, rule: RoutingRule) -> frozenset[NodeId]:
+        """Return the down or unfit primaries that are bypassed, because a later site serves their keys."""
+        if not rule.is_local:
+            return frozenset()
+        nodes, primaries, ranks = self.view.nodes, rule.targets.primaries, np.array([*rule.ranks, -1])
+        serving = ranks[np.minimum(self.coordinators(rule), len(nodes))]
+        is_running = self._running()
+        # A fallback that coordinates without any primary stores only hints, so it bypasses no site.
+        is_skipped = (ranks[primaries] < serving[:, None]) & is_running[primaries].any(axis=1, keepdims=True)
+        is_skipped &= (~is_running | mask_of(nodes, self.unfit))[primaries]
+        return frozenset(nodes[number] for number in np.unique(primaries[is_skipped]).tolist())
+
+    def _running(self) -> Mask:
+        unlinked = self.missing | self.topology.indirect
+        return np.array(self.view.up, dtype=np.bool_) | mask_of(self.view.nodes, unlinked)
+
+    def linked(self) -> RoutingInputs:
+        """Return these inputs restricted to the nodes that this node has a direct link to."""
+        return self._replace(missing=frozenset(), topology=Topology())
+
+    def _best(self, candidates: Numbers, rule: RoutingRule, otherwise: Numbers) -> Numbers:
+        if not candidates.size:
+            return otherwise
+        nodes, topology, ranks = self.view.nodes, self.topology, np.array(rule.ranks, dtype=np.int64)
+        is_running = self._running()
+        is_demoted = mask_of(nodes, self.demoted | topology.demoted)
+        is_eligible = np.ones(candidates.shape, dtype=np.bool_)
+        if rule.is_local:
+            handicaps = np.where(mask_of(nodes, self.unfit), 2, mask_of(nodes, rule.lag.bypassed))
+            is_eligible = selection.serving_primaries(candidates, ranks, is_running, handicaps)
+        elif rule.ranks:
+            candidates = np.take_along_axis(candidates, ranks[candidates].argsort(kind="stable"), axis=1)
+        links = topology.links(self.view) if topology.broken else None
+        return selection.update_coordinators(
+            candidates, is_eligible, is_running, is_demoted, links, otherwise
+        )
