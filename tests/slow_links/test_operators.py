@@ -86,18 +86,21 @@ async def use_data(ask: Operator) -> None:
         await ask(2, f"GET /v1/{kind}/b/{kind}")
         await ask(4, f"DELETE /v1/{kind}/b/{kind}")
     await ask(6, "POST /v1/lines/b", lines, kind="x-ndjson")
+    await ask(4, "POST /v1/lines/b?upload=u&offset=0", lines, kind="x-ndjson")
+    await ask(4, "DELETE /v1/lines/b?upload=u")
 
 
 async def change_buckets(ask: Operator) -> None:
     await ask(0, "GET /v1/buckets")
     await ask(0, "GET /v1/buckets/b")
     await ask(1, "DELETE /v1/conversions/b", refusal=404)
-    await ask(0, "PUT /v1/buckets/empty", {"n": 3})
+    # A node exchanges a bucket, user or setting with its peers before and after it changes it.
+    await ask(2, "PUT /v1/buckets/empty", {"n": 3})
     await ask(16, "PATCH /v1/buckets/empty", {"consistent": True})
     await ask(10, "DELETE /v1/buckets/empty")
     await ask(48, "PATCH /v1/buckets/b", {"consistent": True})
     assert (await ask(2, "GET /v1/kv/b/kv")).body == b"value"
-    await ask(0, "POST /v1/users", {"action": "add", "name": "ada"})
+    await ask(2, "POST /v1/users", {"action": "add", "name": "ada"})
 
 
 async def back_up_and_trace(ask: Operator) -> None:
@@ -109,7 +112,7 @@ async def back_up_and_trace(ask: Operator) -> None:
     await ask(1, f"POST /v1/restore?cluster_id={cluster_id}&made_ms=1", b"", kind="octet-stream")
     await ask(1, "POST /v1/checkpoints", {"of": "hints", "process": "n1"})
     tables = {"users": msgspec.msgpack.encode([]), "settings": msgspec.msgpack.encode([{"name": [1, "x"]}])}
-    await ask(1, "POST /v1/restore/config", tables)
+    await ask(2, "POST /v1/restore/config", tables)
     trace = (await ask(0, "POST /v1/trace", {"salt": "0" * 32})).document["trace"]
     await ask(0, f"GET /v1/trace?trace={trace}&offset=0")
     await ask(0, f"DELETE /v1/trace?trace={trace}")
