@@ -12,7 +12,7 @@ cdef Py_ssize_t _DIRECT_BYTES_MAX
 cdef class Link:
     cdef readonly Writer writer
     cdef readonly Silence silence
-    cdef readonly Py_ssize_t room
+    cdef readonly Py_ssize_t unchecked_bytes
     cdef public object wire, stream, compression, counters, identity, lane
     cdef public bint has_request, dialled_by_us, up, ended, resting
     cdef public int64_t opened_ns, up_ns

@@ -98,7 +98,8 @@ class Link:
         identity, lane: The peer and the lane, known after the handshake.
         stream: The input of the connection; the event loop calls ``stream.receive``.
         writer: The messages that this turn has for the peer.
-        room: How many bytes ``writer`` may hold before the length of the wire's queue must be checked.
+        unchecked_bytes: The bytes that ``writer`` may hold without a check of the wire's queue. It is 0
+            while the wire is congested.
         has_request: The peer will answer one of the messages in ``writer``.
         dialled_by_us: This node has opened the connection.
         up: The handshake is done, and the link is not broken.
@@ -131,7 +132,7 @@ class Link:
         )
         self.writer = frames.Writer(payload_bytes_max)
         self.compression = Compression()
-        self.room = UNCHECKED_BYTES
+        self.unchecked_bytes = UNCHECKED_BYTES
         self.has_request = False
         self.wire = wire
         self._descriptor, self._may_have_queue = -1, False
@@ -196,7 +197,7 @@ class Link:
 
     def set_congested(self, congested: bool) -> None:
         """Note that the wire's queue has risen above its high-water mark, or has drained."""
-        self.room = 0 if congested else UNCHECKED_BYTES
+        self.unchecked_bytes = 0 if congested else UNCHECKED_BYTES
 
     def set_up(self, inbox: frames.Inbox, counters: LaneCounters, timeout_ns: int) -> None:
         """End the handshake: from here on messages go to ``inbox``, and ``counters`` count."""
@@ -384,7 +385,7 @@ class Link:
             else:
                 self._on_pong(message.request)
         # Send no PONGs while congested, or a peer that pings but does not read would fill this node's memory.
-        if pongs and self.room and not self.ended:
+        if pongs and self.unchecked_bytes and not self.ended:
             self._send_heartbeats(pongs)
         return others
 

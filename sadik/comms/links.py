@@ -92,7 +92,7 @@ class Links(ABC):
         outbox: Sends messages on the links that are up.
         limits: Computes the time that slow links add to timeouts.
         tick_ns: The time between two calls of ``tick``.
-        take_view: Gets each view (``link.py``) that another node sends, before any later message from it.
+        on_peer_view: Gets each view (``link.py``) that another node sends, before any later message from it.
     """
 
     def __init__(
@@ -118,7 +118,7 @@ class Links(ABC):
         self._log_throttle = LogThrottle(clock)
         self.foreign_callers = ForeignCallers(clock)
         self.on_not_admitted: Callable[[NodeId, str], None] = lambda node, reason: None
-        self.take_view: Callable[[NodeId, bytes], None] = lambda node, payload: None
+        self.on_peer_view: Callable[[NodeId, bytes], None] = lambda node, payload: None
         self._view = b""
         self._takeover_ns = config.takeover_ms * _MS
         self._timeout_ns = config.peer_timeout_ms * _MS
@@ -228,7 +228,7 @@ class Links(ABC):
 
     # Views and suspicion.
 
-    def tell_view(self, payload: bytes, *, is_lazy: bool = False) -> None:
+    def send_view(self, payload: bytes, *, is_lazy: bool = False) -> None:
         """Send a view on each data link, after all earlier messages. A new link starts with the latest.
 
         A lazy view waits for the link's next message or for ``flush_view``. A later view replaces it.
@@ -425,7 +425,7 @@ class Links(ABC):
 
     def on_view(self, link: Link, payload: bytes) -> None:
         if link.lane == DATA:
-            self.take_view(link.identity.node, payload)
+            self.on_peer_view(link.identity.node, payload)
 
     def on_refused(self, link: Link, refusal: Refuse) -> None:
         """End a handshake in which one side has rejected the other."""

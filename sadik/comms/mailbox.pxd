@@ -19,7 +19,7 @@ cdef class Outbox:
     cdef Py_ssize_t _holds
     cdef bint _is_postponed
     cdef readonly object clock
-    cdef public frozenset far
+    cdef public frozenset remote
     cdef public dict outdated
 
     @cython.locals(writer=Writer, links=dict, link=Link)

@@ -43,7 +43,7 @@ class Outbox:
         up: By lane, the links that are up. ``Links`` keeps these tables current.
 
     Attributes:
-        far: The nodes in other sites. Frames for them are compressed if the link is slow.
+        remote: The nodes in other sites. Frames for them are compressed if the link is slow.
         outdated: The links that must carry a view before their next message, each with that view.
         call_soon: Schedules a callback, and never runs it synchronously. It must be set before a link is up.
         inbox: The messages that wait to be dispatched. It must also be set before a link is up.
@@ -56,7 +56,7 @@ class Outbox:
         queue_bytes_max: int,
         clock: Clock,
     ) -> None:
-        self.far: frozenset[NodeId] = frozenset()
+        self.remote: frozenset[NodeId] = frozenset()
         self.outdated: dict[Link, bytes] = {}
         self._payload_bytes_max = payload_bytes_max
         self._queue_bytes_max = queue_bytes_max
@@ -89,7 +89,7 @@ class Outbox:
             if not (self._writing or self._holds or self._is_postponed):
                 self.call_soon(self.write)
             self._writing.append(link)
-        if writer.add(kind, request, parts, link.room) or writer.add(
+        if writer.add(kind, request, parts, link.unchecked_bytes) or writer.add(
             kind, request, parts, self._capacity(link)
         ):
             if _IS_ANSWERED[kind]:
@@ -124,7 +124,11 @@ class Outbox:
         for link in writing:
             writer = link.writer
             if data := writer.take():
-                if self.far and link.counters.round_trip_ns > SLOW_NS and link.identity.node in self.far:
+                if (
+                    self.remote
+                    and link.counters.round_trip_ns > SLOW_NS
+                    and link.identity.node in self.remote
+                ):
                     data = link.compression.pack(data, self._payload_bytes_max)
                 link.write(data)
             if link.has_request:

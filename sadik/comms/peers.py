@@ -173,7 +173,7 @@ class Peers:
 
     def compress_for(self, nodes: Collection[NodeId]) -> None:
         """Compress the frames for these nodes from now on, if that makes them smaller."""
-        self._outbox.far = frozenset(nodes)
+        self._outbox.remote = frozenset(nodes)
 
     def on_batch(self, kind: int, handler: BatchHandler) -> None:
         """Hand ``handler`` all messages of a kind that a turn has brought. Replies have ``kind | REPLY``.

@@ -324,7 +324,7 @@ def _shift_straight(rest: Matrix, counts: Matrix, low: Matrix, high: Matrix, shu
 
 def _swap(rest: Matrix, counts: Matrix, partition: int, taker: int) -> None:
     row = rest[partition].tolist()
-    place_of = row.index(taker)
+    column = row.index(taker)
     counts[row[0]] -= 1
     counts[taker] += 1
-    rest[partition, 0], rest[partition, place_of] = taker, row[0]
+    rest[partition, 0], rest[partition, column] = taker, row[0]

@@ -45,7 +45,7 @@ JOIN_TIMEOUT_MS: Final = 2000
 """The time-out for the answer of one seed."""
 QUIET_ATTEMPTS: Final = 5
 """Number of attempts, about a second, before the log says what a node waits for."""
-PATIENT_ATTEMPTS: Final = 15
+WARNING_ATTEMPTS: Final = 15
 """After this many attempts, about ten seconds, the log line about the wait becomes a warning."""
 ATTEMPTS_PER_LOG_LINE: Final = 60
 """Number of attempts, about a minute, after which the log repeats the line."""
@@ -281,10 +281,10 @@ async def join(
             f"{seed} ({reasons.get(joining.node_at(seed)) or joining.failure_at(seed)})"
             for seed in joining.awaited
         )
-        is_due = attempt == PATIENT_ATTEMPTS or attempt % ATTEMPTS_PER_LOG_LINE == 0
+        is_due = attempt == WARNING_ATTEMPTS or attempt % ATTEMPTS_PER_LOG_LINE == 0
         if attempt >= QUIET_ATTEMPTS and (text != logged or is_due):
             logged = text
-            level = logging.WARNING if attempt >= PATIENT_ATTEMPTS else logging.INFO
+            level = logging.WARNING if attempt >= WARNING_ATTEMPTS else logging.INFO
             log.log(level, "no seed belongs to a cluster yet, and %s; this node waits for %s", RULE, text)
         await pause(jittered_ns(PAUSES.after(attempt), entropy) / 1e9)
 

@@ -37,7 +37,7 @@ class Commits:
     Args:
         may_found: Whether this node founded the cluster, and so commits the first layout.
         spread: Stores the layout state, and gossips it to some nodes.
-        tell: Gossips with one node; returns False if the node does not respond.
+        gossip_with: Gossips with one node; returns False if the node does not respond.
         is_stored: Returns whether this node has stored the layout state for its next start.
     Attributes:
         takes_turns: A commit first needs the vote of the first live node. So programs that commit at all
@@ -54,7 +54,7 @@ class Commits:
         peers: Peers,
         clock: Clock,
         spread: Callable[[], None],
-        tell: Callable[[NodeId], Coroutine[Any, Any, bool]],
+        gossip_with: Callable[[NodeId], Coroutine[Any, Any, bool]],
         is_stored: Callable[[], bool],
     ) -> None:
         self.takes_turns = False
@@ -64,7 +64,7 @@ class Commits:
         self._may_found = may_found
         self._peers = peers
         self._spread = spread
-        self._tell = tell
+        self._gossip_with = gossip_with
         self._is_stored = is_stored
         self._voter = LayoutVoter(state, clock)
 
@@ -168,15 +168,17 @@ class Commits:
         self._spread()
         is_stored = self._is_stored()
         if not force:
-            await self._tell_majority(before, layout)
+            await self._gossip_to_majority(before, layout)
         if not is_stored:
             raise StorageError(
                 f"layout {layout.version} is committed, but {self._me} cannot keep it yet", maybe_applied=True
             )
         return layout
 
-    async def _tell_majority(self, before: Layout, layout: Layout) -> None:
-        answered = await _gather_staggered(self._tell(node) for node in before.processes if node != self._me)
+    async def _gossip_to_majority(self, before: Layout, layout: Layout) -> None:
+        answered = await _gather_staggered(
+            self._gossip_with(node) for node in before.processes if node != self._me
+        )
         known = sum(answered) + (self._me in before.processes)
         current = self._state.layout
         is_lost = current.version < layout.version or (

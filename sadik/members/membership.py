@@ -117,7 +117,7 @@ class Membership:
 
     def __init__(
         self,
-        facts: NodeInfo,
+        node_info: NodeInfo,
         config: ClusterConfig,
         *,
         peers: Peers,
@@ -132,8 +132,8 @@ class Membership:
         seeds: Sequence[Address] = (),
         level_needed: Callable[[], int] = lambda: OLDEST,
     ) -> None:
-        self.facts = facts
-        self.me = facts.node
+        self.node_info = node_info
+        self.me = node_info.node
         self.on_fault: Listeners[[str]] = Listeners()
         self.level_needed = level_needed
         self._config = config
@@ -145,10 +145,10 @@ class Membership:
         self._compute = compute
         self._seeds = tuple(seeds)
         self._table = open_members(stored or told or {})
-        self.state: LayoutState = open_layout(facts, stored or told or {})
+        self.state: LayoutState = open_layout(node_info, stored or told or {})
         self.reports = RebalancingReports()
         self.health = MemberHealth(clock)
-        self.proofs = ProofRecord(stored, store, is_founder=facts.founder, directory=facts.directory)
+        self.proofs = ProofRecord(stored, store, is_founder=node_info.founder, directory=node_info.directory)
         self._gossip = Gossip([self._table, self.state, self.reports, *shared])
         self._persistence = Persistence(self._table, self.state, stored, store)
         self._alive_stored_ms: int | None = None
@@ -171,15 +171,15 @@ class Membership:
         self._unspread = False
         self._subscribers: list[Callable[[View], None]] = []
 
-        self._own = OwnRecord(facts, self._table, clock)
+        self._own = OwnRecord(node_info, self._table, clock)
         self.commits = Commits(
             self.me,
             self.state,
-            may_found=facts.founder,
+            may_found=node_info.founder,
             peers=peers,
             clock=clock,
             spread=self.local_change,
-            tell=self._gossip_with,
+            gossip_with=self._gossip_with,
             is_stored=lambda: self._persistence.has_layout,
         )
         self._preferences = PreferenceBuilder(self.state.layout, compute, self._update_view)
@@ -278,7 +278,7 @@ class Membership:
 
     async def plan_of(self, changes: Iterable[LayoutChange]) -> LayoutPlan:
         """Plan changes of the current layout without staging them, in the worker thread."""
-        scratch = LayoutState(self.state.layout, self.facts.placements)
+        scratch = LayoutState(self.state.layout, self.node_info.placements)
         for change in changes:
             scratch.stage(self._with_member_labels(change))
         await self.compute(scratch.plan_ahead())
@@ -440,7 +440,7 @@ class Membership:
     def admit(self, identity: Identity) -> str:
         """Return why a peer's handshake is refused, or ``""``. A node without a cluster may only JOIN."""
         return self._why_outdated(identity) or admission(
-            identity, self.facts, self._table, self._links.get(identity.node)
+            identity, self.node_info, self._table, self._links.get(identity.node)
         )
 
     def _why_outdated(self, identity: Identity) -> str:
@@ -456,7 +456,7 @@ class Membership:
             raise InvalidRequest(reason)
 
     def _on_up(self, identity: Identity) -> None:
-        if identity.cluster_id != self.facts.cluster_id or identity.node == self.me:
+        if identity.cluster_id != self.node_info.cluster_id or identity.node == self.me:
             return
         self._links[identity.node] = identity
         self._gossiped.pop(identity.node, None)
@@ -500,10 +500,10 @@ class Membership:
         log.info("node %s asks for the facts of the cluster", sender)
         return encode(
             JoinAnswer(
-                cluster=self.facts.cluster,
-                cluster_id=self.facts.cluster_id,
-                partitions=self.facts.partitions,
-                hash=self.facts.hash,
+                cluster=self.node_info.cluster,
+                cluster_id=self.node_info.cluster_id,
+                partitions=self.node_info.partitions,
+                hash=self.node_info.hash,
                 replicas=layout.replicas,
                 members=self._table.export(),
                 layout=self.state.export(),
@@ -616,7 +616,7 @@ class Membership:
         return self._learn(node, reply, asked_ns)
 
     def _message(self, node: NodeId, wanted: Mapping[str, bytes] | None = None) -> bytes:
-        return self._gossip.message(node, max(0, self._clock.wall_ms()), self.proofs.told(), wanted)
+        return self._gossip.message(node, max(0, self._clock.wall_ms()), self.proofs.to_gossip(), wanted)
 
     def _refuse_old_copy(self, node: NodeId, gossiped: GossipedProofs) -> None:
         """Raise InvalidRequest if this node or the peer runs on an old copy of its data directory.
@@ -625,7 +625,7 @@ class Membership:
         then fails, so neither counts the other as up, or copies records.
         """
         was_new = self.proofs.recorded is None
-        if not self.proofs.hear(gossiped):
+        if not self.proofs.merge(gossiped):
             # Proofs need this node, so a peer that it has already gossiped with cannot get ahead of it.
             if node not in self._gossiped:
                 self._note_fault(partial(self._own.fail, OLD_COPY))
@@ -690,7 +690,7 @@ class Membership:
         """Handle a refused handshake. A removed node gets no gossip, so it learns of its removal here."""
         self._refusals[node] = self._clock.monotonic_ns(), reason
         if not self._links:
-            self._note_fault(partial(self._own.hear, reason))
+            self._note_fault(partial(self._own.on_refused, reason))
 
     def _note_fault(self, check: Callable[[], None]) -> None:
         before = self._own.fault
@@ -748,7 +748,7 @@ class Membership:
             # Other nodes may be steps ahead by now, so a node that returns must not enter the old view.
             heard &= {node for node, is_up in zip(self.view.nodes, self.view.up, strict=True) if is_up}
         up = tuple(name == self.me or name in heard for name in layout.all_nodes)
-        zone = layout.zones.get(self.me, self.facts.zone)
+        zone = layout.zones.get(self.me, self.node_info.zone)
         nearest = nearest_first(zone, self._transport.statistics, layout, self.view.site_names)
         if layout is self.view.layout and up == self.view.up and nearest == self.view.site_names:
             return

@@ -156,14 +156,14 @@ class NodeChanges:
             if not self._missing(action, names):
                 break
             await self.retry(partial(self._commit, action, names, force=force), timeout_ms, unblock)
-        self._forget(names)
+        self._end_membership(names)
         await self._members.gossip_with_all()
 
     async def _unblock(self, leaving: set[NodeId], *, force: bool) -> None:
         """End the current rebalancing's wait for nodes that are down and are being removed."""
         if force:
             # A rebalancing waits for the data of former replicas as long as they are members.
-            self._forget(leaving)
+            self._end_membership(leaving)
         async with self._committing:
             members, layout = self._members, self._state.layout
             down = leaving - {members.me, *members.linked()}
@@ -202,7 +202,7 @@ class NodeChanges:
         await members.commit(plan, force)
         await self._sync_layout()
 
-    def _forget(self, names: set[NodeId]) -> None:
+    def _end_membership(self, names: set[NodeId]) -> None:
         """End the membership of those nodes that are down and outside the layout."""
         for name in sorted((names & self._members.absent()) - {*self._state.layout.names}):
             self._members.remove(name)

@@ -42,7 +42,7 @@ class OwnRecord:
     def __init__(self, node_info: NodeInfo, table: MemberTable, clock: Clock) -> None:
         self.fault = ""
         self.rivals = 0
-        self._facts = node_info
+        self._node_info = node_info
         self._table = table
         self._clock = clock
         self._overwrites: dict[int, int] = {}
@@ -80,20 +80,20 @@ class OwnRecord:
 
     def defend(self) -> None:
         """Refute another record with this node's id by a higher incarnation, or set ``fault``."""
-        known = self._table.get(self._facts.node)
+        known = self._table.get(self._node_info.node)
         if known is None or known == self.record or self.fault:
             return
         self.rivals += 1
-        self.fault = refusal(known, self._facts.directory) or self._duplicate(known.actor)
+        self.fault = refusal(known, self._node_info.directory) or self._duplicate(known.actor)
         if not self.fault:
             self._write(raised(self.record, known))
             log.warning(
                 "there was another record of this node; its incarnation is now %d", known.incarnation + 1
             )
 
-    def hear(self, reason: str) -> None:
+    def on_refused(self, reason: str) -> None:
         """Note that a peer has refused this node's handshake, and set ``fault`` if the refusal is final."""
-        if reason in final_refusals(self._facts.node) and not self.fault:
+        if reason in final_refusals(self._node_info.node) and not self.fault:
             self.fault = reason
 
     def fail(self, reason: str) -> None:
@@ -104,8 +104,8 @@ class OwnRecord:
         # An earlier run overwrites this run's record repeatedly only if other nodes deliver several of its
         # records, one after another.
         self._overwrites[actor] = self._overwrites.get(actor, 0) + 1
-        if self._overwrites[actor] > RIVALS_MAX and actor < self._facts.actor:
-            return f"duplicate: another process runs as node {self._facts.node}"
+        if self._overwrites[actor] > RIVALS_MAX and actor < self._node_info.actor:
+            return f"duplicate: another process runs as node {self._node_info.node}"
         return ""
 
     def _write(self, record: Member) -> None:
@@ -116,7 +116,7 @@ class OwnRecord:
         return max(0, self._clock.wall_ms())
 
 
-def admission(identity: Identity, facts: NodeInfo, table: MemberTable, linked: Identity | None) -> str:
+def admission(identity: Identity, node_info: NodeInfo, table: MemberTable, linked: Identity | None) -> str:
     """Return why a peer's handshake is refused, or ``""``.
 
     Args:
@@ -124,11 +124,13 @@ def admission(identity: Identity, facts: NodeInfo, table: MemberTable, linked: I
         linked: The node that already has a link under this id.
     """
     node = identity.node
-    if identity.cluster_id not in ("", facts.cluster_id):
-        return f"this is cluster {facts.cluster} with id {facts.cluster_id}, not {identity.cluster_id}"
-    if identity.cluster not in ("", facts.cluster):
-        return f"this is cluster {facts.cluster}, not {identity.cluster}"
-    if node == facts.node:
+    if identity.cluster_id not in ("", node_info.cluster_id):
+        return (
+            f"this is cluster {node_info.cluster} with id {node_info.cluster_id}, not {identity.cluster_id}"
+        )
+    if identity.cluster not in ("", node_info.cluster):
+        return f"this is cluster {node_info.cluster}, not {identity.cluster}"
+    if node == node_info.node:
         return f"duplicate: {node} is this node's own id"
     if linked is not None and linked.actor != identity.actor:
         return f"duplicate: node {node} is already here, as another process"

@@ -21,7 +21,7 @@ from sadik.members.shares import SpreadBounds
 Matrix = npt.NDArray[np.int64]
 
 _PART_BYTES: Final = 1 << 20
-_PART_PLACES: Final = 1 << 15
+_PART_CELLS: Final = 1 << 15
 
 
 def scores_of(names: Sequence[str], partitions: int) -> npt.NDArray[np.uint64]:
@@ -67,7 +67,7 @@ def preference_order(
     scores = scores_of([node.node for node in nodes], partitions)
     order = np.empty((partitions, count), dtype=np.uint16)
     # In parts, because other threads wait while a step of numpy runs.
-    rows = max(1, _PART_PLACES // count)
+    rows = max(1, _PART_CELLS // count)
     for at in range(0, partitions, rows):
         part = slice(at, at + rows)
         order[part] = _order_part(bounds, scores[part], assignment[part])

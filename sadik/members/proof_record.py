@@ -78,7 +78,7 @@ class ProofRecord:
 
     Args:
         stored: The last values given to ``store``, by name.
-        store: Keeps a small value. Its StorageError ends ``record``, ``forget`` and ``save``.
+        store: Keeps a small value. Its StorageError ends ``record``, ``note_purge`` and ``save``.
         directory: The id of this data directory.
     Attributes:
         recorded: The last full proof that holds for this directory. A node that joins on an empty directory
@@ -133,13 +133,13 @@ class ProofRecord:
         """The timestamp below which this directory may have purged tombstones."""
         return max(self.forgotten.stamp, self.purged_with.get(self._directory, NO_PROOF).stamp)
 
-    def told(self) -> GossipedProofs | None:
+    def to_gossip(self) -> GossipedProofs | None:
         """Return the proofs to gossip; None until this directory has adopted one."""
         if self.recorded is None:
             return None
         return GossipedProofs(self.recorded, self.forgotten, self.partial, self.purged_with, self.horizon)
 
-    def hear(self, gossiped: GossipedProofs) -> bool:
+    def merge(self, gossiped: GossipedProofs) -> bool:
         """Learn the proofs of a member. Returns False if they show that this directory is an old copy."""
         needed = gossiped.purged_with.get(self._directory, NO_PROOF)
         if self.recorded is None or (self.accepts_old_copy and self.recorded < gossiped.forgotten):
@@ -149,7 +149,7 @@ class ProofRecord:
         if self.recorded < gossiped.forgotten or _last_number(self.recorded, self.partial) < needed.number:
             return False
         self.forgotten, self._has_gossiped = max(self.forgotten, gossiped.forgotten), True
-        self._merge(gossiped.purged_with)
+        self._merge_purged_with(gossiped.purged_with)
         self.raise_horizon(gossiped.horizon)
         return True
 
@@ -176,10 +176,10 @@ class ProofRecord:
         self.recorded = proof
         self.save()
 
-    def forget(self, proof: Proof) -> None:
+    def note_purge(self, proof: Proof) -> None:
         """Store that tombstones are now purged by a full proof."""
         self.forgotten = proof
-        self._merge({})
+        self._merge_purged_with({})
         self.save()
 
     def record_partial(self, proof: Proof) -> None:
@@ -187,12 +187,12 @@ class ProofRecord:
         self.partial = proof if self._has_gossiped else Proof(self.partial.number, proof.stamp)
         self.save()
 
-    def forget_partial(self, directories: Iterable[int]) -> None:
+    def note_partial_purge(self, directories: Iterable[int]) -> None:
         """Store that tombstones are now purged by the last partial proof, in which these took part."""
-        self._merge(dict.fromkeys(directories, self.partial))
+        self._merge_purged_with(dict.fromkeys(directories, self.partial))
         self.save()
 
-    def _merge(self, purged_with: Mapping[int, Proof]) -> None:
+    def _merge_purged_with(self, purged_with: Mapping[int, Proof]) -> None:
         latest, full = dict(sorted([*self.purged_with.items(), *purged_with.items()])), self.forgotten
         self.purged_with = {
             directory: proof

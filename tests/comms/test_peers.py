@@ -506,11 +506,11 @@ def test_lazy_views_are_coalesced_and_keep_their_place_among_messages() -> None:
             two.b.deliver()
             two.b.before_next_messages(partial(seen.append, payload))
 
-        receiver.take_view = on_view
+        receiver.on_peer_view = on_view
         two.b.on_batch(Kind.SETS, lambda batch: seen.extend(frame.payload for _, frame in batch))
         two.send(Kind.SETS, b"before")
         for view in (b"replaced", b"view"):
-            sender.tell_view(view, is_lazy=True)
+            sender.send_view(view, is_lazy=True)
         two.send(Kind.SETS, b"after")
         await until(lambda: b"after" in seen)
         assert seen == [b"before", b"view", b"after"]

@@ -15,7 +15,7 @@ from sadik.members.bootstrap import (
     ALIVE,
     LAYOUT,
     MEMBERS,
-    PATIENT_ATTEMPTS,
+    WARNING_ATTEMPTS,
     SeedLinks,
     away_ms,
     decode_answer,
@@ -69,7 +69,7 @@ def test_a_seed_that_is_not_there_yet_is_asked_again(caplog: pytest.LogCaptureFi
         seeds: list[Runner] = []
 
         def on_wait(attempt: int) -> None:
-            if attempt == PATIENT_ATTEMPTS + 5:
+            if attempt == WARNING_ATTEMPTS + 5:
                 seeds.append(Runner(network, "amber", port=100, clock=clock, founder=True))
 
         with caplog.at_level(logging.INFO):

@@ -605,7 +605,7 @@ def test_rounds_do_not_pile_up() -> None:
 
 def kept(runner: Runner) -> LayoutState:
     """The layout as the next start would have it."""
-    return open_layout(runner.members.facts, runner.disk)
+    return open_layout(runner.members.node_info, runner.disk)
 
 
 def test_a_full_disk_delays_what_is_kept_and_loses_nothing() -> None:

@@ -64,7 +64,7 @@ def test_a_node_that_was_replaced_while_it_was_removed_stays() -> None:
 def test_a_refusal_for_good_is_a_fault_and_any_other_is_not() -> None:
     own = own_record(MemberTable(), directory=1)
     for reason in ("more than 1000 nodes", refusal(removed(MemberTable([member("birch")]), "birch"), 1)):
-        own.hear(reason)
+        own.on_refused(reason)
         assert own.fault == ""
-    own.hear("node amber has left the cluster for good; it may come back on an empty directory")
+    own.on_refused("node amber has left the cluster for good; it may come back on an empty directory")
     assert own.fault.startswith("node amber has left")

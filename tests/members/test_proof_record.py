@@ -20,17 +20,17 @@ def test_each_change_is_stored():
     record.save()
     assert (disk, record.recorded) == ({}, NO_PROOF)
     record.record(FIRST)
-    assert opened(disk).told() == GossipedProofs(FIRST, NO_PROOF)
+    assert opened(disk).to_gossip() == GossipedProofs(FIRST, NO_PROOF)
     record.note_loss(7)
-    record.forget(FIRST)
-    assert (opened(disk).told(), opened(disk).lost_ms) == (GossipedProofs(FIRST, FIRST), 7)
+    record.note_purge(FIRST)
+    assert (opened(disk).to_gossip(), opened(disk).lost_ms) == (GossipedProofs(FIRST, FIRST), 7)
 
 
 def test_an_empty_directory_adopts_the_first_proof_that_it_hears():
     record = opened({})
-    assert record.told() is None
-    assert record.hear(GossipedProofs(SECOND, FIRST))
-    assert record.told() == GossipedProofs(SECOND, FIRST)
+    assert record.to_gossip() is None
+    assert record.merge(GossipedProofs(SECOND, FIRST))
+    assert record.to_gossip() == GossipedProofs(SECOND, FIRST)
 
 
 @pytest.mark.parametrize("accepts", [False, True])
@@ -38,9 +38,9 @@ def test_a_directory_is_old_once_a_member_purges_by_a_proof_that_it_lacks(accept
     record = opened({})
     record.record(FIRST)
     record.accepts_old_copy = accepts
-    assert record.hear(GossipedProofs(SECOND, FIRST))
+    assert record.merge(GossipedProofs(SECOND, FIRST))
     assert record.recorded == FIRST
-    assert record.hear(GossipedProofs(THIRD, SECOND)) == accepts
+    assert record.merge(GossipedProofs(THIRD, SECOND)) == accepts
     assert (record.recorded, record.forgotten) == ((THIRD, SECOND) if accepts else (FIRST, FIRST))
 
 
@@ -58,7 +58,7 @@ def as_version_0_4(disk):
 
 def purging_with(directory, proof):
     peer = ProofRecord({}, {}.__setitem__, is_founder=True, directory=99)
-    assert peer.hear(GossipedProofs(NO_PROOF, NO_PROOF, proof, {directory: proof}))
+    assert peer.merge(GossipedProofs(NO_PROOF, NO_PROOF, proof, {directory: proof}))
     return peer
 
 
@@ -66,13 +66,13 @@ def purging_with(directory, proof):
 def test_a_downgrade_and_the_next_upgrade_keep_the_number_of_a_partial_proof(stored, is_old):
     disk, peer = {}, purging_with(0, THIRD)
     record = opened(disk)
-    record.hear(GossipedProofs(FIRST, FIRST))
+    record.merge(GossipedProofs(FIRST, FIRST))
     record.record_partial(stored)
     told = as_version_0_4(disk)
     assert told.recorded == Proof(1, 2**62 + stored.number)
     assert peer.is_old_copy(0, told) == is_old
-    assert opened(disk).hear(peer.told()) != is_old
-    assert opened(disk).told().partial.number == stored.number
+    assert opened(disk).merge(peer.to_gossip()) != is_old
+    assert opened(disk).to_gossip().partial.number == stored.number
 
 
 def test_a_partial_proof_of_version_0_5_is_prepared_for_a_downgrade():
@@ -85,4 +85,4 @@ def test_a_full_proof_that_version_0_4_has_stored_supersedes_a_partial_one():
     peer = purging_with(7, THIRD)
     disk = {PROOFS: msgpack.encode([Proof(peer.number + 1, 40), NO_PROOF, 0])}
     assert not peer.is_old_copy(7, as_version_0_4(disk))
-    assert ProofRecord(disk, disk.__setitem__, is_founder=False, directory=7).hear(peer.told())
+    assert ProofRecord(disk, disk.__setitem__, is_founder=False, directory=7).merge(peer.to_gossip())

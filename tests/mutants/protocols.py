@@ -35,7 +35,7 @@ PROTOCOLS = {
     "failback": Protocol(
         "node/keyspace/failback.py node/takeover/site_failover.py "
         "node/takeover/service.py::enable_site_failover,_on_failover_write,ready_to_return,"
-        "finish_failback,_follow_marks "
+        "finish_failback,_apply_marks "
         "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing_inputs.py::skipped "
         "node/quorums/selection.py::joint_quorums,serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "

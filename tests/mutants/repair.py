@@ -11,6 +11,7 @@ from sadik.members.view import View
 from sadik.node.data.items import Item
 from sadik.node.garbage_collection import collector
 from sadik.node.repair.anti_entropy.comparison import MerkleComparison
+from sadik.node.repair.hints import owners
 from sadik.node.repair.hints import store as hints
 from sadik.node.repair.hints.handoff import HintReplay
 from sadik.node.repair.hints.lifetime import HintLifetime
@@ -69,7 +70,7 @@ def a_corrupt_hint_is_tried_for_ever() -> Iterator[None]:
             raise CorruptRecord("unreadable")
         return decode(value, name, place)
 
-    with replaced(hints, "_decoded", fail):
+    with replaced(hints, "try_decode", fail), replaced(owners, "try_decode", fail):
         yield
 
 
@@ -77,15 +78,15 @@ def a_corrupt_hint_is_tried_for_ever() -> Iterator[None]:
 def a_corrupt_hint_goes_without_an_account() -> Iterator[None]:
     """Scylla#31602. The flag that says "corrupt" is overwritten. So unreadable hints vanish uncounted, and
     nobody compares the replicas that they were for."""
-    end = HintStore._end
+    end = HintStore._remove
 
     def forget(self: Any, owner: Any, places: Sequence[bytes], ending: Any) -> int:
-        dropped = self._ended["dropped"]
+        dropped = self._outcomes["dropped"]
         gone = end(self, owner, places, ending)
-        self._ended["dropped"] = dropped
+        self._outcomes["dropped"] = dropped
         return gone
 
-    with replaced(HintStore, "_end", forget):
+    with replaced(HintStore, "_remove", forget):
         yield
 
 
@@ -151,7 +152,7 @@ def exchange_skips_a_leaf() -> Iterator[None]:
 def a_hint_is_removed_with_a_newer_write() -> Iterator[None]:
     """A write joins a hint while the hint is being delivered. The owner confirms the older part, and the
     whole hint is removed."""
-    with replaced(hints._HintOwner, "touch", lambda self, places: None):
+    with replaced(owners.HintOwner, "touch", lambda self, places: None):
         yield
 
 

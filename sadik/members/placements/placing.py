@@ -16,7 +16,7 @@ from sadik.parts import PLACEMENTS, PartGroup
 
 Matrix = npt.NDArray[np.int64]
 
-_PART_PLACES: Final = 1 << 16
+_PART_CELLS: Final = 1 << 16
 """The most partitions times nodes in one numpy call, because such a call blocks other threads."""
 
 
@@ -54,7 +54,7 @@ def _replicas(lists: object, task: Task) -> npt.NDArray[np.uint16]:
         raise InvalidRequest(f"must return {task.partitions} lists, one for each partition, not {count}")
     bounds, count = SpreadBounds.of(task.nodes, task.replicas), len(task.nodes)
     rows = np.empty((task.partitions, task.replicas), dtype=np.uint16)
-    step = max(1, _PART_PLACES // count)
+    step = max(1, _PART_CELLS // count)
     for first in range(0, task.partitions, step):
         part = lists[first : first + step]
         ranks = np.full((len(part), count), count, dtype=np.int64)

@@ -19,7 +19,7 @@ def sift(
     engine: Engine,
     buckets: BucketRegistry,
     proven: int,
-    exact: set[bytes],
+    strong: set[bytes],
     hiding: set[bytes],
 ) -> bytes:
     """Return the packed digests of the records in a page that the sweep must examine.
@@ -28,7 +28,7 @@ def sift(
     keys that still have elements.
 
     Args:
-        exact: The strongly consistent buckets.
+        strong: The strongly consistent buckets.
         hiding: The buckets whose dead keys may hide elements.
     """
     digests, names, values, scan = bytes(page.digests), bytes(page.names), bytes(page.values), engine.scan
@@ -40,7 +40,7 @@ def sift(
         value_at, value_stop = value_stop, value_stop + value_lengths[at]
         key_at = name_at + 3 + names[name_at]
         if (own := _part(names, name_at + 1, key_at - 2)) != bucket:
-            bucket, is_strong = own, own in exact
+            bucket, is_strong = own, own in strong
             space = buckets.get(own).space | ELEMENTS if own in hiding else 0
         is_wanted = is_strong or versions.timestamp_max(_part(values, value_at, value_stop)) < proven
         if not is_wanted and space and key_at + 256 * names[key_at - 2] + names[key_at - 1] == name_stop:

@@ -48,16 +48,16 @@ class PauseRequest(Packed, array_like=True, frozen=True):
     """Asks a node to pause a bucket's writes, or to merge the bucket's metadata and end the pause.
 
     Attributes:
-        facts: The bucket's metadata in the gossip format, which the receiver merges first; ``b""`` for none.
+        metadata: The bucket's metadata in the gossip format, which the receiver merges first; may be empty.
         holds: The receiver must hold back the writes of its clients. A request with neither ``holds`` nor
             ``repairs`` ends the hold.
         repairs: The receiver must run a round of anti-entropy.
-        returning: In a failback, the stale nodes. A hold with ``facts`` removes their stale marks.
+        returning: In a failback, the stale nodes. A hold with ``metadata`` removes their stale marks.
         spared: The nodes that only wait for their requests in flight, and hold nothing back.
     """
 
     bucket: bytes
-    facts: bytes = b""
+    metadata: bytes = b""
     holds: bool = False
     repairs: bool = False
     returning: tuple[NodeId, ...] = ()
@@ -68,7 +68,7 @@ class PauseReply(Packed, array_like=True, frozen=True):
     """The reply to a ``PauseRequest``, with the state of the node.
 
     Attributes:
-        facts: The node's metadata of the bucket, in the gossip format.
+        metadata: The node's metadata of the bucket, in the gossip format.
         actor: The node's actor id, which changes when it restarts or loses data.
         has_records: The node stores a record of the bucket.
         has_hints: The node keeps hinted version sets of any bucket, and not only for members that are absent
@@ -77,7 +77,7 @@ class PauseReply(Packed, array_like=True, frozen=True):
         is_drained: After a hold: the node's requests have ended, and it keeps no hint for a running node.
     """
 
-    facts: bytes
+    metadata: bytes
     actor: Unsigned
     has_records: bool
     has_hints: bool

@@ -5,7 +5,7 @@ The initiator sends PAUSE calls (``messages.py``). Each receiver holds back the 
 begun. So no write is in flight once all nodes have replied.
 
 Writes are paused in two ways. A *hold* is a short lease, which ends by itself if the initiator dies. The
-pause of a conversion is part of the bucket's metadata (``facts`` in messages), and lasts until that changes.
+pause of a conversion is part of the bucket's metadata, and lasts until that changes.
 Every reply carries the receiver's metadata, so a call also synchronizes it.
 """
 
@@ -71,7 +71,7 @@ class WritePauses(Feature):
         finish_failback: Callable[[bytes, Collection[NodeId]], Awaitable[None]],
     ) -> None:
         self.before_reply: Callable[[bytes], Awaitable[None]] = lambda name: asyncio.sleep(0)
-        self._running, self._give_back = running, finish_failback
+        self._running, self._finish_failback = running, finish_failback
         self._barrier = barrier
         self._store, self._buckets = store, store.buckets
         self._sync = sync
@@ -164,7 +164,9 @@ class WritePauses(Feature):
 
     def _with_metadata(self, request: PauseRequest) -> PauseRequest:
         # A full disk may have kept this node from recording a new bucket.
-        return replace(request, facts=self._buckets.export({request.bucket} & self._buckets.by_name.keys()))
+        return replace(
+            request, metadata=self._buckets.export({request.bucket} & self._buckets.by_name.keys())
+        )
 
     @asynccontextmanager
     async def replicated(self, request: PauseRequest, repairing: Collection[NodeId]) -> AsyncIterator[None]:
@@ -220,7 +222,7 @@ class WritePauses(Feature):
         outcomes = await self._endpoint.ask_all(sorted(nodes), request, timeout_ms=timeout_ms)
         for node, reply in replies_in(outcomes).items():
             if node != self._peers.node:
-                self._buckets.merge(reply.facts)
+                self._buckets.merge(reply.metadata)
         return all_replies(outcomes, _unconfirmed)
 
     # For all nodes.
@@ -228,8 +230,8 @@ class WritePauses(Feature):
     async def _answer(self, sender: NodeId, request: PauseRequest) -> PauseReply:
         name, buckets, engine = request.bucket, self._buckets, self._store.engine
         bucket = buckets.for_merge(name)
-        if request.facts:
-            buckets.merge(request.facts)
+        if request.metadata:
+            buckets.merge(request.metadata)
         if request.repairs and not await self._exchange.compare_with_live(_REPAIR_MS):
             raise Unavailable("its anti-entropy has not reached all nodes that are up")
         is_drained = not request.repairs and await self._hold_or_release(sender, request)
@@ -269,8 +271,8 @@ class WritePauses(Feature):
         was_held = (name, holder) in self._leases
         has_ended = await (self._requests_ended() if me in request.spared else self.hold_here(name, holder))
         is_delivered = ({*(request.returning or self._running())} - {me}).isdisjoint(self._hints.waiting)
-        if request.returning and request.facts and was_held and is_delivered:
-            await self._give_back(name, request.returning)
+        if request.returning and request.metadata and was_held and is_delivered:
+            await self._finish_failback(name, request.returning)
         return has_ended and is_delivered
 
     async def hold_here(self, name: bytes, holder: str = "") -> bool:

@@ -26,13 +26,13 @@ class Horizon:
         exchange_interval_ms: The interval between anti-entropy rounds; 0 if they run only on request.
 
     Attributes:
-        stamp: Tombstones with a smaller timestamp may be purged. It does not advance while a node is down,
+        timestamp: Older tombstones may be purged. The timestamp does not advance while a node is down,
             nor during the catch-up time after that or after this node's start. A node that has missed a
             purged tombstone would resurrect the value.
     """
 
     def __init__(self, horizon_ms: int, exchange_interval_ms: int) -> None:
-        self.stamp = 0
+        self.timestamp = 0
         self._catch_up_ms = max(_CATCH_UP_MS, _EXCHANGES * exchange_interval_ms)
         # Without periodic anti-entropy, at least one requested round must have completed.
         self._is_manual = not exchange_interval_ms
@@ -45,7 +45,7 @@ class Horizon:
     @property
     def rounded_up(self) -> int:
         """``timestamp`` rounded up to whole minutes, so that a node seldom has to store it."""
-        return -(-self.stamp // _STEP) * _STEP
+        return -(-self.timestamp // _STEP) * _STEP
 
     def look(self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
         """Advance the horizon if all nodes have been up for long enough; returns ``timestamp``.
@@ -72,5 +72,5 @@ class Horizon:
             # Time during which anti-entropy skips a node does not count as catch-up time.
             self._all_up_since_ms += passed_ms if waiting else 0
         elif not waiting and (not self._is_manual or rounds > self._rounds):
-            self.stamp = timestamp_at(max(0, now_ms - self._horizon_ms))
-        return self.stamp
+            self.timestamp = timestamp_at(max(0, now_ms - self._horizon_ms))
+        return self.timestamp

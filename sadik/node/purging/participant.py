@@ -68,7 +68,7 @@ class ProofParticipant:
         self._store = store
         self._hints = hints
         self._exchange = exchange
-        self._moves = moves
+        self._rebalancing = moves
         self._barrier = barrier
         self._has_cleared = has_cleared
         self._sync = sync
@@ -174,7 +174,7 @@ class ProofParticipant:
             recorded=self._record.number,
             lost_ms=self._record.lost_ms,
             evicted=self.purges.evicted() if request.step == ProofStep.SUSPEND else {},
-            directory=self._members.facts.directory,
+            directory=self._members.node_info.directory,
             obsolete=obsolete,
             horizon=self._record.horizon,
         )
@@ -185,7 +185,7 @@ class ProofParticipant:
         match request.step:
             case ProofStep.DRAIN:
                 return await self._drain()
-            case ProofStep.GIVE_BACK if not self._moves.is_cleaned_up():
+            case ProofStep.GIVE_BACK if not self._rebalancing.is_cleaned_up():
                 return "moves data"
             case ProofStep.COMPARE:
                 self._exchange.merges_moving = True
@@ -202,11 +202,11 @@ class ProofParticipant:
                 (self._record.record if census is None else self._record.record_partial)(request.proof)
                 await self._sync()
             case ProofStep.FORGET if census is not None:
-                self._record.forget_partial(request.directories)
+                self._record.note_partial_purge(request.directories)
                 census.proven = self._record.partial.stamp
             case ProofStep.FORGET if request.proof == self._record.recorded:
                 # This puts the proof into the log before the first purged tombstone.
-                self._record.forget(request.proof)
+                self._record.note_purge(request.proof)
                 self._store.proven = request.proof.stamp
         return ""
 
@@ -254,7 +254,7 @@ class ProofParticipant:
 
     def _epoch(self) -> bytes:
         self.check()
-        return digest.digest(b"%d %d %b" % (self._members.facts.actor, self._suspensions, self.cluster()))
+        return digest.digest(b"%d %d %b" % (self._members.node_info.actor, self._suspensions, self.cluster()))
 
     def _now_ms(self) -> int:
         return max(0, self._store.clock.wall_ms())

@@ -105,7 +105,7 @@ class PartitionCleanup:
         self._clock = clock
         self._entropy = entropy
         self._layout = layout
-        self._drawn_for = -1
+        self._actor_layout = -1
         self._began_ns = 0
         self.progress = CleanupProgress()
 
@@ -186,12 +186,12 @@ class PartitionCleanup:
             await self._before_removal(bytes(page.digests), partial(_items, page))
         if self._layout() != layout:
             return page.taken
-        if self._drawn_for != layout:
+        if self._actor_layout != layout:
             # An actor id may issue dots for a key only while its node holds all of that actor's writes to the
             # key. This node is about to remove some, and may become a replica again, so it needs a new actor
             # id.
             self._store.actor = draw_actor(self._entropy)
-            self._drawn_for = layout
+            self._actor_layout = layout
         return page.taken - self._remove(n, page, fingerprints, is_stored)
 
     async def _hand_over(

@@ -61,9 +61,9 @@ class CopySource:
         peers.serve(Kind.COPY, self._answer)
 
     async def _answer(self, node: NodeId, payload: bytes) -> bytes:
-        return encode(await self.paced_page(decode_request(payload)))
+        return encode(await self.throttled_page(decode_request(payload)))
 
-    async def paced_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
+    async def throttled_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read a page and wait for the throttle. The caller must send the page at once."""
         page = await read_cached(self._cold_reads, partial(self._counted_page, request, reason))
         await self._throttle.rest_before_reply()

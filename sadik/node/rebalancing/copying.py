@@ -7,7 +7,7 @@ arrives in two steps:
 2. A Merkle tree comparison with each old replica finds the rest (``repair/anti_entropy/comparison.py``). Only
    this step proves a partition complete.
 
-All data is merged, so neither step can overwrite a newer write. ``arrivals.py`` stores the progress. A
+All data is merged, so neither step can overwrite a newer write. ``copy_progress.py`` stores the progress. A
 ``share`` is that progress for the buckets with one N.
 """
 
@@ -32,8 +32,8 @@ from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.node.quorums import selection
 from sadik.node.ranges import digest_range
-from sadik.node.rebalancing.arrivals import CopyProgressStore, ShareProgress
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_page
+from sadik.node.rebalancing.copy_progress import CopyProgressStore, ShareProgress
 from sadik.node.repair.anti_entropy.comparison import ExchangeProgress as ComparisonProgress
 from sadik.node.repair.anti_entropy.comparison import MerkleComparison
 from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
@@ -107,11 +107,11 @@ class PartitionFetcher:
         self._begin = begin
         self._pause_s = pause_ms / 1000
         self._bits = local_replica.trees.partition_bits
-        self._arrivals = CopyProgressStore(store.engine, clock)
+        self._progress_store = CopyProgressStore(store.engine, clock)
         self._resumed_ns = 0
         self._sites: Mapping[NodeId, int] = {}
         self.progress = CopyProgress()
-        store.buckets.on_resize.subscribe(self._arrivals.forget_comparisons)
+        store.buckets.on_resize.subscribe(self._progress_store.discard_comparisons)
 
     async def fetch_partitions(
         self,
@@ -138,7 +138,7 @@ class PartitionFetcher:
         Raises:
             StorageError: This node's engine refuses.
         """
-        self._sites, share = sites, self._arrivals.share(version, n)
+        self._sites, share = sites, self._progress_store.share(version, n)
         share.finish(partition for partition, nodes in sources.items() if self._me in nodes)
         self.progress = CopyProgress(
             partitions=len(sources), keys=self.progress.keys, bytes=self.progress.bytes
@@ -146,7 +146,7 @@ class PartitionFetcher:
         with_neighbours = {partition: [node, *sources[partition]] for partition, node in neighbours.items()}
         await self._copy(n, share, {**sources, **with_neighbours})
         await self._compare(n, share, sources)
-        self._arrivals.write()
+        self._progress_store.write()
         await self._sync.secure(self._store.ticket_last)
         return {
             partition: frozenset(
@@ -214,7 +214,7 @@ class PartitionFetcher:
             if partitions:
                 share.in_flight[partitions[0]] = after
             self.progress.copied += len(done)
-            self._arrivals.write_if_due()
+            self._progress_store.write_if_due()
 
     async def fetch_page(self, node: NodeId, request: CopyRequest) -> tuple[CopyPage, int]:
         """Fetch and merge a page, then throttle. Returns it, and the number of sets that it changed."""

@@ -74,7 +74,7 @@ class Refill:
         return page.last
 
     async def _send_page(self, request: CopyRequest) -> bytes:
-        page = await self._source.paced_page(request, REFILL)
+        page = await self._source.throttled_page(request, REFILL)
         if page.packet:
             statuses = await self._peers.call(
                 self._node, Kind.REPAIRS, page.packet, timeout_ms=CALL_TIMEOUT_MS, lane=BULK

@@ -123,7 +123,7 @@ class RebalancingService(BackgroundWorker):
         self._store = store
         self._cleaned_mark = int.from_bytes(stored.get(CLEANED_UP, b""), "big")
         # The mark of the present layout, and the number of its first view.
-        self._mark = self._since = -1
+        self._mark = self._first_view = -1
         self._stepped_ns = 0
         self._fetched_mark = -1
         # The marks of the layouts for which a second cleanup of all keys is wanted, and is done.
@@ -134,7 +134,7 @@ class RebalancingService(BackgroundWorker):
         self._resizing: Layout | None = None
         # The keys and bytes received before this version, and the last sample of the rate.
         self._version = -1
-        self._before = (0, 0)
+        self._received_before = (0, 0)
         self._measured = (clock.monotonic_ns(), 0)
         self._bytes_per_second = 0.0
         self._wake = asyncio.Event()
@@ -144,11 +144,11 @@ class RebalancingService(BackgroundWorker):
     def on_view(self, view: View) -> None:
         """Note a new view, and wake the loop."""
         if view.layout.mark != self._mark:
-            self._mark, self._since = view.layout.mark, view.number
+            self._mark, self._first_view = view.layout.mark, view.number
             self._stepped_ns = self._clock.monotonic_ns()
             if view.layout.version != self._version:
                 progress = self._fetcher.progress
-                self._version, self._before = view.layout.version, (progress.keys, progress.bytes)
+                self._version, self._received_before = view.layout.version, (progress.keys, progress.bytes)
             self._wake.set()
 
     def limit(self, bytes_per_second: int) -> None:
@@ -175,7 +175,7 @@ class RebalancingService(BackgroundWorker):
                 layout.mark, is_whole=self._cleaned_mark == layout.mark and not self._has_late_writes()
             )
             return pause_s
-        if self._oldest_view() < self._since:
+        if self._oldest_view() < self._first_view:
             self.waits = f"node {self._members.me} still has earlier requests in flight"
             return _POLL_S
         if any(bucket.staged.is_prepared for bucket in self._buckets.converted.values()):
@@ -321,7 +321,7 @@ class RebalancingService(BackgroundWorker):
             if self._fetched_mark == layout.mark or layout.step > COPYING
             else min(progress.copied, total)
         )
-        keys, size = progress.keys - self._before[0], progress.bytes - self._before[1]
+        keys, size = progress.keys - self._received_before[0], progress.bytes - self._received_before[1]
         return RebalancingStatistics(
             step=STEP_NAMES[layout.step],
             partitions_total=total,

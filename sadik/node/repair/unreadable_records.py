@@ -27,7 +27,7 @@ from sadik.members.view import View
 from sadik.node.data.items import Item
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.anti_entropy.comparison import ExchangeProgress, read_items
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore, LocalKey
+from sadik.node.repair.anti_entropy.local_replica import ExchangeStore, KeyState
 
 log = logging.getLogger("sadik.exchange")
 
@@ -72,7 +72,7 @@ class UnreadableRecords:
             if others := [node for node in nodes if node != me] if me in nodes else []:
                 if not silent.isdisjoint(others):
                     continue
-                local = self._local_replica.look(digest)
+                local = self._local_replica.read_key(digest)
                 versions_found = await self._ask_all(digest, local.stored or b"", others, silent)
                 if versions_found is None or not self._repair(digest, local, versions_found, progress):
                     # Mark a corrupt only copy as lost. Reads still fail, but rebalancing must not wait for
@@ -82,7 +82,7 @@ class UnreadableRecords:
             del known[digest]
 
     def _repair(
-        self, digest: bytes, local: LocalKey, peer_sets: list[Item], progress: ExchangeProgress
+        self, digest: bytes, local: KeyState, peer_sets: list[Item], progress: ExchangeProgress
     ) -> bool:
         """Merge the other replicas' versions of a key, or give its record up. Returns True when done.
 
@@ -94,19 +94,19 @@ class UnreadableRecords:
             progress.keys_repaired += replica.MERGED in status
             return max(status) <= replica.KNOWN
         engine = self._local_replica.engine
-        is_unreadable = local.stored is None and self._local_replica.look(digest).stored is None
+        is_unreadable = local.stored is None and self._local_replica.read_key(digest).stored is None
         if is_unreadable and self.may_give_up(local.space) and engine.is_rotten(digest):
             engine.remove(digest)
             progress.keys_given_up += 1
             log.warning("%s is unreadable and given up: no other replica has it", digest.hex())
-        return self._local_replica.look(digest).stored is not None
+        return self._local_replica.read_key(digest).stored is not None
 
     async def _ask_all(
         self, digest: bytes, stored: bytes, others: Sequence[NodeId], silent: set[NodeId]
     ) -> list[Item] | None:
         """The other replicas' version sets of a key that differ from ``stored``; None if one fails."""
-        ours = messages.pack([versions.fingerprint(digest, stored)], 8)
-        request = messages.Sets(digest, ours, messages.pack([0], 8))
+        fingerprints = messages.pack([versions.fingerprint(digest, stored)], 8)
+        request = messages.Sets(digest, fingerprints, messages.pack([0], 8))
         peer_sets: list[Item] = []
         for node in others:
             try:

@@ -42,17 +42,17 @@ from sadik.comms.messages import encode
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.node.coordinator.routing_inputs import RoutingInputs
-from sadik.node.takeover.messages import ReportedView, RoutingTerms
+from sadik.node.takeover.messages import ReportedView, RoutingState
 
 
-class Change(Enum):
+class UpdateAction(Enum):
     """The effect of new terms on this node's updates in flight."""
 
     NONE = 0
     """Nothing has changed, or only other nodes were demoted, so this node keeps its keys."""
     DRAIN = 1
     """This node may lose keys. Their next coordinators wait until it has drained its updates (rule 2)."""
-    DOUBT = 2
+    VALIDATE = 2
     """This node is or was demoted, so no node waits for it. Its updates must be validated (rule 3)."""
 
 
@@ -73,57 +73,59 @@ class Agreement:
 
     Attributes:
         reported: The latest view that each linked node has reported.
-        choice: The current inputs from which each key's coordinator is computed.
-        earlier: The previous values of ``choice`` since the last confirmed one; empty if the current one is
-            confirmed. Comparing them with ``choice`` shows which keys this node has gained.
+        inputs: The current inputs from which each key's coordinator is computed.
+        earlier: The previous values of ``inputs`` since the last confirmed one; empty if the current one is
+            confirmed. Comparing them with ``inputs`` shows which keys this node has gained.
         tag: A digest of the terms.
     """
 
-    def __init__(self, me: NodeId, terms: RoutingTerms, choice: RoutingInputs) -> None:
-        self.terms = terms
+    def __init__(self, me: NodeId, state: RoutingState, inputs: RoutingInputs) -> None:
+        self.state = state
         self.reported: dict[NodeId, ReportedView] = {}
-        self.choice = choice
+        self.inputs = inputs
         self.earlier: tuple[RoutingInputs, ...] = ()
-        self.tag = _tag_of(terms)
+        self.tag = _tag_of(state)
         self._me = me
         # The nodes that were demoted when this node returned, and may not know of that return.
         self._unaware: set[NodeId] = set()
         self._has_rival = False
 
-    def adopt(self, terms: RoutingTerms, choice: RoutingInputs) -> Change:
+    def adopt(self, state: RoutingState, inputs: RoutingInputs) -> UpdateAction:
         """Switch to new terms or routing inputs, and return the effect on the updates in flight."""
-        before, only_demotes = self.terms, _only_demotes(self.terms, terms)
-        if (self.earlier or not only_demotes) and self.choice not in self.earlier:
-            self.earlier += (self.choice,)
-        has_other_links = choice.topology != self.choice.topology
-        self.terms, self.choice = terms, choice
+        before, only_demotes = self.state, _only_demotes(self.state, state)
+        if (self.earlier or not only_demotes) and self.inputs not in self.earlier:
+            self.earlier += (self.inputs,)
+        has_other_links = inputs.topology != self.inputs.topology
+        self.state, self.inputs = state, inputs
         self._find_rivals(before)
-        if terms == before:
+        if state == before:
             # If all primaries are demoted, the links between them decide which one coordinates.
-            return Change.DOUBT if has_other_links and terms.is_demoted(self._me) else Change.NONE
-        self.tag = _tag_of(terms)
-        if before.is_demoted(self._me) or terms.is_demoted(self._me):
-            return Change.DOUBT
-        return Change.NONE if only_demotes else Change.DRAIN
+            return (
+                UpdateAction.VALIDATE if has_other_links and state.is_demoted(self._me) else UpdateAction.NONE
+            )
+        self.tag = _tag_of(state)
+        if before.is_demoted(self._me) or state.is_demoted(self._me):
+            return UpdateAction.VALIDATE
+        return UpdateAction.NONE if only_demotes else UpdateAction.DRAIN
 
-    def _find_rivals(self, before: RoutingTerms) -> None:
+    def _find_rivals(self, before: RoutingState) -> None:
         """Detect a node that has returned concurrently (rule 5). All keys then wait for ``confirm``."""
-        terms, me = self.terms, self._me
-        if before.is_demoted(me) and not terms.is_demoted(me):
+        state, me = self.state, self._me
+        if before.is_demoted(me) and not state.is_demoted(me):
             self._unaware = {node for node in before.epochs if node != me and before.is_demoted(node)}
         for node in tuple(self._unaware):
-            if terms.epochs.get(node, 0) > before.epochs[node]:
+            if state.epochs.get(node, 0) > before.epochs[node]:
                 self._has_rival = True
                 self._unaware.remove(node)
-            elif node in self.reported and self.reported[node].terms.epochs.get(me) == terms.epochs[me]:
+            elif node in self.reported and self.reported[node].state.epochs.get(me) == state.epochs[me]:
                 self._unaware.remove(node)
 
     @property
     def awaits_layout(self) -> bool:
         """True while this node is demoted and a linked node has another layout. It then begins no updates."""
-        terms = self.terms
-        return terms.is_demoted(self._me) and any(
-            view.terms.layout != terms.layout for view in self.reported.values()
+        state = self.state
+        return state.is_demoted(self._me) and any(
+            view.state.layout != state.layout for view in self.reported.values()
         )
 
     @property
@@ -134,22 +136,22 @@ class Agreement:
     def agrees(self, node: NodeId) -> bool:
         """Whether a node has reported the current terms, and has drained its earlier updates."""
         view = self.reported.get(node)
-        return view is not None and view.is_drained and view.terms == self.terms
+        return view is not None and view.is_drained and view.state == self.state
 
     def lagging(self, members: Collection[NodeId]) -> list[NodeId]:
         """Return the undemoted ``members`` that gained keys must still wait for (rule 2)."""
-        view, missing = self.choice.view, self.choice.missing
+        view, missing = self.inputs.view, self.inputs.missing
         return [
             node
             for node, is_up in zip(view.nodes, view.up, strict=True)
             if node != self._me and node in members and (is_up or node in missing)
-            if not (self.terms.is_demoted(node) or self.agrees(node))
+            if not (self.state.is_demoted(node) or self.agrees(node))
         ]
 
     def disagreeing(self) -> frozenset[NodeId]:
         """The linked nodes that know another layout or other buckets."""
         return frozenset(
-            node for node, view in self.reported.items() if not view.terms.has_same_metadata(self.terms)
+            node for node, view in self.reported.items() if not view.state.has_same_metadata(self.state)
         )
 
     def confirm(self) -> None:
@@ -157,12 +159,12 @@ class Agreement:
         self.earlier, self._has_rival = (), False
 
 
-def _only_demotes(before: RoutingTerms, after: RoutingTerms) -> bool:
+def _only_demotes(before: RoutingState, after: RoutingState) -> bool:
     """Whether ``after`` differs from ``before`` at most by further demotions."""
     return after.has_same_metadata(before) and all(
         epoch <= before.epochs.get(node, 0) | 1 for node, epoch in after.epochs.items()
     )
 
 
-def _tag_of(terms: RoutingTerms) -> int:
-    return int.from_bytes(digest.digest(encode(terms))[:7], "big")
+def _tag_of(state: RoutingState) -> int:
+    return int.from_bytes(digest.digest(encode(state))[:7], "big")

@@ -54,20 +54,20 @@ class EarlierUpdates:
     def is_empty(self) -> bool:
         return not (self._waiting or self._awaited_replies)
 
-    def add(self) -> None:
+    def track_in_flight(self) -> None:
         """Start tracking all batches with updates that are in flight now."""
         self._waiting |= dict.fromkeys(
             batch for batch in self._batches.quorums.in_flight if batch.routes is not None
         )
 
-    def doubt(self, is_doubted: Callable[[PendingBatch], bool]) -> None:
+    def hold_replies(self, must_validate: Callable[[PendingBatch], bool]) -> None:
         """Hold back the client replies of the selected batches, until they have been validated."""
-        self.add()
+        self.track_in_flight()
         for pending in self._waiting:
-            if pending.held_runs is None and pending.routes is not None and is_doubted(pending):
+            if pending.held_runs is None and pending.routes is not None and must_validate(pending):
                 pending.held_runs = []
 
-    def look(self) -> None:
+    def advance(self) -> None:
         """Stop waiting for batches whose quorums are decided, and validate those that are held back."""
         for pending in [batch for batch in self._waiting if not batch.tally.waiting]:
             del self._waiting[pending]
@@ -140,6 +140,22 @@ class EarlierUpdates:
         if self._batches.view.layout.mark > request.layout:
             return request.keys
         return self._batches.touched.among(node, request.keys)
+
+
+def needs_validation(
+    pending: PendingBatch, *, current: Routes, me: NodeId, epoch: int, in_site: bool
+) -> bool:
+    """Whether this node was demoted when it began a batch, or has been demoted since.
+
+    Args:
+        epoch: This node's current epoch in the scope.
+        in_site: The scope is this node's site, and not the cluster. Buckets of the other scope do not count.
+    """
+    if (routes := pending.routes) is None or routes is current:
+        return False
+    used = [routes.of(span.bucket) for span in pending.batch.spans] if routes.site else [routes]
+    own_epochs = [scope.epochs.get(me, 0) for scope in used if (scope is not routes) == in_site]
+    return any(own_epoch % 2 == 1 or own_epoch != epoch for own_epoch in own_epochs)
 
 
 def _updates_of(batch: columns.Batch) -> Iterable[int]:

@@ -9,7 +9,7 @@ from enum import Enum
 
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.load import LoadMonitor
-from sadik.node.takeover.absence import OVERLOADED, SLOW
+from sadik.node.takeover.backoff import OVERLOADED, SLOW
 
 
 class Refill(Enum):

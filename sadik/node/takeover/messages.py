@@ -16,7 +16,7 @@ Marks = dict[bytes, tuple[NodeId, ...]]
 """By bucket, the primaries marked as stale: they may lack writes that a fallback site acknowledged."""
 
 
-class RoutingTerms(Packed, frozen=True):
+class RoutingState(Packed, frozen=True):
     """The part of a view on which nodes must agree. Nodes with equal terms choose the same coordinators.
 
     Attributes:
@@ -33,7 +33,7 @@ class RoutingTerms(Packed, frozen=True):
     def is_demoted(self, node: NodeId) -> bool:
         return self.epochs.get(node, 0) % 2 == 1
 
-    def has_same_metadata(self, other: RoutingTerms) -> bool:
+    def has_same_metadata(self, other: RoutingState) -> bool:
         """Whether both have the same layout and buckets."""
         return self.layout == other.layout and self.buckets == other.buckets
 
@@ -42,7 +42,7 @@ class ReportedView(Packed, frozen=True):
     """A node's takeover view, the payload of a PING. It is sent on each data link after every change.
 
     Attributes:
-        terms: The sender's terms in the scope of the whole cluster.
+        state: The sender's terms in the scope of the whole cluster.
         is_drained: The sender has no update in flight whose key these terms may give to another node.
         reached: The nodes of the layout that the sender considers up, and whose replies are not overdue.
         hinted: The demoted or stale nodes for which the sender keeps hints.
@@ -61,7 +61,7 @@ class ReportedView(Packed, frozen=True):
         refills_caches: Like ``is_refilling``, but only for caches without ``w=local``.
     """
 
-    terms: RoutingTerms
+    state: RoutingState
     is_drained: bool
     reached: tuple[NodeId, ...]
     hinted: tuple[NodeId, ...]
@@ -82,3 +82,7 @@ class ReportedView(Packed, frozen=True):
     @property
     def lacks_data(self) -> bool:
         return self.is_refilling or self.refills_caches
+
+    @property
+    def terms(self) -> RoutingState:
+        return self.state

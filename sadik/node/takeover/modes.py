@@ -17,7 +17,7 @@ class BucketModes:
 
     Attributes:
         by_name: Copied on each change, because earlier routing inputs still refer to the old dict.
-        digest: ``RoutingTerms.buckets``.
+        digest: ``RoutingState.buckets``.
     """
 
     def __init__(self, buckets: BucketRegistry) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 
 from sadik.ids import NodeId
 from sadik.node.coordinator.routing_inputs import Topology
-from sadik.node.takeover.messages import ReportedView, RoutingTerms
+from sadik.node.takeover.messages import ReportedView, RoutingState
 
 
 def reached_by(views: Collection[ReportedView]) -> set[NodeId]:
@@ -43,7 +43,7 @@ def distances_to_report(
 
 
 def topology_of(
-    reached: Mapping[NodeId, Collection[NodeId]], indirect: Collection[NodeId], terms: RoutingTerms
+    reached: Mapping[NodeId, Collection[NodeId]], indirect: Collection[NodeId], state: RoutingState
 ) -> Topology:
     """Combine the nodes that this node and each of its peers reach. Either end can declare a link broken."""
     live = {*reached, *indirect}
@@ -52,4 +52,4 @@ def topology_of(
         for node, others in reached.items()
         for other in live.difference(others, [node])
     ]
-    return Topology(frozenset(indirect), frozenset(filter(terms.is_demoted, indirect)), frozenset(broken))
+    return Topology(frozenset(indirect), frozenset(filter(state.is_demoted, indirect)), frozenset(broken))

@@ -11,7 +11,7 @@ nothing.
     leaving   -> demoted      its updates are drained; it makes its own epoch odd
     undemoted -> demoted      a peer has suspected it, and made its epoch odd
     demoted   -> undemoted    it *returns*: it is fit and connected, and either its backoff
-                              (``absence.py``) is over or some key may have no other coordinator
+                              (``backoff.py``) is over or some key may have no other coordinator
 
 A peer is *silent* once a reply is a little late, and *overdue* after about ``--takeover-ms``
 (``comms/silence.py``).
@@ -26,11 +26,13 @@ import msgspec
 
 from sadik.ids import NodeId, is_node_majority, node_of
 from sadik.members.view import View
+from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.routing_inputs import Lag, RoutingInputs, RoutingMode
-from sadik.node.takeover.absence import STARTS, DemotionBackoff
-from sadik.node.takeover.agreement import Agreement, Change, demoting, merged
+from sadik.node.quorums.selection import mask_of
+from sadik.node.takeover.agreement import Agreement, UpdateAction, demoting, merged
+from sadik.node.takeover.backoff import STARTS, DemotionBackoff
 from sadik.node.takeover.conflicts import EarlierUpdates
-from sadik.node.takeover.messages import ReportedView, RoutingTerms, SiteOrder
+from sadik.node.takeover.messages import ReportedView, RoutingState, SiteOrder
 from sadik.node.takeover.reachability import distances, reached_by, topology_of
 
 
@@ -41,7 +43,7 @@ class NodeSituation(NamedTuple):
         up, down: The other nodes of the layout.
         reached: The nodes of ``up`` that are not overdue.
         is_last_primary: Returns whether some key of this node has no other primaries than the given nodes.
-        modes_digest: ``RoutingTerms.buckets``.
+        modes_digest: ``RoutingState.buckets``.
         linking_ns: The time within which a link to a healthy node comes up.
         grace_ns: The time for which gained keys also wait for a demoted node.
         is_linking: This node's first link is so new that others may still come up.
@@ -71,6 +73,17 @@ class NodeSituation(NamedTuple):
     degraded: frozenset[NodeId]
 
 
+def is_last_primary(view: View, demoted: Collection[NodeId], me: NodeId, buckets: BucketRegistry) -> bool:
+    """Whether all other primaries of some partition of this node are demoted; True during rebalancing."""
+    if len(view.nodes) <= len(demoted) + 1 or not view.layout.is_settled:
+        return True
+    is_out = mask_of(view.nodes, {*demoted, me})
+    tables = [view.targets(copies).primaries for copies in buckets.copies()]
+    return any(
+        is_out[primaries[(primaries == view.me).any(axis=1)]].all(axis=1).any() for primaries in tables
+    )
+
+
 class Scope:
     """The scope of the whole cluster. Its decisions affect only latency, so false suspicions are safe.
 
@@ -86,15 +99,15 @@ class Scope:
     def __init__(
         self,
         me: NodeId,
-        terms: RoutingTerms,
-        choice: RoutingInputs,
+        state: RoutingState,
+        inputs: RoutingInputs,
         updates: EarlierUpdates,
         timeout_ns: int,
         now_ns: int,
     ) -> None:
-        self.merged_epochs = terms.epochs
-        self.agreement = Agreement(me, terms, choice)
-        self.absence = DemotionBackoff(timeout_ns, now_ns)
+        self.merged_epochs = state.epochs
+        self.agreement = Agreement(me, state, inputs)
+        self.backoff = DemotionBackoff(timeout_ns, now_ns)
         self.is_leaving = False
         self.changed_ns = self._started_ns = now_ns
         self._me, self._updates = me, updates
@@ -103,32 +116,32 @@ class Scope:
 
     @property
     def is_demoted(self) -> bool:
-        return self.agreement.terms.is_demoted(self._me)
+        return self.agreement.state.is_demoted(self._me)
 
     @property
     def is_settled(self) -> bool:
         """Whether no timeout is running, so that only an event can change this scope."""
         agreement = self.agreement
-        return not (self._awaited or agreement.earlier or agreement.choice.missing or self.is_leaving)
+        return not (self._awaited or agreement.earlier or agreement.inputs.missing or self.is_leaving)
 
-    def hear(self, node: NodeId, view: ReportedView) -> bool:
+    def merge_view(self, node: NodeId, view: ReportedView) -> bool:
         """Merge the view of another node. Returns True if that demotes this node."""
         self.agreement.reported[node] = view
-        self.merged_epochs = merged(self.merged_epochs, view.terms.epochs)
-        is_demoted = self.merged_epochs.get(self._me, 0) > self.agreement.terms.epochs.get(self._me, 0)
+        self.merged_epochs = merged(self.merged_epochs, view.state.epochs)
+        is_demoted = self.merged_epochs.get(self._me, 0) > self.agreement.state.epochs.get(self._me, 0)
         # A greater even epoch of this node dates from before its restart. Make that odd too.
         self.merged_epochs = demoting(self.merged_epochs, [self._me] * is_demoted)
         return is_demoted
 
-    def step(self, now: NodeSituation) -> Change:
+    def step(self, now: NodeSituation) -> UpdateAction:
         """Demote suspects, demote or return this node, and recompute the routing inputs."""
         members = self._members(now.view)
         self.merged_epochs = demoting(self.merged_epochs, self._suspects(now, members))
         self._demote_self_or_return(now, members)
-        before, terms = self.agreement.terms, self._terms(now)
-        if terms != before:
+        before, state = self.agreement.state, self._routing_state(now)
+        if state != before:
             self.changed_ns = now.now_ns
-        return self.agreement.adopt(terms, self._choice(now, terms, members))
+        return self.agreement.adopt(state, self._routing_inputs(now, state, members))
 
     def confirm_if_agreed(self, now: NodeSituation) -> None:
         """Release the updates of gained keys once all undemoted members agree (rule 2).
@@ -151,8 +164,8 @@ class Scope:
     def agrees(self, node: NodeId) -> bool:
         return self.agreement.agrees(node)
 
-    def _terms(self, now: NodeSituation) -> RoutingTerms:
-        return RoutingTerms(self.merged_epochs, now.view.layout.mark, now.modes_digest)
+    def _routing_state(self, now: NodeSituation) -> RoutingState:
+        return RoutingState(self.merged_epochs, now.view.layout.mark, now.modes_digest)
 
     def _members(self, view: View) -> Collection[NodeId]:
         return frozenset(view.nodes)
@@ -173,11 +186,11 @@ class Scope:
         if now.view.me < 0 or not self._may_demote([node for node in up if not now.is_silent(node)], members):
             self._awaited = {}
             return []
-        down = [node for node in now.down if node in members and not agreement.terms.is_demoted(node)]
+        down = [node for node in now.down if node in members and not agreement.state.is_demoted(node)]
         suspects = [node for node in up if node not in now.reached]
         # The links of a node that starts or resumes come and go one by one, although its peers are healthy.
         # So only an undemoted node that was not paused takes a broken link as the peer's failure.
-        is_undemoted, last_view = not self.is_demoted, agreement.choice.view
+        is_undemoted, last_view = not self.is_demoted, agreement.inputs.view
         reached = reached_by(
             [agreement.reported[node] for node in now.up if node in agreement.reported] if down else ()
         )
@@ -190,19 +203,21 @@ class Scope:
         since_ns = now.now_ns - now.linking_ns
         return suspects + [node for node, at_ns in self._awaited.items() if at_ns < since_ns]
 
-    def _choice(self, now: NodeSituation, terms: RoutingTerms, members: Collection[NodeId]) -> RoutingInputs:
+    def _routing_inputs(
+        self, now: NodeSituation, state: RoutingState, members: Collection[NodeId]
+    ) -> RoutingInputs:
         """Build the inputs from which each key's coordinator is computed."""
         view, reported = now.view, self.agreement.reported
         # Links come up one by one, and the first may lead only to a fallback. So keep waiting for the missing
         # nodes, instead of acting as one side of a network partition.
         waits = now.is_linking or self._may_demote(now.up, members)
-        missing = [node for node in now.down if waits and node in members and not terms.is_demoted(node)]
-        demoted = filter(terms.is_demoted, [*now.up, self._me])
+        missing = [node for node in now.down if waits and node in members and not state.is_demoted(node)]
+        demoted = filter(state.is_demoted, [*now.up, self._me])
         # An overdue peer counts, because it may still acknowledge updates.
         peers = {peer: reported[peer] for peer in now.up if peer in reported}
         reached = {self._me: tuple(now.reached)} if view.me >= 0 else {}
         reached |= {peer: report.reached for peer, report in peers.items()}
-        topology = topology_of(reached, distances(now.down, peers.values(), len(view.nodes)), terms)
+        topology = topology_of(reached, distances(now.down, peers.values(), len(view.nodes)), state)
         return RoutingInputs(view, frozenset(demoted), frozenset(missing), now.modes, topology)
 
     # This node.
@@ -212,28 +227,28 @@ class Scope:
         if epoch % 2 == 0:
             wants_demotion = is_unfit and not now.view.alone
             if wants_demotion and not self.is_leaving:
-                self._updates.add()
-                self._updates.look()
+                self._updates.track_in_flight()
+                self._updates.advance()
             self.is_leaving = wants_demotion and not self._updates.is_empty
             if wants_demotion and not self.is_leaving:
                 self.merged_epochs = demoting(self.merged_epochs, [self._me])
             return
         self.is_leaving = False
-        if not now.view.alone and (is_unfit or not self._is_in_touch(now, members)):
-            self.absence.note_unhealthy(now.now_ns)
+        if not now.view.alone and (is_unfit or not self._is_connected(now, members)):
+            self.backoff.note_unhealthy(now.now_ns)
         elif self.is_demoted and (
-            self._is_needed(now, members) or self.absence.is_over(now.now_ns, is_behind=now.is_behind)
+            self._is_needed(now, members) or self.backoff.is_over(now.now_ns, is_behind=now.is_behind)
         ):
             self.merged_epochs = merged(self.merged_epochs, {self._me: epoch + 1})
-            self.absence.end(now.now_ns)
+            self.backoff.end(now.now_ns)
 
-    def _is_in_touch(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
+    def _is_connected(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether this node reaches all members that its peers reach, and knows their layout and buckets."""
-        terms, known = self._terms(now), {*now.reached, self._me, *({*now.view.nodes} - {*members})}
+        state, known = self._routing_state(now), {*now.reached, self._me, *({*now.view.nodes} - {*members})}
         return bool(now.reached) and all(
             known.issuperset(view.reached)
             and (node not in members or self._me in view.reached)
-            and (node not in members or view.terms.has_same_metadata(terms) or terms.is_demoted(node))
+            and (node not in members or view.state.has_same_metadata(state) or state.is_demoted(node))
             for node, view in self.agreement.reported.items()
             if node in now.reached
         )
@@ -241,7 +256,7 @@ class Scope:
     def _is_needed(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether some key may have no undemoted primary, so that this node should return at once."""
         others = [node for node in members if node_of(node) != node_of(self._me)]
-        demoted = list(filter(self.agreement.terms.is_demoted, others))
+        demoted = list(filter(self.agreement.state.is_demoted, others))
         are_many = len({*map(node_of, demoted)}) >= min(2, len({*map(node_of, others)}))
         return are_many and now.is_last_primary(demoted)
 
@@ -263,14 +278,14 @@ class SiteScope(Scope):
     @property
     def is_starting(self) -> bool:
         """Whether this node has been demoted ever since it started."""
-        return self.is_demoted and self.absence.reason == STARTS
+        return self.is_demoted and self.backoff.reason == STARTS
 
-    def hear(self, node: NodeId, view: ReportedView) -> bool:
-        terms = msgspec.structs.replace(view.terms, epochs=view.site_epochs or {})
-        return super().hear(node, msgspec.structs.replace(view, terms=terms))
+    def merge_view(self, node: NodeId, view: ReportedView) -> bool:
+        state = msgspec.structs.replace(view.state, epochs=view.site_epochs or {})
+        return super().merge_view(node, msgspec.structs.replace(view, state=state))
 
     def agrees(self, node: NodeId) -> bool:
-        return super().agrees(node) or node not in self._members(self.agreement.choice.view)
+        return super().agrees(node) or node not in self._members(self.agreement.inputs.view)
 
     def _members(self, view: View) -> Collection[NodeId]:
         """Return this site's nodes, except those of version 0.4.0, which run such updates anywhere."""
@@ -290,36 +305,38 @@ class SiteScope(Scope):
         """
         return bool(now.down) and (now.is_linking or now.now_ns - self._started_ns < now.linking_ns)
 
-    def _choice(self, now: NodeSituation, terms: RoutingTerms, members: Collection[NodeId]) -> RoutingInputs:
-        choice, reported = super()._choice(now, terms, members), self.agreement.reported
+    def _routing_inputs(
+        self, now: NodeSituation, state: RoutingState, members: Collection[NodeId]
+    ) -> RoutingInputs:
+        inputs, reported = super()._routing_inputs(now, state, members), self.agreement.reported
         site_views = [reported[node] for node in members if node in reported]
         self.order = max([self.order, *(view.site_order for view in site_views)])
-        are_all_healthy = choice.demoted.isdisjoint(members) and {*now.reached, self._me}.issuperset(members)
+        are_all_healthy = inputs.demoted.isdisjoint(members) and {*now.reached, self._me}.issuperset(members)
         # A new witness lacks the writes that a member has missed, so all members must have caught up.
         if are_all_healthy and self._me == min(members, default="") and self.order[1] != now.view.site_names:
             self.order = self.order[0] + 1, now.view.site_names
         unfit = {node for node, view in reported.items() if view.is_starting or view.is_refilling}
-        if (terms.is_demoted(self._me) and self.absence.reason == STARTS) or now.is_refilling:
+        if (state.is_demoted(self._me) and self.backoff.reason == STARTS) or now.is_refilling:
             unfit.add(self._me)
-        missing = choice.missing
+        missing = inputs.missing
         if self._is_linking(now):
-            missing |= {node for node in now.down if node not in members or not terms.is_demoted(node)}
+            missing |= {node for node in now.down if node not in members or not state.is_demoted(node)}
         if self.lags:
             # A node of a fallback site reports its stale marks before gossip lets it count as up. Its keys
             # must wait for it.
             missing |= {node for node in now.down if node in reported and node not in members} - now.degraded
-        return choice._replace(
+        return inputs._replace(
             missing=missing, nearest=self.order[1], unfit=now.degraded | unfit, lags=self.lags
         )
 
-    def _is_in_touch(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
+    def _is_connected(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Also require that a starting node has learned whether other sites keep hints for it."""
         if self.is_starting and self._is_linking(now):
             return False
         # A member that is reachable only indirectly would demote this node again at once.
-        if not self.agreement.choice.topology.indirect.isdisjoint(members):
+        if not self.agreement.inputs.topology.indirect.isdisjoint(members):
             return False
-        return not now.reached or super()._is_in_touch(now, members)
+        return not now.reached or super()._is_connected(now, members)
 
     def _is_needed(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether this node should return at once, because it is alone in its site or a peer is demoted.
@@ -328,4 +345,4 @@ class SiteScope(Scope):
         while all of them are starting.
         """
         others = [node for node in members if node_of(node) != node_of(self._me)]
-        return not self.is_starting and (not others or any(map(self.agreement.terms.is_demoted, others)))
+        return not self.is_starting and (not others or any(map(self.agreement.state.is_demoted, others)))

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from sadik.comms.links import Links
 from sadik.comms.messages import MESSAGE_CHARACTERS_MAX, Kind, decoded, encode
@@ -28,22 +28,21 @@ from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.coordinator.resume_guard import PROBE, TICK_NS, ResumeGuard
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.routing_inputs import RoutingInputs, RoutingMode
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.load import LoadMonitor
-from sadik.node.quorums.selection import mask_of
 from sadik.node.repair.hints.store import HintStore
-from sadik.node.takeover.absence import SLOW, SUSPECTED
-from sadik.node.takeover.agreement import Change, demoting
-from sadik.node.takeover.conflicts import EarlierUpdates
+from sadik.node.takeover.agreement import UpdateAction, demoting
+from sadik.node.takeover.backoff import SLOW, SUSPECTED
+from sadik.node.takeover.conflicts import EarlierUpdates, needs_validation
 from sadik.node.takeover.fitness import Fitness, Refill
-from sadik.node.takeover.messages import ReportedView, RoutingTerms
+from sadik.node.takeover.held_commands import HeldCommands
+from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.modes import BucketModes
 from sadik.node.takeover.reachability import distances_to_report
-from sadik.node.takeover.scopes import NodeSituation, Scope, SiteScope
+from sadik.node.takeover.scopes import NodeSituation, Scope, SiteScope, is_last_primary
 from sadik.node.takeover.site_failover import SiteFailover
 
 log = logging.getLogger("sadik.members")
@@ -58,18 +57,10 @@ _POLL_S: Final = 0.004
 """The polling interval while commands are held, or updates from earlier terms are in flight."""
 _LINK_ROUND_TRIPS: Final = 6
 """The round trips in which a new link comes up and gossips."""
-_WINDOW_VIEWS: Final = 256
+_TICK_COST_MAX: Final = 256
 """Views are coalesced until the next tick once this tick's steps, times the nodes, exceed this number."""
 
 _Scope = TypeVar("_Scope", bound=Scope)
-
-
-class _HeldCommand(NamedTuple):
-    """Commands that wait for new routes, for a message from a silent node, or for their deadline."""
-
-    resume: Callable[[], None]
-    deadline_ns: int
-    node: NodeId | None
 
 
 class Takeover:
@@ -114,7 +105,7 @@ class Takeover:
         self._loop, self._resume_guard = asyncio.get_running_loop(), resume_guard
         self._view = view = batches.view
         self._modes = BucketModes(buckets)
-        self._earlier = EarlierUpdates(batches, peers, self._update)
+        self._earlier_updates = EarlierUpdates(batches, peers, self._update)
         self._cluster = self._open(Scope, stored.get(EPOCHS), is_shared=not view.alone)
         self._site = self._open(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
         self._scopes: tuple[Scope, ...] = (self._cluster,)
@@ -126,13 +117,13 @@ class Takeover:
         self._own_view: ReportedView | None = None
         self._overdue: list[NodeId] = []
         self._suspected: frozenset[NodeId] = frozenset()
-        self._held: list[_HeldCommand] = []
+        self._held = HeldCommands()
         self._poller: asyncio.TimerHandle | None = None
         self._ticked_ns = self._first_link_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_settled = self._is_updating = self._needs_update = self._is_stopped = False
-        self._work = 0
-        links.take_view = self._on_peer_view
+        self._tick_cost = 0
+        links.on_peer_view = self._on_peer_view
         self._health.on_change.subscribe(self._update)
         self.on_health: Listeners[[Collection[NodeId], Collection[NodeId]]] = Listeners()
         self.on_demoted: Listeners[[]] = Listeners()
@@ -142,12 +133,12 @@ class Takeover:
     def _open(self, kind: type[_Scope], stored: bytes | None, *, is_shared: bool) -> _Scope:
         """Make a scope from its stored epochs. This node starts demoted in one that it shares with others."""
         with reading("epochs"):
-            epochs = {} if stored is None else decoded(stored, RoutingTerms).epochs
+            epochs = {} if stored is None else decoded(stored, RoutingState).epochs
         view = self._view
         epochs = demoting(epochs, [self._me] * (view.me >= 0 and is_shared))
-        terms = RoutingTerms(epochs, view.layout.mark, self._modes.digest)
-        choice = RoutingInputs(view, modes=self._modes.by_name)
-        return kind(self._me, terms, choice, self._earlier, self._takeover_ns, self._now_ns())
+        state = RoutingState(epochs, view.layout.mark, self._modes.digest)
+        inputs = RoutingInputs(view, modes=self._modes.by_name)
+        return kind(self._me, state, inputs, self._earlier_updates, self._takeover_ns, self._now_ns())
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -168,7 +159,7 @@ class Takeover:
         """Return the demoted nodes of the layout, each with the reason."""
         view, agreement, reasons = self._view, self._agreement, {}
         for node, is_up in zip(view.nodes, view.up, strict=True):
-            if agreement.terms.is_demoted(node):
+            if agreement.state.is_demoted(node):
                 reported = self._own_view if node == self._me else agreement.reported.get(node)
                 answer = reported.reason if reported is not None and node not in self._overdue else ""
                 reasons[node] = (answer or "it is not responding") if is_up else "it is down"
@@ -176,12 +167,12 @@ class Takeover:
 
     def impaired(self) -> set[NodeId]:
         """Return the demoted nodes that are slow or have a broken link. The others only wait to return."""
-        unlinked = {node for link in self._agreement.choice.topology.broken for node in link}
+        unlinked = {node for link in self._agreement.inputs.topology.broken for node in link}
         return {node for node, reason in self.reasons().items() if reason == SLOW or node in unlinked}
 
     def hold(self, resume: Callable[[], None], deadline_ns: int, node: NodeId | None = None) -> None:
         """Call ``resume`` after a change of the routes, an answer of a silent ``node``, or the deadline."""
-        self._held.append(_HeldCommand(resume, deadline_ns, node))
+        self._held.add(resume, deadline_ns, node)
         self._poll_soon()
 
     async def next_routes(self, routes: Routes, deadline_ns: int) -> None:
@@ -215,11 +206,11 @@ class Takeover:
 
     def ready_to_return(self) -> set[NodeId]:
         """Return the fit nodes for which no hints wait; none unless this node reaches all running nodes."""
-        choice = self._site.agreement.choice
-        if self._overdue or choice.topology.indirect or choice.missing:
+        inputs = self._site.agreement.inputs
+        if self._overdue or inputs.topology.indirect or inputs.missing:
             return set()
         hinted = [view.hinted for view in self._agreement.reported.values()]
-        return {self._me, *self._others(are_up=True)}.difference(choice.unfit, self._hints.waiting, *hinted)
+        return {self._me, *self._others(are_up=True)}.difference(inputs.unfit, self._hints.waiting, *hinted)
 
     async def finish_failback(self, name: bytes, nodes: Collection[NodeId]) -> None:
         """Remove this node's stale marks on nodes that have caught up, and wait until its peers know."""
@@ -261,9 +252,9 @@ class Takeover:
 
     def on_tick(self, now_ns: int) -> None:
         self._note_stall(now_ns)
-        self._ticked_ns, self._work = now_ns, 0
+        self._ticked_ns, self._tick_cost = now_ns, 0
         overdue = self._links.find_overdue(now_ns)
-        is_any_demoted = any(scope.agreement.choice.demoted or scope.is_demoted for scope in self._scopes)
+        is_any_demoted = any(scope.agreement.inputs.demoted or scope.is_demoted for scope in self._scopes)
         self._fitness.compare_speed(len(self._agreement.reported))
         may_have_changed = (
             self._needs_update
@@ -285,7 +276,7 @@ class Takeover:
         if now_ns - self._ticked_ns > TICK_NS + self._takeover_ns:
             self._woke_ns = now_ns
             for scope in self._scopes:
-                scope.absence.note_unhealthy(now_ns)
+                scope.backoff.note_unhealthy(now_ns)
 
     def _poll_soon(self) -> None:
         if self._poller is None and not self._is_stopped:
@@ -297,12 +288,7 @@ class Takeover:
         if overdue != self._overdue or not self._is_settled:
             self._overdue = overdue
             self._update()
-        held, self._held = self._held, []
-        for waiter in held:
-            if now_ns >= waiter.deadline_ns or (waiter.node is not None and not self.is_silent(waiter.node)):
-                waiter.resume()
-            else:
-                self._held.append(waiter)
+        self._held.resume_due(now_ns, self.is_silent)
         if self._held:
             self._poll_soon()
 
@@ -318,14 +304,14 @@ class Takeover:
         view, before = decoded(payload, ReportedView), self._agreement.reported.get(node)
         self._backdating.merge_fence(view.fence, view.changes)
         self._overdue = [peer for peer in self._overdue if peer != node]
-        is_demoted = self._cluster.hear(node, view)
-        is_demoted |= self._site.hear(node, view) and self._site in self._scopes
+        is_demoted = self._cluster.merge_view(node, view)
+        is_demoted |= self._site.merge_view(node, view) and self._site in self._scopes
         if is_demoted:
             self._resume_guard.probe()
-        has_new_metadata = before is not None and not view.terms.has_same_metadata(before.terms)
-        if has_new_metadata and not view.terms.has_same_metadata(self._agreement.terms):
+        has_new_metadata = before is not None and not view.state.has_same_metadata(before.state)
+        if has_new_metadata and not view.state.has_same_metadata(self._agreement.state):
             self._members.catch_up(node)
-        if is_demoted or self._work <= _WINDOW_VIEWS:
+        if is_demoted or self._tick_cost <= _TICK_COST_MAX:
             # Replies in the inbox may have arrived after a deferred view, and must not be delivered first.
             self._update(is_from_peer=not self._needs_update)
         else:
@@ -344,31 +330,31 @@ class Takeover:
             while self._needs_update:
                 self._needs_update = False
                 self._peers.before_next_messages(None)
-                self._work += len(self._view.nodes)
+                self._tick_cost += len(self._view.nodes)
                 self._step(is_from_peer)
         finally:
             self._is_updating = False
 
     def _step(self, is_from_peer: bool) -> None:
-        self._earlier.look()
+        self._earlier_updates.advance()
         now, routes, changes = self._situation(), self._batches.routes, []
         has_sites = len(now.view.site_names) > 1
         self._scopes = (self._cluster, self._site) if has_sites else (self._cluster,)
         for scope in self._scopes:
-            before = scope.agreement.terms
+            before = scope.agreement.state
             if scope is self._site:
-                self._follow_marks(now)
+                self._apply_marks(now)
             changes.append(scope.step(now))
-            if scope.agreement.terms != before:
-                self._note_terms(scope, before, now)
+            if scope.agreement.state != before:
+                self._on_state_change(scope, before, now)
         if has_sites:
-            self.site_failover.note_routes(self._site.agreement.choice)
+            self.site_failover.note_routes(self._site.agreement.inputs)
             self._batches.quorums.failover_buckets = self.site_failover.unmarked
         elif self.site_failover.marks or self._site.lags:
-            self._follow_marks(now)
-        if any(change is not Change.NONE for change in changes):
-            self._earlier.add()
-            self._earlier.look()
+            self._apply_marks(now)
+        if any(change is not UpdateAction.NONE for change in changes):
+            self._earlier_updates.track_in_flight()
+            self._earlier_updates.advance()
         for scope in self._scopes:
             scope.confirm_if_agreed(now)
         views = self._agreement.reported
@@ -380,21 +366,21 @@ class Takeover:
         self._publish(now)
         is_ahead = bool(self._batches.routes.disagreeing - routes.disagreeing)
         for scope, change in zip(self._scopes, changes, strict=True):
-            if change is Change.DOUBT or is_ahead or scope.agreement.awaits_layout:
+            if change is UpdateAction.VALIDATE or is_ahead or scope.agreement.awaits_layout:
                 self._validate_updates(scope, is_from_peer)
-        self._is_settled = self._earlier.is_empty and all(scope.is_settled for scope in self._scopes)
-        if not self._earlier.is_empty:
+        self._is_settled = self._earlier_updates.is_empty and all(scope.is_settled for scope in self._scopes)
+        if not self._earlier_updates.is_empty:
             self._poll_soon()
 
-    def _follow_marks(self, now: NodeSituation) -> None:
+    def _apply_marks(self, now: NodeSituation) -> None:
         """Apply the stale marks. A change of the bypassed nodes changes coordinators, like new terms."""
         site, before = self._site, self.site_failover.bypassed
-        site.lags = self.site_failover.step(now, self._agreement.choice, is_starting=site.is_starting)
+        site.lags = self.site_failover.step(now, self._agreement.inputs, is_starting=site.is_starting)
         if self.site_failover.bypassed != before:
             site.changed_ns = now.now_ns
             self._backdating.raise_fence(self._members.health.clocks_ms())
-            self._earlier.add()
-            self._earlier.look()
+            self._earlier_updates.track_in_flight()
+            self._earlier_updates.advance()
         if self._me in self.site_failover.all_marked():
             self.on_stale()
 
@@ -410,7 +396,7 @@ class Takeover:
             down=self._others(are_up=False),
             reached=[node for node in up if node not in self._overdue],
             is_silent=self.is_silent,
-            is_last_primary=self._is_last_primary,
+            is_last_primary=lambda demoted: is_last_primary(self._view, demoted, self._me, self._buckets),
             modes=self._modes.by_name,
             modes_digest=self._modes.digest,
             linking_ns=linking_ns,
@@ -423,34 +409,24 @@ class Takeover:
             degraded=self._degraded(),
         )
 
-    def _is_last_primary(self, demoted: Collection[NodeId]) -> bool:
-        view = self._view
-        if len(view.nodes) <= len(demoted) + 1 or not view.layout.is_settled:
-            return True
-        is_out = mask_of(view.nodes, {*demoted, self._me})
-        tables = [view.targets(copies).primaries for copies in self._buckets.copies()]
-        return any(
-            is_out[primaries[(primaries == view.me).any(axis=1)]].all(axis=1).any() for primaries in tables
-        )
-
-    def _note_terms(self, scope: Scope, before: RoutingTerms, now: NodeSituation) -> None:
-        terms, is_site = scope.agreement.terms, scope is self._site
+    def _on_state_change(self, scope: Scope, before: RoutingState, now: NodeSituation) -> None:
+        state, is_site = scope.agreement.state, scope is self._site
         # Both scopes have the same layout and buckets.
-        if not is_site or terms.epochs != before.epochs:
+        if not is_site or state.epochs != before.epochs:
             self._backdating.raise_fence(self._members.health.clocks_ms())
-        if terms.epochs == before.epochs:
+        if state.epochs == before.epochs:
             return
         # The failure is safe to ignore, because a node whose disk accepts no writes acknowledges no update.
         with suppress(InvalidRequest, StorageError):
-            self._store(SITE_EPOCHS if is_site else EPOCHS, encode(RoutingTerms(terms.epochs, 0, 0)))
+            self._store(SITE_EPOCHS if is_site else EPOCHS, encode(RoutingState(state.epochs, 0, 0)))
         where = " in its site" * is_site
-        for node in terms.epochs:
-            if terms.is_demoted(node) != before.is_demoted(node):
-                text = "is demoted" if terms.is_demoted(node) else "coordinates its keys again"
+        for node in state.epochs:
+            if state.is_demoted(node) != before.is_demoted(node):
+                text = "is demoted" if state.is_demoted(node) else "coordinates its keys again"
                 log.info("node %s %s%s", node, text, where, extra={"subject": f"role of {node}{where}"})
         if scope.is_demoted and not before.is_demoted(self._me):
             self._load.demotions.value += not is_site
-            scope.absence.begin(now.own_reason or SUSPECTED, now.now_ns)
+            scope.backoff.begin(now.own_reason or SUSPECTED, now.now_ns)
 
     def _validate_updates(self, scope: Scope, is_from_peer: bool) -> None:
         """Hold back and validate the updates that another coordinator may have missed (rule 3).
@@ -459,21 +435,11 @@ class Takeover:
         """
         if is_from_peer:
             self._peers.deliver()
-            self._earlier.look()
-        epoch, present = scope.agreement.terms.epochs.get(self._me, 0), self._batches.routes
-
-        def is_doubted(pending: PendingBatch) -> bool:
-            if (routes := pending.routes) is None or routes is present:
-                return False
-            used = [routes.of(span.bucket) for span in pending.batch.spans] if routes.site else [routes]
-            own_epochs = [
-                scope_routes.epochs.get(self._me, 0)
-                for scope_routes in used
-                if (scope_routes is routes) == (scope is self._cluster)
-            ]
-            return any(own_epoch % 2 == 1 or own_epoch != epoch for own_epoch in own_epochs)
-
-        self._earlier.doubt(is_doubted)
+            self._earlier_updates.advance()
+        epoch, present = scope.agreement.state.epochs.get(self._me, 0), self._batches.routes
+        self._earlier_updates.hold_replies(
+            partial(needs_validation, current=present, me=self._me, epoch=epoch, in_site=scope is self._site)
+        )
 
     def _others(self, *, are_up: bool) -> list[NodeId]:
         pairs = zip(self._view.nodes, self._view.up, strict=True)
@@ -493,7 +459,7 @@ class Takeover:
 
     def _report_view(self, now: NodeSituation) -> None:
         cluster, site, views = self._cluster, self._site, self._agreement.reported
-        reason = (now.own_reason or cluster.absence.reason) if cluster.is_demoted else ""
+        reason = (now.own_reason or cluster.backoff.reason) if cluster.is_demoted else ""
         if (
             self._own_view is not None
             and self._own_view.reason
@@ -502,16 +468,16 @@ class Takeover:
         ):
             # Keep the text, because a number in it may change at each check and cause needless views.
             reason = self._own_view.reason
-        terms = [scope.agreement.terms for scope in self._scopes]
+        state = [scope.agreement.state for scope in self._scopes]
         marked = self.site_failover.all_marked() if site in self._scopes else set()
         hinted = [
             node
             for node in self._hints.waiting
-            if node in marked or any(scope_terms.is_demoted(node) for scope_terms in terms)
+            if node in marked or any(scope_state.is_demoted(node) for scope_state in state)
         ]
         view = ReportedView(
-            terms[0],
-            self._earlier.is_empty,
+            state[0],
+            self._earlier_updates.is_empty,
             tuple(now.reached),
             tuple(sorted(hinted)),
             self._is_degraded,
@@ -522,7 +488,7 @@ class Takeover:
             distances=distances_to_report(
                 now.down, {peer: views[peer] for peer in now.up if peer in views}, len(now.view.nodes)
             ),
-            site_epochs=site.agreement.terms.epochs,
+            site_epochs=site.agreement.state.epochs,
             site_order=site.order,
             is_starting=site.is_starting,
             is_busy=self._load.is_busy,
@@ -532,11 +498,11 @@ class Takeover:
         )
         if view != self._own_view:
             self._own_view = view
-            self._links.tell_view(encode(view), is_lazy=self._work > _WINDOW_VIEWS)
+            self._links.send_view(encode(view), is_lazy=self._tick_cost > _TICK_COST_MAX)
 
     def _publish(self, now: NodeSituation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""
-        health, demoted, degraded = self._health, self._agreement.choice.demoted, self._degraded()
+        health, demoted, degraded = self._health, self._agreement.inputs.demoted, self._degraded()
         site = self._routes_of(self._site, now, degraded, None) if self._site in self._scopes else None
         routes = self._routes_of(self._cluster, now, degraded, site)
         health.self_reported = degraded
@@ -559,14 +525,14 @@ class Takeover:
         # The shift keeps equal tags of the two scopes from cancelling out.
         tag = agreement.tag ^ (0 if site is None else site.tag >> 1)
         is_site = scope is self._site
-        has_outage = is_site and (now.down or agreement.choice.unfit)
+        has_outage = is_site and (now.down or agreement.inputs.unfit)
         return Routes(
-            agreement.choice,
+            agreement.inputs,
             agreement.earlier,
-            (agreement.choice.demoted - {self._me}) | degraded,
+            (agreement.inputs.demoted - {self._me}) | degraded,
             scope.is_leaving or agreement.holds_updates,
             agreement.disagreeing(),
-            agreement.terms.epochs,
+            agreement.state.epochs,
             tag,
             frozenset(refilling),
             len({*map(node_of, unreached)}),
@@ -577,15 +543,13 @@ class Takeover:
 
     def retry_held(self) -> None:
         """Resume all held commands, because their routes may have changed."""
-        held, self._held = self._held, []
-        for waiter in held:
-            self._loop.call_soon(waiter.resume)
+        self._held.resume_all(self._loop.call_soon)
         if self._batches.quorums.misrouted:
             self._loop.call_soon(self._batches.on_tick, self._now_ns())
 
     def _report_health(self) -> None:
         agreement = self._agreement
-        demoted = trusted = agreement.choice.demoted
+        demoted = trusted = agreement.inputs.demoted
         for node, view in agreement.reported.items():
             if trusted and node not in self._overdue:
                 trusted = trusted.intersection((node, *view.reached))

@@ -103,21 +103,21 @@ class SiteFailover:
             with suppress(InvalidRequest, StorageError):
                 self._store(encode(_StoredMarks(marks)))
 
-    def note_routes(self, choice: RoutingInputs) -> None:
+    def note_routes(self, inputs: RoutingInputs) -> None:
         """Compute ``unmarked``: the primaries that the site's current routes skip, and that have no mark."""
-        view, unlinked = choice.view, choice.missing | choice.topology.indirect
-        availability = view.layout.mark, view.up, unlinked, choice.unfit, choice.modes
+        view, unlinked = inputs.view, inputs.missing | inputs.topology.indirect
+        availability = view.layout.mark, view.up, unlinked, inputs.unfit, inputs.modes
         if availability != self._availability:
             self._availability, self.has_run_anti_entropy = availability, False
             self.on_change()
         uses_marks = self.is_enabled and not self._has_old_peer
-        if (choice, self.marks, uses_marks) == self._routed_by:
+        if (inputs, self.marks, uses_marks) == self._routed_by:
             return
-        self._routed_by, self.unmarked = (choice, self.marks, uses_marks), {}
-        if not uses_marks or (all(view.up) and not choice.unfit):
+        self._routed_by, self.unmarked = (inputs, self.marks, uses_marks), {}
+        if not uses_marks or (all(view.up) and not inputs.unfit):
             return
-        rules = {name: choice.rule(self._buckets.get(name)) for name in choice.modes}
-        skipped = {rule: choice.skipped(rule) for rule in set(rules.values())}
+        rules = {name: inputs.rule(self._buckets.get(name)) for name in inputs.modes}
+        skipped = {rule: inputs.skipped(rule) for rule in set(rules.values())}
         for name, rule in rules.items():
             if nodes := skipped[rule].difference(self.marks.get(name, ())):
                 self.unmarked[name] = nodes

@@ -39,7 +39,7 @@ async def operated(count, **options):
 async def refuse_n2(nodes, *names):
     """Make some nodes take n2 for an old copy, while n2 keeps running."""
     await nodes.isolate("n2", *names)
-    refused = nodes.node("n2").members.facts.directory
+    refused = nodes.node("n2").members.node_info.directory
     for name in names:
         nodes.node(name).members.proofs.is_old_copy = lambda directory, told: directory == refused
     nodes.network.heal()

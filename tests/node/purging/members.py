@@ -29,7 +29,7 @@ class Member:
         self.proofs = ProofRecord({}, lambda name, value: self.events.append("save"), is_founder=True)
         self.is_cleaned_up = self.has_cleared = True
         self.peer_lost_ms, self.drain_error = 0, None
-        self.facts, self.state = (
+        self.node_info, self.state = (
             SimpleNamespace(actor=1, directory=0),
             SimpleNamespace(layout=SimpleNamespace(mark=1)),
         )

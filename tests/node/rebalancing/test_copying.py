@@ -10,7 +10,7 @@ import pytest
 from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.rebalancing import arrivals, copy_source
+from sadik.node.rebalancing import copy_progress, copy_source
 from tests.node.cluster import SET, Cluster, cluster, run
 from tests.node.rebalancing.stories import KEYS, TWO, VERSION, Takers, fill, missing
 
@@ -97,7 +97,7 @@ def test_what_is_done_is_not_done_again_not_even_after_a_restart() -> None:
 
 def test_a_copy_goes_on_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 20)
-    monkeypatch.setattr(arrivals, "_WRITE_NS", 0)
+    monkeypatch.setattr(copy_progress, "_WRITE_NS", 0)
 
     async def story() -> None:
         async with cluster(3, engine="log", partitions=4) as made:

@@ -31,12 +31,12 @@ class Replicas:
     def on_page(self):
         self.checks += 1
 
-    async def paced_page(self, request, reason):
+    async def throttled_page(self, request, reason):
         self.read += [(partition, request.after) for partition in unpack(request.partitions, 2)]
         return PAGES[request.after]
 
     async def fetch_page(self, node, request):
-        page = await self.paced_page(request, 0)
+        page = await self.throttled_page(request, 0)
         return page, bool(page.packet)
 
     async def call(self, node, kind, packet, **options):
@@ -108,7 +108,7 @@ def test_a_page_is_paced_and_omits_keys_that_were_evicted_meanwhile(is_cache):
         side.lose(1)
 
     throttle = SimpleNamespace(count=lambda worked_ns, size: sizes.append(size), rest_before_reply=evict)
-    page = run(source_of(side, throttle).paced_page(CopyRequest(3, pack([0], 2), b"")))
+    page = run(source_of(side, throttle).throttled_page(CopyRequest(3, pack([0], 2), b"")))
     assert (bool(page.packet), any(sizes)) == (not is_cache, True)
 
 

@@ -35,8 +35,10 @@ def test_the_elements_of_a_key_leave_out_void_and_unreadable_hints(store, engine
     store.is_void = lambda owner, name: name == elements[0][1]
     assert store.sets_for([elements[0][0], key_of(1)]) == [b"", set_of(1)]
     store.on_sets_lost.subscribe(on_lost := Mock())
-    (place,) = [hint.place for hint in take_all(store, B, page=256) if hint.name == elements[1][1]]
-    engine.put(place, b"name", b"garbage", engine.entries(place)[0].space)
+    (hint_digest,) = [
+        hint.hint_digest for hint in take_all(store, B, page=256) if hint.name == elements[1][1]
+    ]
+    engine.put(hint_digest, b"name", b"garbage", engine.entries(hint_digest)[0].space)
     assert len(store.elements(key_of(1))) == 298
     assert (store.sets_for([elements[1][0]]), on_lost.call_count) == ([b""], 2)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.members.layout_node import LayoutNode
 from sadik.members.view import View
-from sadik.node.takeover.messages import ReportedView, RoutingTerms
+from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.scopes import NodeSituation
 from tests.members.layouts import layout_of
 
@@ -42,5 +42,5 @@ def view_told_by(peer, without=(), **fields):
     reached = tuple(name for name in NAMES if name not in (peer, *without))
     fields = {"is_drained": True, "site_epochs": {}, "marks": {}} | fields
     return ReportedView(
-        RoutingTerms({}, LAYOUT.mark, 0), reached=reached, hinted=(), is_degraded=False, reason="", **fields
+        RoutingState({}, LAYOUT.mark, 0), reached=reached, hinted=(), is_degraded=False, reason="", **fields
     )

@@ -14,11 +14,11 @@ from types import SimpleNamespace
 import pytest
 
 from sadik.node.coordinator.routing_inputs import RoutingInputs
-from sadik.node.takeover.agreement import Agreement, Change, demoting, merged
-from sadik.node.takeover.messages import ReportedView, RoutingTerms
+from sadik.node.takeover.agreement import Agreement, UpdateAction, demoting, merged
+from sadik.node.takeover.messages import ReportedView, RoutingState
 
 NAMES = ("a", "b", "c")
-RULES = ("wait", "drain", "doubt", "hold")
+RULES = ("wait", "drain", "validate", "hold")
 
 
 def view_of(name, layout, members):
@@ -27,73 +27,73 @@ def view_of(name, layout, members):
     return SimpleNamespace(nodes=members[first:] + members[:first], up=(True,) * len(members), name=name)
 
 
-def coordinator(choice):
-    return next((one for one in choice.view.nodes if one not in choice.demoted), choice.view.nodes[0])
+def coordinator(inputs):
+    return next((one for one in inputs.view.nodes if one not in inputs.demoted), inputs.view.nodes[0])
 
 
 class Update:
-    def __init__(self, choice, earlier):
-        self.choice, self.earlier = choice, earlier
+    def __init__(self, inputs, earlier):
+        self.inputs, self.earlier = inputs, earlier
         self.saw = None
-        self.is_doubted = False
+        self.must_validate = False
 
 
 class Node:
     def __init__(self, name, world):
         self.name, self.world, self.known = name, world, frozenset()
         self.agreement = Agreement(
-            name, RoutingTerms({}, 0, 0), RoutingInputs(view_of(name, 0, world.members))
+            name, RoutingState({}, 0, 0), RoutingInputs(view_of(name, 0, world.members))
         )
         self.in_flight, self.earlier, self.reported = set(), set(), None
 
     def step(self, epochs=None, layout=None):
-        agreement, before = self.agreement, self.agreement.terms
-        terms = RoutingTerms(
+        agreement, before = self.agreement, self.agreement.state
+        state = RoutingState(
             before.epochs if epochs is None else epochs, before.layout if layout is None else layout, 0
         )
-        choice = agreement.choice
-        if terms != before:
-            choice = RoutingInputs(
-                view_of(self.name, terms.layout, self.world.members),
-                frozenset(filter(terms.is_demoted, NAMES)),
+        inputs = agreement.inputs
+        if state != before:
+            inputs = RoutingInputs(
+                view_of(self.name, state.layout, self.world.members),
+                frozenset(filter(state.is_demoted, NAMES)),
             )
-        change = agreement.adopt(terms, choice)
-        if change is not Change.NONE and "drain" in self.world.rules:
+        change = agreement.adopt(state, inputs)
+        if change is not UpdateAction.NONE and "drain" in self.world.rules:
             self.earlier |= self.in_flight
-        if change is Change.DOUBT:
-            self.doubt()
+        if change is UpdateAction.VALIDATE:
+            self.hold_replies()
         if not agreement.lagging(self.world.members) or "wait" not in self.world.rules:
             agreement.confirm()
-        reported = ReportedView(terms, not self.earlier & self.in_flight, (), (), False, "")
+        reported = ReportedView(state, not self.earlier & self.in_flight, (), (), False, "")
         if reported != self.reported:
             self.reported = reported
-            self.world.send_all(self, Node.hear, reported)
+            self.world.send_all(self, Node.merge_view, reported)
 
-    def doubt(self):
-        for update in self.in_flight if "doubt" in self.world.rules else ():
-            update.is_doubted = True
+    def hold_replies(self):
+        for update in self.in_flight if "validate" in self.world.rules else ():
+            update.must_validate = True
 
-    def hear(self, sender, reported):
+    def merge_view(self, sender, reported):
         self.agreement.reported[sender.name] = reported
         if self.agreement.awaits_layout and "hold" in self.world.rules:
-            self.doubt()
-        self.step(merged(self.agreement.terms.epochs, reported.terms.epochs))
+            self.hold_replies()
+        self.step(merged(self.agreement.state.epochs, reported.state.epochs))
 
     def may_begin(self):
         agreement = self.agreement
         if agreement.holds_updates and "hold" in self.world.rules:
             return False
-        return all(coordinator(one) == self.name for one in (agreement.choice, *agreement.earlier))
+        return all(coordinator(one) == self.name for one in (agreement.inputs, *agreement.earlier))
 
     def begin(self):
         if self.may_begin():
-            self.world.send_all(self, Node.answer, Update(self.agreement.choice, self.agreement.earlier))
+            self.world.send_all(self, Node.answer, Update(self.agreement.inputs, self.agreement.earlier))
 
     def answer(self, sender, update):
         self.world.send(self, sender, Node.commit, update, self.known)
 
     def commit(self, sender, update, known):
-        if update.saw is None and update.choice is self.agreement.choice and self.may_begin():
+        if update.saw is None and update.inputs is self.agreement.inputs and self.may_begin():
             update.saw = self.known | known
             self.known = update.saw | {update}
             self.in_flight.add(update)
@@ -113,7 +113,7 @@ class Node:
     def acknowledge(self, sender, update):
         if update in self.in_flight:
             self.in_flight.remove(update)
-            if not update.is_doubted:
+            if not update.must_validate:
                 self.world.acknowledged.append(update)
             self.step()
 
@@ -141,11 +141,11 @@ class World:
             node.step()
         for _ in range(250):
             node, draw = self.nodes[rng.choice(NAMES)], rng.random()
-            terms, busy = node.agreement.terms, [pair for pair, link in self.links.items() if link]
+            state, busy = node.agreement.state, [pair for pair, link in self.links.items() if link]
             if draw < 0.015:
-                node.step(demoting(terms.epochs, [rng.choice(self.members)]))
-            elif draw < 0.06 and terms.is_demoted(node.name):
-                node.step(merged(terms.epochs, {node.name: terms.epochs[node.name] + 1}))
+                node.step(demoting(state.epochs, [rng.choice(self.members)]))
+            elif draw < 0.06 and state.is_demoted(node.name):
+                node.step(merged(state.epochs, {node.name: state.epochs[node.name] + 1}))
             elif draw < 0.065:
                 self.layout += 1
             elif draw < 0.07:

@@ -16,17 +16,17 @@ from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, view_of
 X, Y = b"x" * 8, b"y" * 8
 
 
-def operation(key, kind=columns.ADD, place=columns.HERE, stored=b"set"):
-    return key * 2, kind, place, stored
+def operation(key, kind=columns.ADD, routing=columns.HERE, stored=b"set"):
+    return key * 2, kind, routing, stored
 
 
 class Coordinator:
     """Node ``a`` with one batch in flight. The other primaries are ``b`` and ``c``."""
 
     def __init__(self, *operations, up="bc", epochs=(0, 0), indirect=(), is_strong=False):
-        digests, kinds, places, sets = zip(*operations or [operation(X), operation(Y)], strict=True)
+        digests, kinds, routing, sets = zip(*operations or [operation(X), operation(Y)], strict=True)
         self.errors, self.answered, self.checks, self.peers = {}, [], [], FakePeers(up)
-        batch = SimpleNamespace(count=len(kinds), kinds=kinds, places=places, digests=b"".join(digests))
+        batch = SimpleNamespace(count=len(kinds), kinds=kinds, routing=routing, digests=b"".join(digests))
         batch.digest, batch.set, batch.errors = digests.__getitem__, sets.__getitem__, self.errors
         view = view_of("abc", mark=5)
         view.partition_of, view.owners = lambda digest: 0, lambda *_: "abc"
@@ -45,13 +45,13 @@ class Coordinator:
         )
         self.updates = conflicts.EarlierUpdates(batches, self.peers, lambda: self.checks.append(True))
 
-    def reach_quorum_in_doubt(self):
+    def reach_quorum_while_held(self):
         """Return the keys for which each rival is asked."""
-        self.updates.doubt(lambda routes: True)
+        self.updates.hold_replies(lambda routes: True)
         self.pending.held_runs.append(0)
-        self.updates.doubt(lambda routes: True)
+        self.updates.hold_replies(lambda routes: True)
         self.pending.tally.waiting = 0
-        self.updates.look()
+        self.updates.advance()
         return {call.node: decoded(call.payload, ConflictsRequest).keys for call in self.peers.calls}
 
 
@@ -63,7 +63,7 @@ def _record_errors(monkeypatch):
 @pytest.mark.parametrize(("answer", "unknown"), [(b"", []), (Y, [1]), (Unavailable("no answer"), [0, 1])])
 def test_a_conflict_or_a_missing_answer_makes_the_outcome_unknown(answer, unknown):
     node = Coordinator()
-    assert node.reach_quorum_in_doubt() == {"b": X + Y, "c": X + Y}
+    assert node.reach_quorum_while_held() == {"b": X + Y, "c": X + Y}
     assert node.peers.calls[0].timeout_ms == 300
     node.peers.answer("b", answer)
     assert not (node.answered)
@@ -83,13 +83,13 @@ def test_an_unreachable_primary_is_a_rival_unless_it_was_down_and_demoted_throug
     epochs, indirect, is_rival
 ):
     node = Coordinator(up="b", epochs=epochs, indirect=indirect)
-    node.reach_quorum_in_doubt()
+    node.reach_quorum_while_held()
     node.peers.answer("b")
     assert (bool(node.errors), node.answered) == (is_rival, [[0]])
 
 
 def test_a_demoted_primary_that_is_up_is_a_rival():
-    assert "c" in Coordinator(epochs=(1, 1)).reach_quorum_in_doubt()
+    assert "c" in Coordinator(epochs=(1, 1)).reach_quorum_while_held()
 
 
 @pytest.mark.parametrize(
@@ -98,27 +98,27 @@ def test_a_demoted_primary_that_is_up_is_a_rival():
         ([operation(X), operation(Y, columns.SET)], X),
         ([operation(X), operation(X, columns.SET)], X + X),
         ([operation(X, columns.SET), operation(Y, columns.GET)], X),
-        ([operation(X), operation(Y, place=columns.OTHER)], X),
+        ([operation(X), operation(Y, routing=columns.OTHER)], X),
         ([operation(X), operation(Y, stored=b"")], X),
     ],
 )
 def test_only_local_writes_to_updated_keys_are_checked(operations, keys):
-    assert Coordinator(*operations).reach_quorum_in_doubt()["b"] == keys
+    assert Coordinator(*operations).reach_quorum_while_held()["b"] == keys
 
 
 def test_a_strongly_consistent_bucket_needs_no_check():
     node = Coordinator(is_strong=True)
-    assert (node.reach_quorum_in_doubt(), node.answered) == ({}, [[0]])
+    assert (node.reach_quorum_while_held(), node.answered) == ({}, [[0]])
 
 
-def test_an_update_without_doubt_is_awaited_once_and_not_checked():
+def test_an_update_of_an_undemoted_node_is_awaited_once_and_not_checked():
     node = Coordinator()
-    node.updates.doubt(lambda routes: False)
-    node.updates.look()
+    node.updates.hold_replies(lambda routes: False)
+    node.updates.advance()
     assert not node.updates.is_empty
     node.pending.tally.waiting = 0
-    node.updates.look()
-    node.updates.add()
+    node.updates.advance()
+    node.updates.track_in_flight()
     assert node.updates.is_empty
     assert not node.peers.calls
 

@@ -20,8 +20,8 @@ from sadik.node.coordinator.routing_inputs import RoutingInputs, RoutingMode
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.sizes import QuorumSizes
-from sadik.node.takeover.absence import OVERLOADED, STARTS, SUSPECTED
-from sadik.node.takeover.messages import ReportedView, RoutingTerms
+from sadik.node.takeover.backoff import OVERLOADED, STARTS, SUSPECTED
+from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.service import EPOCHS, Takeover
 from tests.network import pass_ms
 from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, in_virtual_time, now_ns, view_of
@@ -38,7 +38,7 @@ class Scripted:
         self.node, self.nodes, self.down, self.now_ns = "a", nodes, set(down), now_ns
         self.view = view_of(nodes, down)
         self.routes, self.touched, self.peers = Routes(RoutingInputs(self.view)), TouchedKeys(), FakePeers()
-        self.health = SimpleNamespace(reason="", trouble=None, is_stopping=False, degraded=frozenset())
+        self.health = SimpleNamespace(reason="", write_error=None, is_stopping=False, degraded=frozenset())
         self.health.on_change = Listeners()
         self.health.clocks_ms, self.fence, self.changes = list, 7, 8
         self.quorums = self.unanswered = self
@@ -80,7 +80,7 @@ class Scripted:
     def flush_view(self):
         pass
 
-    def tell_view(self, payload, is_lazy):
+    def send_view(self, payload, is_lazy):
         self.told = decoded(payload, ReportedView)
 
     def on_routes(self, routes):
@@ -94,20 +94,20 @@ class Scripted:
 
     @property
     def demoted(self):
-        return "".join(filter(self.told.terms.is_demoted, self.nodes))
+        return "".join(filter(self.told.state.is_demoted, self.nodes))
 
-    def hear(self, peer, epochs=(), *, without=(), layout=None, **fields):
+    def merge_view(self, peer, epochs=(), *, without=(), layout=None, **fields):
         """A peer tells a view that agrees with this node's, except as given."""
-        own = self.told.terms
-        terms = RoutingTerms(own.epochs | dict(epochs), layout or own.layout, own.buckets)
+        own = self.told.state
+        state = RoutingState(own.epochs | dict(epochs), layout or own.layout, own.buckets)
         reached = tuple(node for node in self.nodes if node not in (peer, *without))
-        self.take_view(
-            peer, encode(msgspec.structs.replace(ReportedView(terms, True, reached, (), False, ""), **fields))
+        self.on_peer_view(
+            peer, encode(msgspec.structs.replace(ReportedView(state, True, reached, (), False, ""), **fields))
         )
 
     def agree(self):
         for peer in self.linked() * 2:
-            self.hear(peer, without=self.down)
+            self.merge_view(peer, without=self.down)
         return self
 
     def see(self, down="", mark=1):
@@ -162,20 +162,20 @@ async def test_only_a_member_with_a_majority_of_nodes_demotes_overdue_peers(
     assert node.told.reached == tuple(node.linked())
 
 
-@pytest.mark.parametrize("doubt", ["none", "stall", "stall before a tick", "demoted"])
+@pytest.mark.parametrize("own_fault", ["none", "stall", "stall before a tick", "demoted"])
 @in_virtual_time
-async def test_a_lost_link_demotes_its_peer_at_once_unless_this_node_may_be_at_fault(doubt):
+async def test_a_lost_link_demotes_its_peer_at_once_unless_this_node_may_be_at_fault(own_fault):
     node = await healthy()
-    await pass_ms(151 if "stall" in doubt else 150)
-    if doubt == "stall before a tick":
+    await pass_ms(151 if "stall" in own_fault else 150)
+    if own_fault == "stall before a tick":
         await node.tick(2050)
-    if doubt == "demoted":
-        node.hear("c", {"a": 3})
+    if own_fault == "demoted":
+        node.merge_view("c", {"a": 3})
     node.see(down="b")
-    assert ("b" in node.demoted) == (doubt == "none") == (not node.routes.choice.missing)
+    assert ("b" in node.demoted) == (own_fault == "none") == (not node.routes.choice.missing)
     assert node.routes.indirect == {"b"}
     await node.tick(2050)
-    assert ("b" in node.demoted) == (doubt == "none")
+    assert ("b" in node.demoted) == (own_fault == "none")
     await node.tick()
     assert node.takeover.reasons()["b"] == "it is down"
 
@@ -184,7 +184,7 @@ async def test_a_lost_link_demotes_its_peer_at_once_unless_this_node_may_be_at_f
 async def test_a_node_that_nobody_reaches_is_demoted_at_once_and_that_is_stored(caplog):
     caplog.set_level(logging.INFO, "sadik.members")
     node = Scripted(down="b").agree()
-    assert decoded(node.stored[EPOCHS], RoutingTerms).epochs == {"a": 2, "b": 1}
+    assert decoded(node.stored[EPOCHS], RoutingState).epochs == {"a": 2, "b": 1}
     assert caplog.messages == ["node a coordinates its keys again", "node b is demoted"]
 
 
@@ -222,8 +222,8 @@ async def test_a_starting_node_returns_once_it_is_in_touch_and_up_to_date_or_nee
     node = Scripted(down="bc")
     assert node.takeover.reasons() == {"a": STARTS}
     node.down.clear()
-    node.hear("b")
-    node.hear("c", **view)
+    node.merge_view("b")
+    node.merge_view("c", **view)
     node.see()
     assert ("a" not in node.demoted) == returns
 
@@ -233,8 +233,8 @@ async def test_a_starting_node_returns_once_it_is_in_touch_and_up_to_date_or_nee
 async def test_a_suspected_node_returns_after_a_healthy_second(setback):
     node = await healthy(["a", "b", "b~2", "c"])
     assert ("probe",) not in node.events
-    node.hear("c", {"a": 4, "b": 1, "b~2": 1})
-    assert (node.told.terms.epochs["a"], node.told.reason, node.events.count(("probe",))) == (5, SUSPECTED, 1)
+    node.merge_view("c", {"a": 4, "b": 1, "b~2": 1})
+    assert (node.told.state.epochs["a"], node.told.reason, node.events.count(("probe",))) == (5, SUSPECTED, 1)
     assert "a" not in node.routes.avoided
     node.takeover.is_complete = lambda: setback != "incomplete"
     node.health.reason = "full" * (setback == "trouble")
@@ -252,7 +252,7 @@ async def test_a_relapse_counts_from_the_latest_return():
     await pass_ms(64_000)
     await node.tick()
     for epoch, demoted in ((3, ""), (5, "a")):
-        node.hear("b", {"a": epoch})
+        node.merge_view("b", {"a": epoch})
         await node.tick(1000)
         assert node.demoted == demoted
 
@@ -287,7 +287,7 @@ async def test_a_node_ends_its_updates_before_it_steps_aside(cause):
 @in_virtual_time
 async def test_an_idle_node_steps_aside_at_once_unless_it_is_alone(nodes, demoted):
     node = await healthy(nodes)
-    assert bool(node.told.terms.epochs) == bool(demoted)
+    assert bool(node.told.state.epochs) == bool(demoted)
     node.begin_update().tally.waiting, node.health.reason = 0, "full"
     node.health.on_change()
     assert node.demoted == demoted
@@ -301,12 +301,12 @@ async def test_a_demoted_node_holds_its_updates_while_a_peer_has_another_layout(
     node = await healthy()
     node.health.reason = "full"
     node.health.on_change()
-    node.hear("b", {"b": 1, "c": 1})
+    node.merge_view("b", {"b": 1, "c": 1})
     node.agree()
     assert (node.demoted, node.routes.holds_updates) == ("abc", False)
     if is_ahead:
         node.see(mark=2)
-    node.hear("b", layout=2)
+    node.merge_view("b", layout=2)
     await node.tick(5000)
     assert node.routes.holds_updates
     node.see(mark=2)
@@ -317,17 +317,17 @@ async def test_a_demoted_node_holds_its_updates_while_a_peer_has_another_layout(
 @in_virtual_time
 async def test_a_node_holds_its_updates_until_a_peer_that_has_returned_concurrently_agrees(knows_of_return):
     node = await healthy()
-    node.hear("b", {"a": 1, "b": 1, "c": 1})
+    node.merge_view("b", {"a": 1, "b": 1, "c": 1})
     node.agree()
     assert node.demoted == "bc"
     if knows_of_return:
-        node.hear("b")
+        node.merge_view("b")
     else:
         node.health.reason = "full"
         node.health.on_change()
         node.agree().health.reason = ""
         node.health.on_change()
-    node.hear("b", {"b": 2}, is_drained=False)
+    node.merge_view("b", {"b": 2}, is_drained=False)
     assert (node.demoted, node.routes.holds_updates) == ("c", not knows_of_return)
     assert not node.agree().routes.holds_updates
 
@@ -339,13 +339,13 @@ async def test_gained_keys_wait_for_a_lagging_peer_until_it_is_demoted():
     node.see(mark=2)
     assert (node.told.is_drained, update.held_runs, node.routes.disagreeing) == (False, None, {*"bc"})
     update.tally.waiting = 0
-    node.hear("b")
-    node.hear("c", is_drained=False)
+    node.merge_view("b")
+    node.merge_view("c", is_drained=False)
     await node.tick(2050)
     assert (len(node.routes.earlier) > 0, node.touched.is_recording, node.demoted) == (True, True, "")
     await node.tick()
     assert (node.demoted, node.told.is_drained) == ("c", True)
-    node.hear("b")
+    node.merge_view("b")
     await node.tick(100)
     assert node.routes.earlier, "a demoted peer gets a moment, too"
     await node.tick()
@@ -355,11 +355,11 @@ async def test_gained_keys_wait_for_a_lagging_peer_until_it_is_demoted():
 @in_virtual_time
 async def test_gained_keys_do_not_wait_for_a_demoted_peer_that_is_silent():
     node = await healthy()
-    node.hear("b", {"c": 1})
+    node.merge_view("b", {"c": 1})
     node.begin_update().tally.waiting, node.silent = 0, {"c"}
     node.see(mark=2)
     assert node.told.is_drained
-    node.hear("b")
+    node.merge_view("b")
     assert not node.routes.earlier
 
 
@@ -368,15 +368,15 @@ async def test_gained_keys_do_not_wait_for_a_demoted_peer_that_is_silent():
     "news", [{}, {"epochs": {"a": 5}}, {"epochs": {"c": 1}}, {"layout": 2}, {"without": "c"}]
 )
 @in_virtual_time
-async def test_updates_are_doubted_after_a_demotion_and_on_any_news_while_demoted(news, is_demoted):
+async def test_updates_are_validated_after_a_demotion_and_on_any_news_while_demoted(news, is_demoted):
     node = await healthy()
-    node.hear("b", {"a": 2 + is_demoted})
+    node.merge_view("b", {"a": 2 + is_demoted})
     update, node.peers.deliveries = node.agree().begin_update(), 0
-    node.hear("b", **news)
-    is_doubted = bool(news and node.takeover.is_demoted)
-    assert (update.held_runs is not None) == is_doubted
-    assert node.peers.deliveries == (is_doubted or "layout" in news)
-    node.hear("b", **news)
+    node.merge_view("b", **news)
+    must_validate = bool(news and node.takeover.is_demoted)
+    assert (update.held_runs is not None) == must_validate
+    assert node.peers.deliveries == (must_validate or "layout" in news)
+    node.merge_view("b", **news)
     assert node.events.count(("catch_up", "b")) == ("layout" in news)
 
 
@@ -385,7 +385,7 @@ async def test_replies_that_precede_the_news_of_a_demotion_count():
     node = await healthy()
     update = node.begin_update()
     node.peers.deliver = lambda: (setattr(update.tally, "waiting", 0), node.begin_update())
-    node.hear("b", {"a": 3})
+    node.merge_view("b", {"a": 3})
     assert [pending.held_runs for pending in node.in_flight] == [None, None]
 
 
@@ -393,16 +393,16 @@ async def test_replies_that_precede_the_news_of_a_demotion_count():
 async def test_a_peer_that_steps_aside_gives_its_reason_and_is_not_suspected():
     node = await healthy()
     node.waiting = ["b", "c"]
-    node.hear("stranger", {"c": 1})
-    node.hear("b", {"b": 1}, reason="full")
+    node.merge_view("stranger", {"c": 1})
+    node.merge_view("b", {"b": 1}, reason="full")
     assert (node.takeover.reasons(), node.suspected, node.told.hinted) == ({"b": "full"}, [], ("b",))
-    node.hear("c", without="b")
+    node.merge_view("c", without="b")
     assert node.suspected == ["b"]
     node.overdue = ["b"]
     await node.tick()
-    node.hear("c")
+    node.merge_view("c")
     assert node.takeover.reasons() == {"b": "it is not responding"}
-    node.hear("b", reason="full")
+    node.merge_view("b", reason="full")
     assert node.takeover.reasons() == {"b": "full"}
 
 
@@ -410,7 +410,7 @@ async def test_a_peer_that_steps_aside_gives_its_reason_and_is_not_suspected():
 async def test_fences_travel_with_the_views_and_rise_with_new_terms():
     node = await healthy()
     node.events.clear()
-    node.hear("b", fence=3, changes=4)
+    node.merge_view("b", fence=3, changes=4)
     node.see(mark=2)
     assert node.events == [("merge_fence", 3, 4), ("raise_fence", [])]
     assert (node.told.fence, node.told.changes) == (7, 8)
@@ -422,7 +422,7 @@ async def test_refilling_and_unreached_nodes_count_once_each():
     node.see(down=["c", "c~2"])
     assert (node.routes.refilling, node.routes.unreached) == (set(), 0)
     for peer in ("b", "b~2"):
-        node.hear(peer, is_refilling=True)
+        node.merge_view(peer, is_refilling=True)
     node.takeover.on_refill(is_in_flight=True)
     assert (node.routes.refilling, node.routes.unreached, node.told.is_refilling) == (
         {"a", "b", "b~2"},
@@ -435,7 +435,7 @@ async def test_refilling_and_unreached_nodes_count_once_each():
 @in_virtual_time
 async def test_the_terms_follow_the_buckets_that_have_a_mode():
     node = Scripted(kept=bucket("one"))
-    digests = [node.told.terms.buckets]
+    digests = [node.told.state.buckets]
     for changed in (
         bucket("spread"),
         bucket("one"),
@@ -446,7 +446,7 @@ async def test_the_terms_follow_the_buckets_that_have_a_mode():
     ):
         node.by_name[b"0"] = changed
         node.takeover.on_bucket(b"0")
-        digests.append(node.told.terms.buckets)
+        digests.append(node.told.state.buckets)
     assert [*map(digests.index, digests)] == [0, 0, 2, 2, 4, 5, 0]
     assert node.routes.choice.modes == {b"kept": RoutingMode("one")}
 
@@ -461,7 +461,7 @@ async def test_a_held_command_resumes_once(event):
     if event == "answer":
         node.silent.clear()
     elif event == "routes":
-        node.hear("c", {"b": 1})
+        node.merge_view("c", {"b": 1})
     elif event == "overdue":
         node.overdue = ["b"]
     elif event == "stop":
@@ -484,8 +484,8 @@ async def test_next_routes_waits_only_while_the_routes_are_current():
 async def test_a_node_reports_only_its_own_demotion():
     node, reports = await healthy(), []
     node.takeover.on_demoted = lambda: reports.append(node.demoted)
-    node.hear("b", {"c": 1})
-    node.hear("b", {"a": 3})
+    node.merge_view("b", {"c": 1})
+    node.merge_view("b", {"a": 3})
     assert reports == ["ac"]
 
 
@@ -496,10 +496,10 @@ async def test_a_view_that_arrives_while_routes_are_published_is_adopted_at_once
     def on_routes(routes):
         del node.on_routes
         node.on_routes(routes)
-        node.hear("b", {"d": 1})
+        node.merge_view("b", {"d": 1})
 
     node.on_routes = on_routes
-    node.hear("b", {"c": 1})
+    node.merge_view("b", {"c": 1})
     assert node.demoted == "cd"
 
 
@@ -508,8 +508,8 @@ async def test_a_view_that_arrives_while_routes_are_published_is_adopted_at_once
 async def test_a_flood_of_views_is_applied_together_before_it_can_matter(then):
     node = await healthy("abcde")
     for _ in range(100):
-        node.hear("b")
-    node.hear("b", {"c": 1})
+        node.merge_view("b")
+    node.merge_view("b", {"c": 1})
     assert not node.demoted
     deliveries = node.peers.deliveries
     if then == "message":
@@ -517,6 +517,6 @@ async def test_a_flood_of_views_is_applied_together_before_it_can_matter(then):
     elif then == "tick":
         await node.tick()
     else:
-        node.hear("d", {"a": 3})
+        node.merge_view("d", {"a": 3})
     assert node.demoted == ("ac" if then == "demotion" else "c")
     assert (node.peers.before_next, node.peers.deliveries) == (None, deliveries)

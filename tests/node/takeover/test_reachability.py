@@ -1,11 +1,11 @@
 """Distances and broken links, as they follow from the peers' views."""
 
-from sadik.node.takeover.messages import ReportedView, RoutingTerms
+from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.reachability import distances, distances_to_report, topology_of
 
 
 def told(reached, **hops):
-    return ReportedView(RoutingTerms({}, 0, 0), True, tuple(reached), (), False, "", distances=hops)
+    return ReportedView(RoutingState({}, 0, 0), True, tuple(reached), (), False, "", distances=hops)
 
 
 def test_the_shortest_path_counts_unless_it_must_contain_a_cycle():
@@ -20,5 +20,5 @@ def test_a_distance_is_reported_only_if_a_peer_lacks_the_link_to_its_source():
 
 
 def test_one_end_suffices_to_report_a_link_between_running_nodes_as_broken():
-    topology = topology_of({"a": "b", "b": "cd"}, "cd", RoutingTerms({"b": 1, "c": 1}, 0, 0))
+    topology = topology_of({"a": "b", "b": "cd"}, "cd", RoutingState({"b": 1, "c": 1}, 0, 0))
     assert topology == ({"c", "d"}, {"c"}, {*map(frozenset, ["ab", "ac", "ad"])})

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from sadik.node.coordinator.routing_inputs import RoutingInputs
-from sadik.node.takeover.absence import SUSPECTED
-from sadik.node.takeover.messages import RoutingTerms
+from sadik.node.takeover.backoff import SUSPECTED
+from sadik.node.takeover.messages import RoutingState
 from sadik.node.takeover.scopes import SiteScope
 from tests.node.takeover.situations import LAYOUT, LINKING_NS, NAMES, situation, view_told_by
 
@@ -16,10 +16,10 @@ ABC, ACB = tuple("abc"), tuple("acb")
 
 
 def scope_of(me, demoted=(), *, is_starting=False):
-    terms = RoutingTerms(dict.fromkeys(sorted(demoted), 1), LAYOUT.mark, 0)
-    scope = SiteScope(me, terms, RoutingInputs(situation(me).view), SimpleNamespace(), LINKING_NS, 0)
+    state = RoutingState(dict.fromkeys(sorted(demoted), 1), LAYOUT.mark, 0)
+    scope = SiteScope(me, state, RoutingInputs(situation(me).view), SimpleNamespace(), LINKING_NS, 0)
     if not is_starting:
-        scope.absence.begin(SUSPECTED, 10 * LINKING_NS)
+        scope.backoff.begin(SUSPECTED, 10 * LINKING_NS)
     return scope
 
 
@@ -27,9 +27,9 @@ def step(scope, me, told=(), **facts):
     """Let all linked peers report, with the fields that ``told`` gives, and return the next choice."""
     now = situation(me, **facts)
     for peer in now.up:
-        scope.hear(peer, view_told_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
+        scope.merge_view(peer, view_told_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
     scope.step(now)
-    return scope.agreement.choice
+    return scope.agreement.inputs
 
 
 @pytest.mark.parametrize("me", NAMES)
@@ -61,8 +61,8 @@ def test_the_order_stays_while_any_member_may_lack_writes(fault, other):
 def test_a_node_passes_on_the_epochs_of_other_sites_and_hears_of_its_own_demotion():
     scope = scope_of("c1")
     step(scope, "c1", {"b1": {"site_epochs": {"b2": 1}}, "a1": {"site_epochs": {"a3": 2}}})
-    assert scope.agreement.terms.epochs == {"a3": 2, "b2": 1}
-    assert scope.hear("a1", view_told_by("a1", site_epochs={"c1": 1}))
+    assert scope.agreement.state.epochs == {"a3": 2, "b2": 1}
+    assert scope.merge_view("a1", view_told_by("a1", site_epochs={"c1": 1}))
 
 
 def test_a_member_waits_for_the_agreement_only_of_members_that_take_part():
@@ -93,8 +93,8 @@ def test_half_of_a_site_can_demote_its_other_members(me, overdue, demoted):
 def test_starting_refilling_and_degraded_nodes_are_unfit(demoted, is_starting, facts, is_unfit):
     scope = scope_of("a1", demoted, is_starting=is_starting)
     told = {"a2": {"is_starting": True}, "b1": {"is_refilling": True}}
-    choice = step(scope, "a1", told, degraded=frozenset(["c1"]), is_behind=True, **facts)
-    assert choice.unfit == {"a2", "b1", "c1", *["a1"] * is_unfit}
+    inputs = step(scope, "a1", told, degraded=frozenset(["c1"]), is_behind=True, **facts)
+    assert inputs.unfit == {"a2", "b1", "c1", *["a1"] * is_unfit}
     assert scope.is_starting == (is_unfit and is_starting)
 
 

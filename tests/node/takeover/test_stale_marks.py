@@ -39,7 +39,7 @@ class Node:
         )
         self.site_failover.is_enabled = True
 
-    def hear(self, peer, marks, **fields):
+    def merge_view(self, peer, marks, **fields):
         self.told[peer] = view_told_by(peer, marks=marks, **fields)
 
     def step(self, topology=Topology(), *, is_starting=False, **facts):  # noqa: B008
@@ -89,9 +89,9 @@ def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
         node.site_failover.mark(b"at a", marked)
         found = node.skipped(["a1", "c1"], ["a2", "a3"])
         assert found == {b"at c": {"c1"}} | ({} if marked == SITE_A else {b"at a": {"a1", "a3"}})
-    node.hear("b2", None)
+    node.merge_view("b2", None)
     assert node.skipped(["a1", "c1"], ["a2", "a3"]) == {}
-    node.hear("b2", {})
+    node.merge_view("b2", {})
     node.site_failover.is_enabled = False
     assert node.skipped(["c1"]) == {}
 
@@ -99,7 +99,7 @@ def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
 @pytest.mark.parametrize(
     ("change", "is_voided"),
     [
-        ({"passed_over": frozenset(["a1"])}, False),
+        ({"demoted": frozenset(["a1"])}, False),
         ({"view": situation("b1", ["a1"]).view}, True),
         ({"missing": frozenset(["a1"])}, True),
         ({"topology": Topology(indirect=frozenset(["a1"]))}, True),
@@ -108,21 +108,21 @@ def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
     ],
 )
 def test_a_change_of_the_available_nodes_voids_a_comparison(change, is_voided):
-    site_failover, choice, calls = (
+    site_failover, inputs, calls = (
         Node("b1").site_failover,
         RoutingInputs(situation("b1").view, modes=MODES),
         [],
     )
-    site_failover.note_routes(choice)
+    site_failover.note_routes(inputs)
     site_failover.has_run_anti_entropy = True
     site_failover.on_change.subscribe(lambda: calls.append(site_failover.has_run_anti_entropy))
-    site_failover.note_routes(choice._replace(**change))
+    site_failover.note_routes(inputs._replace(**change))
     assert (calls, site_failover.has_run_anti_entropy) == ([False] * is_voided, not is_voided)
 
 
 def test_a_node_copies_the_marks_of_its_peers_on_the_nodes_that_it_skips_too():
     node = Node("b1")
-    node.hear("b2", {b"at a": ("a1", "a2"), b"at c": ("c1",)})
+    node.merge_view("b2", {b"at a": ("a1", "a2"), b"at c": ("c1",)})
     node.skipped(SITE_A)
     node.step(down=SITE_A)
     assert node.site_failover.marks == {b"at a": ("a1", "a2")}
@@ -133,7 +133,7 @@ def test_marks_end_with_their_node_or_bucket_and_are_unused_beside_an_old_peer(c
     node = Node("b1")
     for name in (b"removed", b"majority", b"at a", b"at c"):
         node.site_failover.mark(name, ["b2", "left"])
-    node.hear("b2", None if change == "old peer" else {})
+    node.merge_view("b2", None if change == "old peer" else {})
     nodes = {"one site": LAYOUT.nodes[3:5], "two sites": LAYOUT.nodes[3:]}.get(change, LAYOUT.nodes)
     lags = node.step(layout=layout_of(nodes, 8))
     kept = [b"at a", b"at c"] * (change in ("none", "two sites"))
@@ -144,7 +144,7 @@ def test_marks_end_with_their_node_or_bucket_and_are_unused_beside_an_old_peer(c
 def test_without_a_home_a_mark_concerns_other_sites_only_if_it_is_on_a_node_of_the_marking_site(me, stale):
     node = Node(me)
     for holder, marked in {"a2": ("a1",), "b1": ("b1",), "c1": ("c1",), "a3": ("b2",)}.items():
-        node.hear(holder, dict.fromkeys([b"anywhere", b"at b"], marked))
+        node.merge_view(holder, dict.fromkeys([b"anywhere", b"at b"], marked))
     lags = node.step()
     assert lags[b"at b"].stale == {"a1", "b1", "b2", "c1"}
     assert lags[b"anywhere"].stale == {"a1", "b1", "c1", *["b2"] * (me == "a1")}
@@ -162,8 +162,8 @@ def test_without_a_home_a_mark_concerns_other_sites_only_if_it_is_on_a_node_of_t
 )
 def test_a_stale_node_that_may_have_served_clients_yields_only_to_a_home_bucket_with_all_links(facts, yields):
     node, bypassed = Node("a1"), {b"at a": set(), b"anywhere": {"a2"}}
-    node.hear("b1", {b"at a": ("a1",)})
-    node.hear("a3", {b"anywhere": ("a1", "a2")})
+    node.merge_view("b1", {b"at a": ("a1",)})
+    node.merge_view("a3", {b"anywhere": ("a1", "a2")})
     for lags in (node.step(**facts), node.step(broken("a2", "c1"))):
         expected = {name: nodes | {"a1"} if name in yields else nodes for name, nodes in bypassed.items()}
         assert {name: lag.bypassed for name, lag in lags.items()} == node.site_failover.bypassed == expected
@@ -174,7 +174,7 @@ def test_a_stale_node_that_may_have_served_clients_yields_only_to_a_home_bucket_
 def test_a_stand_in_bypasses_the_nodes_that_it_has_marked_while_links_are_broken():
     node = Node("b1")
     node.site_failover.mark(b"at a", ["a1"])
-    node.hear("c1", {b"at a": ("a2",)})
+    node.merge_view("c1", {b"at a": ("a2",)})
     lag = node.step(broken("a2", "c1"))[b"at a"]
     assert (lag.stale, lag.bypassed, lag.is_contested) == ({"a1", "a2"}, {"a1"}, False)
 
@@ -190,7 +190,7 @@ def test_a_stand_in_bypasses_the_nodes_that_it_has_marked_while_links_are_broken
 )
 def test_a_bucket_lags_only_while_one_of_its_stale_nodes_may_be_running(facts, lagging):
     node = Node("b1")
-    node.hear("b2", {b"at a": ("a1", "a2"), b"at c": ("c1",)})
+    node.merge_view("b2", {b"at a": ("a1", "a2"), b"at c": ("c1",)})
     assert node.step(down=SITE_A, **facts).keys() == lagging
 
 
@@ -208,8 +208,8 @@ def test_updates_wait_until_each_stale_node_has_yielded_their_bucket(rival, fiel
     node = Node("b1")
     for name in (b"at a", b"at c", b"anywhere"):
         node.site_failover.mark(name, SITE_A)
-    node.hear("b2", {})
+    node.merge_view("b2", {})
     for peer in ("a1", "a2"):
-        node.hear(peer, {}, **fields if peer == rival else {"yielded": (b"at a", b"at c")})
+        node.merge_view(peer, {}, **fields if peer == rival else {"yielded": (b"at a", b"at c")})
     lags = node.step(overdue=[rival] * overdue)
     assert {name for name, lag in lags.items() if lag.is_contested} == contested

@@ -45,7 +45,7 @@ from sadik.node.data.items import Item
 from sadik.node.data.trees import Trees
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.repair.anti_entropy import messages as messages
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore, LocalKey
+from sadik.node.repair.anti_entropy.local_replica import ExchangeStore, KeyState
 from sadik.node.repair.anti_entropy.messages import Call
 from sadik.storage.engine import DIGEST_BYTES
 
@@ -340,13 +340,13 @@ class MerkleComparison:
     async def _repair(self, candidates: list[tuple[bytes, int, int]]) -> None:
         """Fetch the peer's version sets of the candidates, a request at a time, and reconcile them."""
         while candidates:
-            local_keys: list[LocalKey] = []
+            local_keys: list[KeyState] = []
             size = 0
             while (
                 len(local_keys) < min(len(candidates), messages.SETS_KEYS_MAX)
                 and size < messages.PAGE_BYTES_MAX
             ):
-                local_keys.append(self._local_replica.look(candidates[len(local_keys)][0]))
+                local_keys.append(self._local_replica.read_key(candidates[len(local_keys)][0]))
                 size += len(local_keys[-1].whole)
             part = candidates[: len(local_keys)]
             keys = [key for key, _, _ in part]
@@ -366,11 +366,11 @@ class MerkleComparison:
     async def _reconcile(
         self,
         part: Sequence[tuple[bytes, int, int]],
-        local_keys: Sequence[LocalKey],
-        peer_keys: Sequence[LocalKey | None],
+        local_keys: Sequence[KeyState],
+        peer_keys: Sequence[KeyState | None],
     ) -> None:
         """Merge the peer's version sets of some keys, and then push those that the peer lacks."""
-        to_repair: dict[bytes, LocalKey] = {}
+        to_repair: dict[bytes, KeyState] = {}
         incoming: list[Item] = []
         moving: set[bytes] = set()
         for (key, listed, _), local, remote in zip(part, local_keys, peer_keys, strict=False):
@@ -397,10 +397,10 @@ class MerkleComparison:
                     self._incomplete.add(self._trees.partition_of(key))
         outgoing: list[Item] = []
         for key, remote in to_repair.items():
-            local = self._local_replica.look(key)
+            local = self._local_replica.read_key(key)
             if local.stored is None and remote.stored is None:
                 self._progress.keys_unreadable += 1
-            elif local.whole and not self._local_replica.is_matched(local, remote.stored):
+            elif local.whole and not self._local_replica.matches_peer(local, remote.stored):
                 outgoing.append((key, local.name, local.whole))
         for items in _packets(outgoing):
             sent = self._count(items, await self._local_replica.oversized.send(self._push, items))
@@ -472,15 +472,15 @@ def read_page(reply: messages.Listing, leaves: Sequence[int], after: bytes, bits
 
 def read_items(
     keys: Sequence[bytes], reply: messages.Items, local_replica: ExchangeStore
-) -> list[LocalKey | None]:
+) -> list[KeyState | None]:
     """Check the reply to ``Sets``, and return the peer's keys. None stands for an equal key."""
     version_sets = iter(reply.sets)
-    peer_keys: list[LocalKey | None] = []
+    peer_keys: list[KeyState | None] = []
     for key, status in zip(keys, reply.status, strict=False):
         if status == messages.EQUAL:
             peer_keys.append(None)
         elif status == messages.UNREADABLE:
-            peer_keys.append(LocalKey(b"", None))
+            peer_keys.append(KeyState(b"", None))
         elif (
             status in (messages.DIFFERENT, messages.MOVED)
             and (named_set := next(version_sets, None)) is not None
@@ -489,7 +489,7 @@ def read_items(
             if whole:
                 _check_set(key, name, whole, local_replica.hasher)
             stored = local_replica.without_purgeable(name, whole, False) if whole else b""
-            peer_keys.append(LocalKey(name, stored, whole=whole, is_moved=status == messages.MOVED))
+            peer_keys.append(KeyState(name, stored, whole=whole, is_moved=status == messages.MOVED))
         else:
             raise ProtocolError(f"a key of status {status}, or without its version set")
     if next(version_sets, None) is not None:

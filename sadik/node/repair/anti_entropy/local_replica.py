@@ -26,7 +26,7 @@ WithoutPurgeable = Callable[[bytes, bytes, bool], bytes]
 """Strips purgeable tombstones. Takes a name, a version set, and whether to purge by age alone."""
 
 
-class LocalKey(NamedTuple):
+class KeyState(NamedTuple):
     """One replica's present state of a key, for an exchange.
 
     Attributes:
@@ -81,17 +81,17 @@ class ExchangeStore:
         self.without_purgeable = without_purgeable
         self._buckets = buckets
 
-    def look(self, digest: bytes) -> LocalKey:
+    def read_key(self, digest: bytes) -> KeyState:
         """Read one key. A record from before its bucket's last flush counts as absent."""
         after, _ = digest_range(int.from_bytes(digest, "big"), 8 * DIGEST_BYTES)
         for entry in self.engine.scan(after, digest, 1):
             if entry.value is None:
-                return LocalKey(b"", None, space=entry.space)
+                return KeyState(b"", None, space=entry.space)
             if bucket_of(entry, self._buckets) is not None:
                 listed = versions.fingerprint(digest, entry.value)
                 without_garbage = self.without_purgeable(entry.name, entry.value, False)
-                return LocalKey(entry.name, without_garbage, listed, whole=bytes(entry.value))
-        return LocalKey(b"", None if self.engine.in_doubt else b"")
+                return KeyState(entry.name, without_garbage, listed, whole=bytes(entry.value))
+        return KeyState(b"", None if self.engine.in_doubt else b"")
 
     def unreadable_partitions(self) -> Container[int]:
         """Partitions in which this node may have held more than it can read now."""
@@ -100,14 +100,14 @@ class ExchangeStore:
         known = self.trees.unreadable.items()
         return {self.trees.partition_of(digest) for digest, is_lost in known if not is_lost}
 
-    def is_matched(self, local: LocalKey, theirs: bytes | None) -> bool:
+    def matches_peer(self, local: KeyState, peer_set: bytes | None) -> bool:
         """Whether the peer has the same version set, or the same one after garbage collection by age.
 
         The peer may have collected tombstones that this node must keep while some node is down.
         """
-        if not local.stored or local.stored == theirs:
-            return local.stored == (theirs or b"")
-        return self.without_purgeable(local.name, local.stored, True) == theirs
+        if not local.stored or local.stored == peer_set:
+            return local.stored == (peer_set or b"")
+        return self.without_purgeable(local.name, local.stored, True) == peer_set
 
     def list_keys(self, n: Copies, leaves: Sequence[int], after: bytes) -> Listing:
         """A page of the keys of buckets with property ``n`` in some leaves.

@@ -65,11 +65,11 @@ class Begin(Packed, tag=1, frozen=True):
 
     Attributes:
         layout: The sender's ``Layout.mark``.
-        facts: A digest of the bucket metadata: all buckets with their properties and flush timestamps.
+        buckets: A digest of the bucket metadata: all buckets with their properties and flush timestamps.
     """
 
     layout: int
-    facts: bytes
+    buckets: bytes
 
 
 class Roots(Packed, tag=2, frozen=True):
@@ -101,14 +101,14 @@ class Sets(Packed, tag=5, frozen=True):
     """Asks for the responder's version sets of those ``digests`` on which the two nodes differ.
 
     Attributes:
-        ours: The sender's current fingerprint of each key, without collectable garbage.
-        theirs: The responder's fingerprint of each key in its earlier ``Listing``. A key that has changed
+        fingerprints: The sender's current fingerprint of each key, without collectable garbage.
+        listed: The responder's fingerprint of each key in its earlier ``Listing``. A key that has changed
             since then is reported as MOVED.
     """
 
     digests: bytes
-    ours: bytes
-    theirs: bytes
+    fingerprints: bytes
+    listed: bytes
 
 
 class Same(Packed, tag=6, frozen=True):
@@ -182,14 +182,14 @@ Call = Callable[[bytes], Awaitable[bytes]]
 """Sends a node an EXCHANGE call, and returns the reply's payload."""
 
 
-async def ask(call: Call, question: ExchangeRequest, kind: type[Reply]) -> Reply:
+async def ask(call: Call, request: ExchangeRequest, kind: type[Reply]) -> Reply:
     """Send a request, and decode its reply.
 
     Raises:
         Unavailable: The peer refuses the comparison for now, or does not respond.
         ProtocolError: The reply is malformed. The caller checks the values of its fields.
     """
-    reply = decoded(await call(encode(question)), kind)
+    reply = decoded(await call(encode(request)), kind)
     if isinstance(reply, Begun | Flags) and reply.refusal:
         raise Unavailable(reply.refusal)
     return reply

@@ -97,29 +97,26 @@ class ExchangeResponder:
     def _items(self, request: messages.Sets) -> messages.Items:
         """Return the local version sets that differ from the peer's, up to a page of bytes."""
         digests = messages.split(request.digests, DIGEST_BYTES)
-        peer_fingerprints, listed_fingerprints = (
-            messages.unpack(request.ours, 8),
-            messages.unpack(request.theirs, 8),
-        )
-        if not 1 <= len(digests) <= messages.SETS_KEYS_MAX or not len(digests) == len(
-            peer_fingerprints
-        ) == len(listed_fingerprints):
+        peer_fingerprints = messages.unpack(request.fingerprints, 8)
+        listed_fingerprints = messages.unpack(request.listed, 8)
+        are_aligned = len(digests) == len(peer_fingerprints) == len(listed_fingerprints)
+        if not (are_aligned and 1 <= len(digests) <= messages.SETS_KEYS_MAX):
             raise ProtocolError(
                 f"{len(digests)} keys, {len(peer_fingerprints)} and {len(listed_fingerprints)} fingerprints"
             )
         status = bytearray()
         sets: list[tuple[bytes, bytes]] = []
         bytes_left, oversized = messages.PAGE_BYTES_MAX, 0
-        for digest, their_fingerprint, listed in zip(
+        for digest, peer_fingerprint, listed in zip(
             digests, peer_fingerprints, listed_fingerprints, strict=True
         ):
-            local = self._local_replica.look(digest)
+            local = self._local_replica.read_key(digest)
             bytes_left -= len(local.whole)
             if bytes_left < 0 and status:
                 break
             if local.stored is None:
                 status.append(messages.UNREADABLE)
-            elif versions.fingerprint(digest, local.stored) == their_fingerprint:
+            elif versions.fingerprint(digest, local.stored) == peer_fingerprint:
                 status.append(messages.EQUAL)
             elif not self._local_replica.oversized.fits((digest, local.name, local.whole)):
                 status.append(messages.UNREADABLE)

@@ -2,7 +2,7 @@
 
 A hint's *owner* is its target, the replica that has missed the write.
 
-**Hint digests** (``place`` in the code). The engine stores a hint under a digest that is derived from its
+**Hint digests.** The engine stores a hint under a digest that is derived from its
 owner and its key's digest. The first byte comes from the owner, so an owner's hints form one range. Owners
 may share that byte, so a scan skips the hints of other owners. Two keys get the same hint digest if their own
 digests differ only in the last byte, which takes 2**60 hashes to arrange. The stored value names its key, so
@@ -37,7 +37,7 @@ class Hint(NamedTuple):
         set: The version set that the owner lacks; empty in a key-only hint.
         local: The delivery includes this node's own version set. It always does if ``set`` is empty.
         stored_ms: Unix time of the first write, or of the last one that changed ``set``.
-        place: The hint digest, under which the engine stores this hint.
+        hint_digest: The hint digest, under which the engine stores this hint.
     """
 
     owner: NodeId
@@ -46,7 +46,7 @@ class Hint(NamedTuple):
     set: bytes
     local: bool
     stored_ms: int
-    place: bytes = b""
+    hint_digest: bytes = b""
 
     def encode(self) -> bytes:
         """Encode the hint as a value for the engine, which stores the name separately."""
@@ -101,7 +101,7 @@ class OwnerRange:
         self.key_space, self.set_space = 2 * number, 2 * number + 1
         self.first, self.last = digest_range(self.hash[0], 8)
 
-    def place(self, key: bytes) -> bytes:
+    def hint_digest(self, key: bytes) -> bytes:
         """Return the hint digest for the digest of a key."""
         return bytes(kernel.places(1, key, self.hash))
 

@@ -3,7 +3,7 @@
 Coordinators and fallbacks add hints, and ``handoff.py`` delivers them. A fallback stores the whole
 version set, apart from its own data. Without a fallback, as with three nodes and N=3, a primary stores a
 *key-only* hint, and later sends its own version set. So a million writes to one key are one small hint. The
-engine stores a hint under its *hint digest* (``place``, ``hint_id``; see ``records.py``).
+engine stores a hint under its *hint digest* (``hint_digest``, ``hint_digest``; see ``records.py``).
 
 * Nothing is evicted. A full store refuses hints, but writes continue, and anti-entropy delivers them.
 * Every hint ends once: delivered, expired, or dropped because it is unreadable. The hint of a purged record
@@ -16,7 +16,6 @@ The engine counts the hints of each owner, and each hint names its owner. No oth
 
 from __future__ import annotations
 
-import logging
 from array import array
 from collections.abc import Callable, Collection, Iterator, KeysView, Sequence
 from contextlib import suppress
@@ -31,21 +30,18 @@ from sadik.kernels import versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.data.items import Item
 from sadik.node.ranges import digest_range
-from sadik.node.repair.hints.records import Hint, OwnerRange, decode
+from sadik.node.repair.hints.owners import PAGE_HINTS, READ_BYTES_MAX, HintOwner, find_owners, try_decode
+from sadik.node.repair.hints.records import Hint
 from sadik.node.repair.hints.statistics import HintStatistics, OwnerStatistics
 from sadik.storage.engine import ABSENT, DIGEST_BYTES, STORED, Engine, Entry
-
-log = logging.getLogger("sadik.hints")
 
 OWNERS_MAX: Final = 1000
 """The most nodes that hints are kept for at a time. Reads and metrics go through all of them."""
 RECORD_BYTES: Final = 48
 """The bytes that a hint takes beside its name and value."""
-_READ_BYTES_MAX: Final = 16 * 1024 * 1024
-_PAGE_HINTS: Final = 256
 _PREFIXES: Final = 1 << 16
 
-Ending = Literal["delivered", "expired", "dropped"]
+Outcome = Literal["delivered", "expired", "dropped"]
 
 
 class HintPage(NamedTuple):
@@ -53,30 +49,6 @@ class HintPage(NamedTuple):
 
     hints: list[Hint]
     after: bytes | None
-
-
-class _HintOwner(OwnerRange):
-    """A node that hints are kept for.
-
-    Attributes:
-        taken: By hint digest, whether a hint that is being delivered was written again meanwhile.
-        oldest_ms: As in ``OwnerStatistics``.
-        walk: The cursor of the scan for expired hints; None while no scan is running.
-        scan_oldest_ms: The oldest time that this scan has seen, or the time of its start.
-    """
-
-    def __init__(self, owner: NodeId, oldest_ms: int, now_ms: int, walk: bytes | None = None) -> None:
-        super().__init__(owner)
-        self.taken: dict[bytes, bool] = {}
-        self.oldest_ms, self.scan_oldest_ms, self.walk = oldest_ms, now_ms, walk
-
-    def touch(self, digests: Buffer) -> None:
-        """Note new writes to these hint digests, so that a delivery in flight does not remove them."""
-        if self.taken:
-            packed = bytes(digests)
-            for at in range(0, len(packed), DIGEST_BYTES):
-                if packed[at : at + DIGEST_BYTES] in self.taken:
-                    self.taken[packed[at : at + DIGEST_BYTES]] = True
 
 
 def _prefixes_of(digests: Buffer) -> memoryview:
@@ -116,7 +88,6 @@ class HintStore:
         self.on_sets_lost: Listeners[[]] = Listeners()
         self.is_void = is_void
         self.given_up = 0
-        self._owners: dict[NodeId, _HintOwner] = {}
         self._ticket = 0
         if engine.losses:
             # Until the engine accepts the loss of a corrupt region, every hint would be unreadable.
@@ -124,14 +95,14 @@ class HintStore:
         with suppress(StorageError):
             # Earlier versions stored totals under this digest.
             engine.remove(bytes(DIGEST_BYTES))
-        self._find_owners()
+        self._owners = find_owners(engine, clock.wall_ms())
         self.has_sets = self._any_owner_has_sets()
         # The statistics take milliseconds, which the first hint of an outage should not cost.
         self._free_bytes = bytes_max - engine.statistics().live_bytes
         # A filter: by the first two bytes of a digest, whether a hint may have a set. Partitions share none.
         self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
         self._stored = sum(map(self._count, self._owners.values()))
-        self._ended: dict[Ending, int] = {"delivered": 0, "expired": 0, "dropped": 0}
+        self._outcomes: dict[Outcome, int] = {"delivered": 0, "expired": 0, "dropped": 0}
 
     # Adding
 
@@ -162,14 +133,14 @@ class HintStore:
         target = self._owner(owner)
         keys = memoryview(digests).cast("B")
         starts, lengths = memoryview(name_starts).cast("B"), memoryview(name_lengths).cast("B")
-        hint_ids = memoryview(kernel.places(count, keys, target.hash))
-        target.touch(hint_ids)
+        hint_digests = memoryview(kernel.places(count, keys, target.hash))
+        target.touch(hint_digests)
         value = target.key_value(self._clock.wall_ms())
         while True:
-            stored = self._engine.read_batch(count, hint_ids, _READ_BYTES_MAX)
+            stored = self._engine.read_batch(count, hint_digests, READ_BYTES_MAX)
             taken = stored.taken
             new = kernel.sift(
-                taken, keys, hint_ids, stored.status, stored.data, stored.offsets, value, starts, lengths
+                taken, keys, hint_digests, stored.status, stored.data, stored.offsets, value, starts, lengths
             )
             if new.added:
                 self._reserve_bytes(new.name_bytes + new.added * (len(value) + RECORD_BYTES))
@@ -192,7 +163,7 @@ class HintStore:
             count -= taken
             if not count:
                 return self._ticket
-            keys, hint_ids = keys[DIGEST_BYTES * taken :], hint_ids[DIGEST_BYTES * taken :]
+            keys, hint_digests = keys[DIGEST_BYTES * taken :], hint_digests[DIGEST_BYTES * taken :]
             starts, lengths = starts[8 * taken :], lengths[8 * taken :]
 
     def add_sets(self, owner: NodeId, items: Sequence[Item], *, is_only_copy: bool = False) -> int:
@@ -222,45 +193,47 @@ class HintStore:
                     indices.setdefault(owner.owner, []).append(index)
         return indices
 
-    def _merge(self, owner: _HintOwner, items: Sequence[Item], *, local: bool, forced: bool = False) -> None:
+    def _merge(self, owner: HintOwner, items: Sequence[Item], *, local: bool, forced: bool = False) -> None:
         """Merge items into an owner's hints. With ``local`` the hints include this node's own sets."""
-        hint_ids = [owner.place(digest) for digest, _, _ in items]
-        packed = b"".join(dict.fromkeys(hint_ids))
+        hint_digests = [owner.hint_digest(digest) for digest, _, _ in items]
+        packed = b"".join(dict.fromkeys(hint_digests))
         owner.touch(packed)
         found = [hint for _, hint in self._read(packed)]
-        hints = {hint.place: hint for hint in found if hint is not None}
+        hints = {hint.hint_digest: hint for hint in found if hint is not None}
         present = len(hints)
         changed: dict[bytes, bytes] = {}
         now_ms = self._clock.wall_ms()
-        for hint_id, (digest, name, incoming) in zip(hint_ids, items, strict=True):
-            before = hints.get(hint_id)
-            old = before or Hint(owner.owner, digest, b"", b"", local, now_ms, hint_id)
+        for hint_digest, (digest, name, incoming) in zip(hint_digests, items, strict=True):
+            before = hints.get(hint_digest)
+            old = before or Hint(owner.owner, digest, b"", b"", local, now_ms, hint_digest)
             if (old.owner, old.digest) != (owner.owner, digest):
                 raise LimitReached("a hint for another key has the place of this one")
             merged = versions.merge(old.set, incoming) if incoming else old.set
             # A new value renews the hint's age, so that it does not expire with the old ones.
             stored_ms = old.stored_ms if merged == old.set else now_ms
-            hint = Hint(owner.owner, digest, b"", merged, old.local or local, stored_ms, hint_id)
+            hint = Hint(owner.owner, digest, b"", merged, old.local or local, stored_ms, hint_digest)
             if hint != before:
-                hints[hint_id], changed[hint_id] = hint, name
+                hints[hint_digest], changed[hint_digest] = hint, name
         if changed:
-            records = [(hint_id, name, hints[hint_id].encode()) for hint_id, name in changed.items()]
+            records = [
+                (hint_digest, name, hints[hint_digest].encode()) for hint_digest, name in changed.items()
+            ]
             size = sum(RECORD_BYTES + len(name) + len(value) for _, name, value in records)
             self._reserve_bytes(size, forced=forced)
             if not self.has_sets:
                 self._prefixes = bytearray(_PREFIXES)
-            for hint_id in changed:
-                self._prefixes[_prefixes_of(hints[hint_id].digest)[0]] = True
+            for hint_digest in changed:
+                self._prefixes[_prefixes_of(hints[hint_digest].digest)[0]] = True
             # A key-only hint that replaces an unreadable one may be counted among the hints with a set.
             self._ticket = self._engine.put_many(records, owner.set_space)
             self.has_sets = True
             self._note_added(owner, len(hints) - present, len(found) - present)
 
-    def _note_added(self, owner: _HintOwner, added: int, unreadable: int) -> None:
+    def _note_added(self, owner: HintOwner, added: int, unreadable: int) -> None:
         """Count new hints, and the unreadable hints that they have replaced."""
         self._owners[owner.owner] = owner
         self._stored += added
-        self._ended["dropped"] += unreadable
+        self._outcomes["dropped"] += unreadable
         if unreadable:
             self.on_sets_lost()
 
@@ -272,7 +245,7 @@ class HintStore:
                 raise LimitReached(f"hints fill the {self._bytes_max} bytes they may have")
         self._free_bytes -= size
 
-    def _owner(self, node: NodeId) -> _HintOwner:
+    def _owner(self, node: NodeId) -> HintOwner:
         """Return the state of an owner. A new one is registered only once it has hints.
 
         Raises:
@@ -284,7 +257,7 @@ class HintStore:
         if len(self._owners) >= OWNERS_MAX:
             raise LimitReached(f"hints are kept for {OWNERS_MAX} nodes at most")
         now_ms = self._clock.wall_ms()
-        return _HintOwner(node, now_ms, now_ms)
+        return HintOwner(node, now_ms, now_ms)
 
     # Reading
 
@@ -314,8 +287,8 @@ class HintStore:
                         break
         return sets
 
-    def _is_void_at(self, owner: _HintOwner, digest: bytes) -> bool:
-        entries = self._engine.entries(owner.place(digest))
+    def _is_void_at(self, owner: HintOwner, digest: bytes) -> bool:
+        entries = self._engine.entries(owner.hint_digest(digest))
         return any(entry.name and self.is_void(owner.owner, entry.name) for entry in entries)
 
     def elements(self, digest: bytes) -> dict[bytes, tuple[bytes, bytes]]:
@@ -323,10 +296,10 @@ class HintStore:
         elements: dict[bytes, tuple[bytes, bytes]] = {}
         for owner in self._owners.values():
             # Elements share the first half of their key's digest, so their hint digests share a prefix.
-            after, last = digest_range(int.from_bytes(owner.place(digest)[:9], "big"), 72)
-            while page := self._engine.scan(after, last, _PAGE_HINTS, _READ_BYTES_MAX, owner.set_space):
+            after, last = digest_range(int.from_bytes(owner.hint_digest(digest)[:9], "big"), 72)
+            while page := self._engine.scan(after, last, PAGE_HINTS, READ_BYTES_MAX, owner.set_space):
                 for entry in page:
-                    hint = _decoded(entry.value, entry.name, entry.digest)
+                    hint = try_decode(entry.value, entry.name, entry.digest)
                     if hint is None:
                         self.on_sets_lost()
                     elif (hint.owner, hint.digest[:8]) == (owner.owner, digest[:8]) and hint.digest != digest:
@@ -345,33 +318,33 @@ class HintStore:
                 for entry in page
                 if entry.name.startswith(prefix) and not self.is_void(owner.owner, entry.name)
             ]
-            hints = [_decoded(entry.value, entry.name, entry.digest) for entry in named]
+            hints = [try_decode(entry.value, entry.name, entry.digest) for entry in named]
             yield [(hint.digest, hint.name, hint.set) for hint in hints if hint and hint.set]
 
-    def _set_pages(self) -> Iterator[tuple[_HintOwner, list[Entry]]]:
+    def _set_pages(self) -> Iterator[tuple[HintOwner, list[Entry]]]:
         for owner in list(self._owners.values()):
             after = owner.first
-            while page := self._engine.scan(after, owner.last, _PAGE_HINTS, _READ_BYTES_MAX, owner.set_space):
+            while page := self._engine.scan(after, owner.last, PAGE_HINTS, READ_BYTES_MAX, owner.set_space):
                 after = page[-1].digest
                 yield owner, page
 
-    def _read(self, hint_ids: Buffer) -> Iterator[tuple[int, Hint | None]]:
+    def _read(self, hint_digests: Buffer) -> Iterator[tuple[int, Hint | None]]:
         """Yield the index and the hint of each hint digest that has a record; None if unreadable."""
-        left = memoryview(hint_ids)
+        left = memoryview(hint_digests)
         first = 0
         while left:
-            stored = self._engine.read_batch(len(left) // DIGEST_BYTES, left, _READ_BYTES_MAX)
+            stored = self._engine.read_batch(len(left) // DIGEST_BYTES, left, READ_BYTES_MAX)
             if stored.status.count(ABSENT) < stored.taken:
                 offsets = memoryview(stored.offsets).cast("q")
                 for index, status in enumerate(stored.status):
                     if status != ABSENT:
                         value = stored.data[offsets[index] : offsets[index + 1]]
-                        hint_id = bytes(left[DIGEST_BYTES * index : DIGEST_BYTES * (index + 1)])
-                        yield first + index, _decoded(value if status == STORED else None, b"", hint_id)
+                        hint_digest = bytes(left[DIGEST_BYTES * index : DIGEST_BYTES * (index + 1)])
+                        yield first + index, try_decode(value if status == STORED else None, b"", hint_digest)
             first += stored.taken
             left = left[DIGEST_BYTES * stored.taken :]
 
-    def _count(self, owner: _HintOwner) -> int:
+    def _count(self, owner: HintOwner) -> int:
         return self._engine.count(owner.key_space) + self._engine.count(owner.set_space)
 
     def _any_owner_has_sets(self) -> bool:
@@ -387,7 +360,7 @@ class HintStore:
     @property
     def losses(self) -> int:
         """The number of lost hints and corrupt regions. A rise triggers anti-entropy with all peers."""
-        return self._engine.losses + self._ended["expired"] + self._ended["dropped"] + self.given_up
+        return self._engine.losses + self._outcomes["expired"] + self._outcomes["dropped"] + self.given_up
 
     @property
     def waiting(self) -> KeysView[NodeId]:
@@ -412,7 +385,7 @@ class HintStore:
         present = sum(map(self._count, owners))
         return HintStatistics(
             stored=self._stored,
-            **self._ended,
+            **self._outcomes,
             present=present,
             sets=sum(self._engine.count(owner.set_space) for owner in owners),
             # This is costly, because the engine visits all tables of its index.
@@ -428,10 +401,10 @@ class HintStore:
             after = owner.first
             # Skip from partition to partition. A hint digest is an owner byte, then the key's digest.
             while self._engine.count(owner.set_space) and (page := self._engine.scan(after, owner.last, 1)):
-                hint_id = page[0].digest
-                partition = int.from_bytes(hint_id[1:8], "big") >> rest
+                hint_digest = page[0].digest
+                partition = int.from_bytes(hint_digest[1:8], "big") >> rest
                 partitions.add(partition)
-                after = hint_id[:1] + (((partition + 1) << rest) - 1).to_bytes(7, "big") + b"\xff" * 8
+                after = hint_digest[:1] + (((partition + 1) << rest) - 1).to_bytes(7, "big") + b"\xff" * 8
         return partitions
 
     # Delivery and age
@@ -452,16 +425,18 @@ class HintStore:
             return HintPage([], None)
         page = self._page(target, after, count, bytes_max, target.set_space if only_sets else 0)
         hints = [
-            hint for hint in page.hints if hint.place not in target.taken and (hint.set or not only_sets)
+            hint
+            for hint in page.hints
+            if hint.hint_digest not in target.taken and (hint.set or not only_sets)
         ]
-        target.taken.update((hint.place, False) for hint in hints)
+        target.taken.update((hint.hint_digest, False) for hint in hints)
         return HintPage(hints, page.after)
 
     def release(self, hints: Sequence[Hint]) -> None:
         """Release hints that were not delivered: they may be taken again."""
         for hint in hints:
             if hint.owner in self._owners:
-                self._owners[hint.owner].taken.pop(hint.place, None)
+                self._owners[hint.owner].taken.pop(hint.hint_digest, None)
 
     def delivered(self, hints: Sequence[Hint]) -> int:
         """Remove hints that their common owner no longer needs, unless they have changed. Returns how many.
@@ -473,8 +448,10 @@ class HintStore:
         target = self._owners.get(hints[0].owner) if hints else None
         if target is None:
             return 0
-        hint_ids = [hint.place for hint in hints if target.taken.pop(hint.place, True) is False]
-        return self._end(target, hint_ids, "delivered")
+        hint_digests = [
+            hint.hint_digest for hint in hints if target.taken.pop(hint.hint_digest, True) is False
+        ]
+        return self._remove(target, hint_digests, "delivered")
 
     def discard_keys(self, digests: Sequence[bytes]) -> None:
         """Remove the key-only hints of removed records. After an error, delivery removes them."""
@@ -482,18 +459,20 @@ class HintStore:
         for owner in list(self._owners.values()):
             found = self._read(kernel.places(len(digests), packed, owner.hash))
             with suppress(StorageError):
-                hint_ids = [
-                    hint.place for i, hint in found if hint and not hint.set and hint.digest == digests[i]
+                hint_digests = [
+                    hint.hint_digest
+                    for i, hint in found
+                    if hint and not hint.set and hint.digest == digests[i]
                 ]
-                self._end(owner, hint_ids, "delivered")
+                self._remove(owner, hint_digests, "delivered")
 
     def discard_sets(self, buckets: Collection[bytes]) -> None:
         """Remove the hints with version sets of some buckets. Raises ``StorageError``."""
         for owner, page in self._set_pages():
-            hint_ids = [
+            hint_digests = [
                 entry.digest for entry in page if entry.name and entry.name[1 : 1 + entry.name[0]] in buckets
             ]
-            self._end(owner, hint_ids, "dropped")
+            self._remove(owner, hint_digests, "dropped")
 
     def expire(self) -> bool:
         """Remove hints that are too old, a page at a time; False when there is nothing to do.
@@ -502,21 +481,21 @@ class HintStore:
         """
         now_ms = self._clock.wall_ms()
         for owner in self._owners.values():
-            if owner.walk is None and owner.oldest_ms <= now_ms - self.age_ms():
-                owner.walk, owner.scan_oldest_ms = b"", now_ms
-            if owner.walk is not None:
+            if owner.scan_after is None and owner.oldest_ms <= now_ms - self.age_ms():
+                owner.scan_after, owner.scan_oldest_ms = b"", now_ms
+            if owner.scan_after is not None:
                 break
         else:
             return False
-        page = self._page(owner, owner.walk, _PAGE_HINTS, _READ_BYTES_MAX)
-        owner.walk = page.after
+        page = self._page(owner, owner.scan_after, PAGE_HINTS, READ_BYTES_MAX)
+        owner.scan_after = page.after
         owner.scan_oldest_ms = min([owner.scan_oldest_ms, *(hint.stored_ms for hint in page.hints)])
         if page.after is None:
             owner.oldest_ms = owner.scan_oldest_ms
         # Any old hint that remains is under delivery, so do not search again at once.
-        return owner.walk is not None or owner.oldest_ms > now_ms - self.age_ms()
+        return owner.scan_after is not None or owner.oldest_ms > now_ms - self.age_ms()
 
-    def _page(self, owner: _HintOwner, after: bytes, count: int, bytes_max: int, space: int = 0) -> HintPage:
+    def _page(self, owner: HintOwner, after: bytes, count: int, bytes_max: int, space: int = 0) -> HintPage:
         """Read an owner's next hints. Removes unreadable ones, and expired ones not under delivery."""
         entries = self._engine.scan(max(after, owner.first), owner.last, count, bytes_max, space)
         due_ms = self._clock.wall_ms() - self.age_ms()
@@ -525,75 +504,32 @@ class HintStore:
         for entry in entries:
             if entry.space & ~1 != owner.key_space:
                 continue
-            hint = _decoded(entry.value, entry.name, entry.digest)
+            hint = try_decode(entry.value, entry.name, entry.digest)
             if hint is None:
                 unreadable.append(entry.digest)
             elif hint.stored_ms <= due_ms and entry.digest not in owner.taken:
                 old.append(entry.digest)
             elif hint.owner == owner.owner:
                 page.hints.append(hint)
-        self._end(owner, old, "expired")
-        self._end(owner, unreadable, "dropped")
+        self._remove(owner, old, "expired")
+        self._remove(owner, unreadable, "dropped")
         return page
 
-    def _end(self, owner: _HintOwner, hint_ids: Sequence[bytes], ending: Ending) -> int:
+    def _remove(self, owner: HintOwner, hint_digests: Sequence[bytes], outcome: Outcome) -> int:
         """Remove hints; returns how many there were."""
-        if not hint_ids:
+        if not hint_digests:
             return 0
         present, sets = self._count(owner), self._engine.count(owner.set_space)
         try:
-            for hint_id in hint_ids:
-                self._engine.remove(hint_id)
-                owner.taken.pop(hint_id, None)
+            for hint_digest in hint_digests:
+                self._engine.remove(hint_digest)
+                owner.taken.pop(hint_digest, None)
         finally:
             gone = present - self._count(owner)
-            self._ended[ending] += gone
+            self._outcomes[outcome] += gone
             if gone == present:
                 self._owners.pop(owner.owner, None)
             self.has_sets = self._any_owner_has_sets()
             if self._engine.count(owner.set_space) < sets:
                 self.on_sets_lost()
         return gone
-
-    # Startup
-
-    def _find_owners(self) -> None:
-        """Find the owners of the hints that earlier runs have stored.
-
-        All hint digests of an owner share their first byte, so the first hint in each of the 256 ranges finds
-        nearly all owners. The scan continues if owners share a byte, or hints are corrupt. Corrupt hints of
-        an unknown owner can never be delivered, and are removed.
-        """
-        engine, now_ms = self._engine, self._clock.wall_ms()
-        unknown = {space & ~1 for space in engine.spaces() if engine.count(space)}
-        ranges = dict(digest_range(first, 8) for first in range(256))
-        strays: list[tuple[int, bytes]] = []
-        count = 1
-        while unknown and ranges:
-            for after, last in list(ranges.items()):
-                del ranges[after]
-                for entry in (page := engine.scan(after, last, count, _READ_BYTES_MAX)):
-                    if entry.space & ~1 not in unknown:
-                        continue
-                    hint = _decoded(entry.value, entry.name, entry.digest)
-                    if hint is None:
-                        strays.append((entry.space & ~1, entry.digest))
-                    else:
-                        self._owners[hint.owner] = _HintOwner(hint.owner, hint.stored_ms, now_ms, walk=b"")
-                        unknown.discard(entry.space & ~1)
-                if page:
-                    ranges[page[-1].digest] = last
-            count = _PAGE_HINTS
-        for space, hint_id in strays:
-            if space in unknown:
-                log.warning("a hint is unreadable and removed; nobody can tell whose it was")
-                engine.remove(hint_id)
-
-
-def _decoded(value: bytes | bytearray | None, name: bytes, hint_id: bytes) -> Hint | None:
-    """Decode a stored hint; None if it is unreadable or malformed."""
-    try:
-        return None if value is None else decode(value, name, hint_id)
-    except CorruptRecord as error:
-        log.warning("what is stored in the place of a hint makes no sense: %s", error)
-        return None

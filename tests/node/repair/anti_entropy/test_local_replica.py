@@ -31,8 +31,8 @@ def test_no_more_great_values_are_read_than_a_packet_takes() -> None:
     first, second = Side(1), Side(2)
     payload = b"v" * (messages.PAGE_BYTES_MAX // 4)
     first.fill(range(20), payload)
-    look, read, sums = first.local_replica.look, [0], []
-    first.local_replica.look = lambda key: (read.append(len((held := look(key)).whole)), held)[1]  # type: ignore
+    read_key, read, sums = first.local_replica.read_key, [0], []
+    first.local_replica.read_key = lambda key: (read.append(len((held := read_key(key)).whole)), held)[1]  # type: ignore
     talk = Talk(first, second)
 
     def count(reply: bytes) -> bytes:

@@ -41,7 +41,7 @@ def test_what_is_no_hint_is_corrupt(value: bytes) -> None:
 @given(OWNERS, KEYS)
 def test_scan_of_an_owners_range_meets_its_hints(owner: NodeId, key: bytes) -> None:
     found = OwnerRange(owner)
-    assert found.first < found.place(key) <= found.last
+    assert found.first < found.hint_digest(key) <= found.last
     assert (found.key_space, found.set_space) == (found.set_space - 1, found.key_space + 1)
 
 

@@ -68,7 +68,7 @@ def test_bytes_of_a_hint_are_for_ever():
     assert decode(value, b"name", b"place") == hint
     places = OwnerRange(NodeId("n2"))
     assert (places.key_space, places.set_space) == (1414810862, 1414810863)
-    assert places.place(bytes(range(16))).hex() == "fb0001020304050639b006bd8203f101"
+    assert places.hint_digest(bytes(range(16))).hex() == "fb0001020304050639b006bd8203f101"
     assert places.key_value(NOON) == hint._replace(set=b"", digest=bytes(16)).encode()
 
 

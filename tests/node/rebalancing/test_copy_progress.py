@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.ids import NodeId
-from sadik.node.rebalancing.arrivals import CopyProgressStore, ShareProgress
+from sadik.node.rebalancing.copy_progress import CopyProgressStore, ShareProgress
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
 
@@ -16,13 +16,13 @@ def state(share: ShareProgress) -> tuple[object, ...]:
 
 def test_next_run_goes_on_where_this_one_was() -> None:
     engine, wall = MemoryEngine(), HandClock()
-    arrivals = CopyProgressStore(engine, wall)
-    share = arrivals.share(7, 3)
+    progress = CopyProgressStore(engine, wall)
+    share = progress.share(7, 3)
     share.in_flight = {4: b"d" * 16, 5: b"e" * 16}
     share.finish([1, 5, 65535])
     share.compared = {N1: {1, 2}, N2: set()}
-    arrivals.share(7, "a=2,b=1").copied.add(9)
-    arrivals.write()
+    progress.share(7, "a=2,b=1").copied.add(9)
+    progress.write()
     later = CopyProgressStore(engine, wall)
     assert state(later.share(7, 3)) == ({1, 5, 65535}, {4: b"d" * 16}, {N1: {1, 2}, N2: set()})
     assert later.share(7, "a=2,b=1").copied == {9}
@@ -31,10 +31,10 @@ def test_next_run_goes_on_where_this_one_was() -> None:
 def test_another_layout_begins_anew() -> None:
     """A partition that was whole then may have moved twice since."""
     engine, wall = MemoryEngine(), HandClock()
-    arrivals = CopyProgressStore(engine, wall)
-    arrivals.share(7, 3).finish([1])
-    arrivals.write()
-    for one in (arrivals, CopyProgressStore(engine, wall)):
+    progress = CopyProgressStore(engine, wall)
+    progress.share(7, 3).finish([1])
+    progress.write()
+    for one in (progress, CopyProgressStore(engine, wall)):
         assert state(one.share(8, 3)) == (set(), {}, {})
         assert state(one.share(7, 3)) == (set(), {}, {})
 
@@ -43,12 +43,12 @@ def test_copy_that_goes_on_writes_seldom() -> None:
     engine, wall, written = MemoryEngine(), HandClock(), []
     put = engine.system_put
     engine.system_put = lambda name, value: written.append(name) or put(name, value)  # type: ignore
-    arrivals = CopyProgressStore(engine, wall)
+    progress = CopyProgressStore(engine, wall)
     for partition in range(100):
-        arrivals.share(7, 3).finish([partition])
-        arrivals.write_if_due()
+        progress.share(7, 3).finish([partition])
+        progress.write_if_due()
         wall.now_ms += 100
     assert len(written) == 4
-    arrivals.write()
-    arrivals.write()
+    progress.write()
+    progress.write()
     assert len(written) == 5

@@ -34,7 +34,7 @@ class _StoredShare(msgspec.Struct, array_like=True, frozen=True):
     compared: dict[str, bytes]
 
 
-class _StoredArrivals(msgspec.Struct, array_like=True, frozen=True):
+class _StoredProgress(msgspec.Struct, array_like=True, frozen=True):
     version: int
     shares: dict[Copies, _StoredShare]
 
@@ -78,7 +78,7 @@ class CopyProgressStore:
             if name == _NAME:
                 self._written = value
                 with reading("data that moves"):
-                    self._load(msgspec.msgpack.decode(value, type=_StoredArrivals))
+                    self._load(msgspec.msgpack.decode(value, type=_StoredProgress))
 
     def share(self, version: int, n: Copies) -> ShareProgress:
         """Return the progress for one N. Another version of the layout resets all progress."""
@@ -86,7 +86,7 @@ class CopyProgressStore:
             self._version, self._shares = version, {}
         return self._shares.setdefault(n, ShareProgress())
 
-    def forget_comparisons(self) -> None:
+    def discard_comparisons(self) -> None:
         """Drop the results of all comparisons, and keep those of the pages."""
         if any(share.compared for share in self._shares.values()):
             for share in self._shares.values():
@@ -115,12 +115,12 @@ class CopyProgressStore:
             )
             for n, share in self._shares.items()
         }
-        stored = msgspec.msgpack.encode(_StoredArrivals(self._version, shares))
+        stored = msgspec.msgpack.encode(_StoredProgress(self._version, shares))
         if stored != self._written:
             self._engine.system_put(_NAME, stored)
             self._written = stored
 
-    def _load(self, stored: _StoredArrivals) -> None:
+    def _load(self, stored: _StoredProgress) -> None:
         self._version = stored.version
         for n, kept in stored.shares.items():
             share = self._shares[n] = ShareProgress()

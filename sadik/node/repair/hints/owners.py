@@ -1,0 +1,89 @@
+"""The in-memory state of each node that hints are stored for (their *owner*), and its recovery at startup.
+
+``store.py`` keeps one ``HintOwner`` per owner. None of this state is stored, so ``find_owners`` rebuilds it
+from the hints themselves. ``records.py`` defines hint digests and spaces.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from sadik.errors import CorruptRecord
+from sadik.ids import NodeId
+from sadik.kernels.buffers import Buffer
+from sadik.node.ranges import digest_range
+from sadik.node.repair.hints.records import Hint, OwnerRange, decode
+from sadik.storage.engine import DIGEST_BYTES, Engine
+
+log = logging.getLogger("sadik.hints")
+
+READ_BYTES_MAX: Final = 16 * 1024 * 1024
+PAGE_HINTS: Final = 256
+
+
+class HintOwner(OwnerRange):
+    """A node that hints are kept for.
+
+    Attributes:
+        taken: By hint digest, whether a hint that is being delivered was written again meanwhile.
+        oldest_ms: As in ``OwnerStatistics``.
+        scan_after: The cursor of the scan for expired hints; None while no scan is running.
+        scan_oldest_ms: The oldest time that this scan has seen, or the time of its start.
+    """
+
+    def __init__(self, owner: NodeId, oldest_ms: int, now_ms: int, scan_after: bytes | None = None) -> None:
+        super().__init__(owner)
+        self.taken: dict[bytes, bool] = {}
+        self.oldest_ms, self.scan_oldest_ms, self.scan_after = oldest_ms, now_ms, scan_after
+
+    def touch(self, digests: Buffer) -> None:
+        """Note new writes to these hint digests, so that a delivery in flight does not remove them."""
+        if self.taken:
+            packed = bytes(digests)
+            for at in range(0, len(packed), DIGEST_BYTES):
+                if packed[at : at + DIGEST_BYTES] in self.taken:
+                    self.taken[packed[at : at + DIGEST_BYTES]] = True
+
+
+def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
+    """Find the owners of the hints that earlier runs have stored.
+
+    All hint digests of an owner share their first byte, so the first hint in each of the 256 ranges finds
+    nearly all owners. The scan continues if owners share a byte, or hints are corrupt. Corrupt hints of
+    an unknown owner can never be delivered, and are removed.
+    """
+    owners: dict[NodeId, HintOwner] = {}
+    unknown = {space & ~1 for space in engine.spaces() if engine.count(space)}
+    ranges = dict(digest_range(first, 8) for first in range(256))
+    strays: list[tuple[int, bytes]] = []
+    count = 1
+    while unknown and ranges:
+        for after, last in list(ranges.items()):
+            del ranges[after]
+            for entry in (page := engine.scan(after, last, count, READ_BYTES_MAX)):
+                if entry.space & ~1 not in unknown:
+                    continue
+                hint = try_decode(entry.value, entry.name, entry.digest)
+                if hint is None:
+                    strays.append((entry.space & ~1, entry.digest))
+                else:
+                    owners[hint.owner] = HintOwner(hint.owner, hint.stored_ms, now_ms, scan_after=b"")
+                    unknown.discard(entry.space & ~1)
+            if page:
+                ranges[page[-1].digest] = last
+        count = PAGE_HINTS
+    for space, hint_digest in strays:
+        if space in unknown:
+            log.warning("a hint is unreadable and removed; nobody can tell whose it was")
+            engine.remove(hint_digest)
+    return owners
+
+
+def try_decode(value: bytes | bytearray | None, name: bytes, hint_digest: bytes) -> Hint | None:
+    """Decode a stored hint; None if it is unreadable or malformed."""
+    try:
+        return None if value is None else decode(value, name, hint_digest)
+    except CorruptRecord as error:
+        log.warning("what is stored in the place of a hint makes no sense: %s", error)
+        return None
