@@ -37,7 +37,10 @@ def fit(config: NodeConfig, descriptors: int) -> NodeConfig:
     http = max(1, min(config.http.connections_max, available // 8))
     resp = max(1, min(config.resp.connections_max, available - http))
     log.warning(
-        "the system allows %d open files: at most %d Redis and %d HTTP connections", descriptors, resp, http
+        "the open file limit is %d: accepting at most %d Redis and %d HTTP connections",
+        descriptors,
+        resp,
+        http,
     )
     return dataclasses.replace(
         config,

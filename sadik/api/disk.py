@@ -49,11 +49,11 @@ def export_disk(registry: Registry, get_disk: Callable[[], Disk | None]) -> None
         return {
             "sadik_disk_free_bytes": (
                 disk.free_bytes if disk else none,
-                "Bytes that the node may still write to the disk of its data.",
+                "Free space available to the node on its data disk.",
             ),
             "sadik_disk_size_bytes": (
                 disk.size_bytes if disk else none,
-                "Size of the disk of the node's data, without the part reserved for root.",
+                "Size of the node's data disk, excluding the space reserved for root.",
             ),
         }
 

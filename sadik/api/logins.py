@@ -100,7 +100,10 @@ class Logins:
         old_secret: bytes | None = None,
     ) -> None:
         if secret is None and users.accounts():
-            log.warning("there are users, but no --secret-file: whoever connects may do everything")
+            log.warning(
+                "users are defined but --secret-file is not set: authentication is off, and every "
+                "client has all permissions"
+            )
         self.users = users
         self._secret = secret
         self._old_secret = old_secret
@@ -118,11 +121,11 @@ class Logins:
         self._waiting = 0
         self._running: dict[tuple[str, str, bytes], asyncio.Future[User | None]] = {}
         outcomes = registry.counter(
-            "sadik_logins_total", "Log-ins of clients, by outcome: ok or failed.", labels=("outcome",)
+            "sadik_logins_total", "Client logins, by outcome: ok or failed.", labels=("outcome",)
         )
         self._succeeded, self._failed = outcomes.labels("ok"), outcomes.labels("failed")
         self._old = registry.counter(
-            "sadik_old_secret_total", "Rises while clients give the secret of `--old-secret-file`."
+            "sadik_old_secret_total", "Client authentications with the secret from `--old-secret-file`."
         ).labels()
 
     @property
@@ -165,7 +168,7 @@ class Logins:
     async def _attempt(self, client_key: tuple[str, str], password: bytes) -> User | None:
         name, failing = client_key[0], self._failing.get(client_key)
         if self._waiting >= _WAITING_MAX or (failing and failing.waiting >= _WAITING_PER_CLIENT_MAX):
-            raise Overloaded("too many log-ins at once; try again")
+            raise Overloaded("too many concurrent login attempts; try again")
         self._waiting += 1
         try:
             if failing is None:
@@ -256,7 +259,8 @@ class Logins:
         """
         if not PASSWORD_BYTES_MIN <= len(password) <= PASSWORD_BYTES_MAX:
             raise InvalidRequest(
-                f"a password is {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes, not {len(password)}"
+                f"a password must be {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes long, not "
+                f"{len(password)}"
             )
         salt = self._entropy.random_bytes(_SALT_BYTES)
         return salt + await self._scrypt(password, salt, _PASSES) + bytes([_PASSES])

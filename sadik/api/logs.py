@@ -112,7 +112,7 @@ class _TextFormatter(_Formatter):
         when = _time(record)
         text = " ".join(record.getMessage().splitlines())
         if left_out := getattr(record, "left_out", 0):
-            text += f" ({left_out} more such lines before)"
+            text += f" ({left_out} similar lines suppressed)"
         if record.exc_info:
             text += " | " + " | ".join(self.formatException(record.exc_info).splitlines())
         process = f"[{self._process}] " if self._process else ""
@@ -220,7 +220,7 @@ def _printable(text: str, escape: Callable[[str], str] = _python_escape) -> str:
 
 
 def _lost_lines(count: int, created: float) -> logging.LogRecord:
-    text = "%d log lines are missing here: standard error took none"
+    text = "dropped %d log lines because standard error was not accepting output"
     record = logging.LogRecord("sadik.logs", logging.WARNING, __file__, 0, text, (count,), None)
     record.created = created
     return record

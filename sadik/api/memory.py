@@ -68,7 +68,7 @@ def budget_of(requested: int | None) -> MemoryBudget:
         return MemoryBudget()
     if (used := platforms.private_bytes()) is None:
         if requested:
-            raise InvalidRequest("--memory-max needs Linux with /proc, which tells the memory of a process")
+            raise InvalidRequest("--memory-max requires Linux with /proc mounted, to measure memory usage")
         return MemoryBudget()
     node = _limit_within(platforms.allowed_bytes(), requested)
     limited = platforms.resource_limit_bytes(_THREADS)
@@ -82,7 +82,7 @@ def _limit_within(allowed: int, requested: int | None) -> int:
     node = int(_DEFAULT_SHARE * allowed)
     if requested and 0 < allowed < requested * OVERFULL_SHARE:
         log.warning(
-            "--memory-max leaves no room within the %d MiB that the system allows: the limit is %d MiB",
+            "--memory-max is too high for the system's memory limit of %d MiB; using %d MiB instead",
             allowed // MIB,
             node // MIB,
         )
@@ -154,9 +154,9 @@ class MemoryWatch:
             if limit.is_full != was_full:
                 self._node.health.look()
                 if was_full:
-                    log.info("the memory has room again, and the node takes all writes")
+                    log.info("memory usage is below the limit again; accepting all writes")
                 else:
-                    log.warning("writes that add data are refused: %s", str(limit.error()).partition(";")[0])
+                    log.warning("rejecting writes that add data: %s", str(limit.error()).partition(";")[0])
             pause_s = min(max((bytes_max - used) / _GROWTH_PER_S, _PAUSE_MIN_S), _PAUSE_MAX_S)
         finally:
             self._timer = asyncio.get_running_loop().call_later(pause_s, self._measure_and_apply)
@@ -169,7 +169,11 @@ class MemoryWatch:
         if (allowed := platforms.allowed_bytes()) not in (0, self._allowed):
             node = _limit_within(allowed, self._node.config.limits.memory_max)
             self._allowed, self._budget = allowed, self._budget._replace(node=node)
-            log.info("the system allows %d MiB now: the memory limit is %d MiB", allowed // MIB, node // MIB)
+            log.info(
+                "the system's memory limit changed to %d MiB; the node's limit is now %d MiB",
+                allowed // MIB,
+                node // MIB,
+            )
 
     def _usage_and_limit(self) -> tuple[int, int]:
         """The memory that the node needs, and its limit."""

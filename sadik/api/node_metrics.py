@@ -22,10 +22,12 @@ from sadik.storage.service import SyncService
 def export_node(registry: Registry, node: FullNode) -> None:
     """Declare the metrics of storage, durability, clock, buckets, background work and the cluster."""
     seconds = registry.histogram(
-        "sadik_storage_sync_seconds", "Duration of syncs to disk, of data and of hints.", SECONDS, ("store",)
+        "sadik_storage_sync_seconds", "Duration of fsync calls, by store: data or hints.", SECONDS, ("store",)
     )
     failures = registry.counter(
-        "sadik_storage_sync_failures_total", "Failed syncs; writes are refused after the first.", ("store",)
+        "sadik_storage_sync_failures_total",
+        "Failed fsync calls. After the first, the node rejects writes.",
+        ("store",),
     )
     for store, sync in (("data", node.sync), ("hints", node.hint_sync)):
         _observe(sync, seconds.labels(store), failures.labels(store))
@@ -62,7 +64,7 @@ def _identity(node: FullNode) -> Iterator[Metric]:
 def _storage(node: FullNode) -> MetricTable:
     statistics = node.engine.statistics()
     return {
-        "sadik_storage_keys": (statistics.keys, "Keys in the index, with tombstones."),
+        "sadik_storage_keys": (statistics.keys, "Keys in the index, including tombstones."),
         "sadik_tombstones": (
             count_tombstones(node.engine),
             "Deleted or flushed keys and elements that are not purged yet.",
@@ -72,30 +74,33 @@ def _storage(node: FullNode) -> MetricTable:
             max(0, statistics.live_bytes),
             "Bytes of the newest record of each key.",
         ),
-        "sadik_storage_index_bytes": (statistics.index_bytes, "Memory that the index takes."),
-        "sadik_storage_segments": (statistics.segments, "Segment files."),
+        "sadik_storage_index_bytes": (statistics.index_bytes, "Memory used by the index."),
+        "sadik_storage_segments": (statistics.segments, "Number of segment files."),
         "sadik_storage_quarantined_segments": (
             statistics.quarantined_segments,
-            "Segments kept because a part of them is unreadable.",
+            "Segments quarantined because they are partly unreadable.",
         ),
-        "sadik_storage_corrupt_bytes": (statistics.corrupt_bytes, "Bytes that are not readable as records."),
+        "sadik_storage_corrupt_bytes": (
+            statistics.corrupt_bytes,
+            "Corrupt bytes that cannot be parsed as records.",
+        ),
         "sadik_storage_writable": (
             int(statistics.writable),
-            "0 if the storage has failed: the node refuses writes until it is started again.",
+            "0 after a storage failure, when the node rejects writes until it is restarted; otherwise 1.",
         ),
         "sadik_storage_unsynced_tickets": (
             max(0, node.store.ticket_last - node.engine.durable_ticket),
-            "Writes that are not on disk yet.",
+            "Writes that have not been fsynced yet.",
         ),
         "sadik_storage_corrupt_records_total": (
             statistics.corrupt_records,
-            "Unreadable records found. None of them was served.",
+            "Corrupt records found. They are never served to clients.",
         ),
         "sadik_storage_detail": (
             by_label(
                 "name", {name: value for name, value in statistics.details.items() if isinstance(value, int)}
             ),
-            "More figures of the storage engine, by name.",
+            "Additional storage engine statistics, by name.",
         ),
     }
 
@@ -109,7 +114,7 @@ def _queues(node: FullNode) -> MetricTable:
         ),
         "sadik_greatest_group_lag_entries": (
             max([group.lag for queue in queues for group in queue.groups], default=0),
-            "The most entries that a consumer group of the longest streams has not read.",
+            "Largest consumer group lag, in entries, among the longest streams.",
         ),
     }
 
@@ -119,7 +124,7 @@ def _jobs(node: FullNode) -> MetricTable:
     return {
         "sadik_job_steps_total": (
             by_label("job", {job.name: job.steps for job in jobs}),
-            "Steps of background jobs.",
+            "Steps run by background jobs.",
         ),
         "sadik_job_seconds_total": (
             by_label("job", {job.name: job.seconds for job in jobs}),
@@ -141,31 +146,32 @@ def _process(node: FullNode) -> MetricTable:
         ),
         "sadik_background_share": (
             node.admission.share,
-            "Share of the time that each background task gets. It falls while many clients wait.",
+            "Fraction of time allowed for each background task. It decreases under client load.",
         ),
         "sadik_buckets": (len(node.buckets.summary), "Buckets that have been written to."),
         "sadik_ready": (
             int(node.readiness.ready()),
-            "1 while `/ready` is 200: default quorums can be met, and no other node should be asked instead.",
+            "1 while `/ready` returns 200: default quorums can be met, and the node should receive traffic.",
         ),
         "sadik_memory_bytes": (
             resident_bytes() + memory.unallocated_bytes,
-            "Memory of the process as its limit counts it: without mapped files, with room for indexes.",
+            "Process memory that counts toward the limit: excludes mapped files, includes space reserved "
+            "for indexes.",
         ),
         "sadik_memory_max_bytes": (
             memory.bytes_max,
-            "The limit on the memory of all processes of the node together; 0 if there is none.",
+            "Combined memory limit of all of the node's processes; 0 if unlimited.",
         ),
         "sadik_limit_hits_total": (
             by_label("limit", node.limit_hits.counts),
-            "Clients cut off, scripts stopped and tracked keys dropped, by the limit that they hit.",
+            "Clients disconnected, scripts aborted and tracked keys dropped, by the limit that they hit.",
         ),
         "sadik_collection_disk_reads_total": (
             node.collections.cache.disk_reads,
-            "Long names and values of elements that were not in the cache of collections.",
+            "Disk reads for long element names and values that were not in the collection cache.",
         ),
         "sadik_memory_full": (
             int(memory.is_full),
-            "1 while the node is at `--memory-max`, and refuses writes that add data.",
+            "1 while the node is at `--memory-max` and rejects writes that add data.",
         ),
     }

@@ -147,7 +147,7 @@ async def assemble(
     export_disk(registry, partial(disk_of, config, files))
     registry.gauge_function(
         "sadik_certificate_end_timestamp_seconds",
-        "When the certificate of the node or of its CA ends, in seconds since 1970; infinite without TLS.",
+        "Unix time at which the node's certificate or its CA certificate expires; infinite without TLS.",
         lambda: certificates.expires_s if certificates else math.inf,
     )
     server_info = ServerInfo(
@@ -263,7 +263,7 @@ async def _start_cluster_port(resp: RespServer, config: NodeConfig) -> Address |
     except OSError as error:
         if not config.resp.cluster_is_optional:
             raise
-        log.warning("no port for clients of Redis Cluster, so give another --resp-cluster: %s", error)
+        log.warning("cannot open the Redis Cluster port; set --resp-cluster to another address: %s", error)
         return None
     resp.cluster.announce(Address(address.host, bound.port), peer, config.resp.cluster_advertise)
     return bound
@@ -290,9 +290,11 @@ async def serve(
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stop.set)
     for number in IGNORED_SIGNALS:
-        loop.add_signal_handler(number, log.info, "%s changes nothing: SIGTERM stops a node", number.name)
+        loop.add_signal_handler(number, log.info, "ignoring %s; send SIGTERM to stop the node", number.name)
     if warning := weakness_of_secret(config.secret or b""):
-        log.warning("the secret %s, and they count: every client and node must give them, too", warning)
+        log.warning(
+            "the secret %s; they are part of the secret, so every client and node must include them", warning
+        )
     for address in (config.peer, *config.seed_nodes):
         # Raises before anything is written, if an address has the wrong form.
         transport_for(address)
@@ -360,7 +362,8 @@ def _certificates(config: NodeConfig) -> Certificates | None:
         listeners = config.listeners.values()
         if reachable := [str(address) for address in listeners if not address.is_loopback]:
             log.warning(
-                "nothing is encrypted, and other machines can reach %s: give --tls-cert", ", ".join(reachable)
+                "TLS is off, and other machines can reach %s; set --tls-cert to encrypt traffic",
+                ", ".join(reachable),
             )
         return None
     certificates = Certificates(tls.cert, tls.key, tls.ca, tls.clients)

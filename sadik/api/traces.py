@@ -140,7 +140,7 @@ class TraceBuffer:
         try:
             end = self._add(requests, began_ns + self._order.processor_ms_max * 1_000_000 - self._spent_ns)
         except Exception:
-            log.exception("a trace has ended by an internal error")
+            log.exception("trace recording stopped after an internal error")
             end = "error"
         self._spent_ns += self._clock.monotonic_ns() - began_ns
         if end:
@@ -184,7 +184,7 @@ class TraceBuffer:
         """
         first = self._bytes - len(self._unread)
         if not first <= offset <= self._bytes:
-            raise InvalidRequest(f"offset is {first} to {self._bytes} now, not {offset}")
+            raise InvalidRequest(f"offset must be between {first} and {self._bytes}, not {offset}")
         del self._unread[: offset - first]
         until_ns = self._ended_ns if self._ended else self._clock.monotonic_ns()
         return {
@@ -221,7 +221,8 @@ class Tracer:
         """
         if self._trace is not None:
             raise InvalidRequest(
-                f"{self._node} records another trace. A trace that nobody reads ends after {UNREAD_S:.0f} s"
+                f"node {self._node} is already recording a trace. A trace ends after {UNREAD_S:.0f} s "
+                "without a read"
             )
         name = self._entropy.random_bytes(8).hex()
         trace = self._trace = TraceBuffer(
@@ -241,7 +242,7 @@ class Tracer:
         """
         if self._trace is None or self._trace.name != name:
             raise InvalidRequest(
-                f"{self._node} has no trace {name[:32]!r}. A trace ends with its node, or after "
+                f"node {self._node} has no trace {name[:32]!r}. A trace ends when its node stops, or after "
                 f"{UNREAD_S:.0f} s without a read"
             )
         if self._unread is not None:

@@ -22,7 +22,7 @@ def test_fewer_files_are_fewer_connections(descriptors: int, caplog: pytest.LogC
     assert 1 <= found.http.connections_max <= 200
     assert 1 <= found.resp.connections_max <= 1000
     assert found.resp.connections_max + found.http.connections_max <= descriptors - RESERVE
-    assert f"the system allows {descriptors} open files" in caplog.text
+    assert f"the open file limit is {descriptors}:" in caplog.text
 
 
 def test_system_that_gives_none_leaves_one_connection_each() -> None:

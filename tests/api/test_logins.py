@@ -257,4 +257,7 @@ def test_node_that_has_lost_its_secret_says_what_that_means(caplog: pytest.LogCa
                     logins(None, world.node)
 
     asyncio.run(story())
-    assert caplog.messages == ["there are users, but no --secret-file: whoever connects may do everything"]
+    assert caplog.messages == [
+        "users are defined but --secret-file is not set: authentication is off, and every client has all "
+        "permissions"
+    ]

@@ -67,7 +67,7 @@ def test_stranger_who_knocks_for_hours_is_a_line_a_minute(output):
     first, *others = output.lines()
     assert first == "127.0.0.1:32768 as node x is not let in: other cluster"
     assert len(others) == 3600 / INTERVAL_S - 1
-    assert all(line.endswith("other cluster (59 more such lines before)") for line in others)
+    assert all(line.endswith("other cluster (59 similar lines suppressed)") for line in others)
 
 
 def test_lines_that_differ_in_more_than_numbers_are_all_there(output):
@@ -88,7 +88,7 @@ def test_who_chooses_the_text_is_bounded_too(output):
     assert len(output.lines()) == LINES_MAX
     output.now_s += INTERVAL_S
     come("y")
-    assert output.lines() == [f"node y sent nonsense ({9 * LINES_MAX} more such lines before)"]
+    assert output.lines() == [f"node y sent nonsense ({9 * LINES_MAX} similar lines suppressed)"]
 
 
 def test_node_that_comes_and_goes_is_told_each_time(output):
@@ -181,7 +181,10 @@ def test_lines_that_nobody_took_are_counted(output):
         log.warning("lost %s", name)
     output.takes = True
     log.warning("kept")
-    assert output.lines() == ["sadik.logs 3 log lines are missing here: standard error took none", "kept"]
+    assert output.lines() == [
+        "sadik.logs dropped 3 log lines because standard error was not accepting output",
+        "kept",
+    ]
 
 
 def test_log_line_that_cannot_be_formatted_raises_nothing(output, capsys):

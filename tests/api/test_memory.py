@@ -38,7 +38,7 @@ def test_the_limit_stays_within_the_system(
 def test_no_limit_is_promised_without_a_measure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(platforms, "private_bytes", lambda: None)
     assert budget_of(None) == MemoryBudget()
-    with pytest.raises(InvalidRequest, match="needs Linux"):
+    with pytest.raises(InvalidRequest, match="requires Linux"):
         budget_of(GIB)
 
 

@@ -91,7 +91,8 @@ def test_signals_stop_a_node_in_order_or_not_at_all(tmp_path, caplog: pytest.Log
 
     assert asyncio.run(process.serve(configuration(str(tmp_path / "data")), send)) == 0
     told = [record.getMessage() for record in caplog.records if record.name == "sadik.process"]
-    assert " ".join(line.split()[0] for line in told) == "SIGHUP SIGUSR1 SIGUSR2 SIGHUP stopping stopped"
+    words = [line.removeprefix("ignoring ").split()[0].rstrip(";") for line in told]
+    assert " ".join(words) == "SIGHUP SIGUSR1 SIGUSR2 SIGHUP stopping stopped"
 
 
 def test_probes_need_no_certificate_where_clients_do(tmp_path) -> None:
@@ -164,7 +165,7 @@ def test_node_in_the_open_warns_that_nothing_is_encrypted(
         configuration("data"), secret=bytes(16), resp=RespConfig(listen=Address(resp, 7379))
     )
     assert process._certificates(config) is None
-    assert ("nothing is encrypted, and other machines can reach" in caplog.text) == warns
+    assert ("TLS is off, and other machines can reach" in caplog.text) == warns
 
 
 def test_node_that_begins_empty_says_so_where_it_has_had_data(caplog: pytest.LogCaptureFixture) -> None:

@@ -92,7 +92,7 @@ def test_lines_come_in_pieces_and_are_dropped_when_read(monkeypatch: pytest.Monk
     monkeypatch.setattr(traces, "PIECE_BYTES", 100)
     assert [trace.piece(at)["lines"] for at in (0, 100, 100)] == [whole[:100], whole[100:], whole[100:]]
     for offset in (99, len(whole) + 1):
-        with pytest.raises(InvalidRequest, match=f"offset is 100 to {len(whole)} now"):
+        with pytest.raises(InvalidRequest, match=f"offset must be between 100 and {len(whole)},"):
             trace.piece(offset)
 
 
@@ -116,7 +116,7 @@ def test_every_end_takes_the_taps_out(end: str) -> None:
             await asyncio.sleep(20)
             tracer.drop("another")
             assert (tracer.read(name, 0)["ended"], len(notes)) == ("", 1)
-        with pytest.raises(InvalidRequest, match="records another trace"):
+        with pytest.raises(InvalidRequest, match="is already recording a trace"):
             tracer.begin(order)
         if end == "bytes":
             notes[0]([GET, GET])

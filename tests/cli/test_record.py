@@ -116,7 +116,7 @@ def test_a_refusal_of_one_node_ends_the_traces_of_the_others(sadik, cluster, tmp
     name = second.post("/v1/trace", order)["trace"]
     ran = sadik("record", str(tmp_path / "trace.csv"), "--node", cluster.nodes["n1"].http)
     second.ask("DELETE", "/v1/trace", query={"trace": name})
-    assert (ran.code, "n2 records another trace" in ran.err, list(tmp_path.iterdir())) == (1, True, [])
+    assert (ran.code, "n2 is already recording" in ran.err, list(tmp_path.iterdir())) == (1, True, [])
     first.ask("DELETE", "/v1/trace", query={"trace": first.post("/v1/trace", order)["trace"]})
 
 

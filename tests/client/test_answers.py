@@ -38,7 +38,7 @@ from tests.client.fake_nodes import KEY, FakeNode, client
         ("STORAGE a sync failed; it may have been applied", StorageFailed, True),
         ("OOM no room", StorageFull, False),
         ("CORRUPT unreadable", CorruptRecord, False),
-        ("INTERNAL an internal error; it may have been applied", InternalError, None),
+        ("INTERNAL internal error; it may have been applied", InternalError, None),
         ("BUSY half of it may have been applied", Overloaded, True),
         ("UNAVAILABLE 1 of 2 answered; may have been applied", Unavailable, True),
         ("THROTTLED bucket 'b' may make 5 requests a second; try again in 70 ms", TooManyRequests, False),
@@ -86,7 +86,7 @@ def test_write_answered_by_a_number_may_have_been_applied():
     asyncio.run(story())
 
 
-@pytest.mark.parametrize("reply", [b"-INTERNAL an internal error; it may have been applied\r\n", b":1\r\n"])
+@pytest.mark.parametrize("reply", [b"-INTERNAL internal error; it may have been applied\r\n", b":1\r\n"])
 def test_many_writes_say_that_one_may_have_been_applied(reply):
     """Whatever the class of its error."""
 

@@ -62,7 +62,7 @@ def test_no_data_command_runs_with_the_wrong_bucket_or_quorums(failing, unrelate
 @pytest.mark.parametrize("login", [["AUTH"], ["HELLO", 2, "AUTH"]])
 def test_a_login_that_was_not_checked_ends_the_previous_one(login):
     async def overloaded(*_):
-        raise Overloaded("too many log-ins at once")
+        raise Overloaded("too many concurrent login attempts")
 
     async def story():
         async with serving(1, "plain") as nodes:

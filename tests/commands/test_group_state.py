@@ -161,7 +161,7 @@ def test_groups_travel_with_their_stream(way):
 @pytest.mark.parametrize("command", ["COPY", "RENAME"])
 def test_a_consumer_during_a_long_copy_makes_the_group_lose_nothing(monkeypatch, command, read):
     for module in ("keyspace.dumps", "datatypes.whole_collections"):
-        monkeypatch.setattr(f"sadik.commands.{module}.PART_ELEMENTS", 4)
+        monkeypatch.setattr(f"sadik.commands.handlers.{module}.PART_ELEMENTS", 4)
     monkeypatch.setattr("sadik.commands.handlers.datatypes.whole_collections.WHOLE_ELEMENTS", 4)
 
     async def story():

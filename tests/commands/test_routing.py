@@ -127,7 +127,7 @@ def test_client_waits_for_the_other_node_and_nobody_else_does() -> None:
             b"-UNAVAILABLE nothing came back; may have been applied\r\n",
         ),
         (Unavailable("no link to n2; nothing was done"), b"-UNAVAILABLE no link to n2; nothing was done\r\n"),
-        (ZeroDivisionError("secret"), b"-INTERNAL an internal error; it may have been applied\r\n"),
+        (ZeroDivisionError("secret"), b"-INTERNAL internal error; it may have been applied\r\n"),
     ],
 )
 def test_failure_on_the_way_says_what_may_have_happened(failure: Exception, reply: bytes) -> None:
@@ -204,7 +204,7 @@ def test_one_failed_part_is_the_error_of_the_whole() -> None:
         told = b"-UNAVAILABLE the link broke; it may have been applied\r\n"
         forwarded.instead = {"n2": refused}
         assert await in_exec(client, b"DEL", far, third) == (
-            b"-UNAVAILABLE no link; nothing was done; other keys of it may have been applied\r\n"
+            b"-UNAVAILABLE no link; nothing was done; writes to the other keys may have been applied\r\n"
         )
         forwarded.instead = {"n2": refused, "n3": unknown}
         assert await in_exec(client, b"DEL", far, third) == told
@@ -269,7 +269,7 @@ def test_rename_that_fails_in_between_leaves_both_keys_and_says_so() -> None:
         fill_disk_after_one_commit(one.node("n1"))
         reply = await client.call(b"RENAME", far, near)
         assert reply.startswith(b"-OOM the disk is full")
-        assert b"may have been applied: the new key is written, the old one may still be there" in reply
+        assert b"may have been applied: the new key was written, and the old key may still exist" in reply
         assert await client.call(b"MGET", far, near) == b"*2\r\n" + bulk(b"v") * 2
         assert await client.call(b"RENAME", near, third) == b"-UNAVAILABLE it is away\r\n"
         assert await client.call(b"GET", near) == bulk(b"v")

@@ -149,7 +149,7 @@ def test_rejected_connections_are_reported():
 def test_a_log_with_unknown_losses_is_reported(monkeypatch):
     async def story(operator):
         monkeypatch.setattr(type(operator.nodes["n1"].node.engine), "in_doubt", True)
-        assert "Node n1 has lost unknown records" in await operator.doctor()
+        assert "Node n1 has lost records whose keys are unknown" in await operator.doctor()
 
     operate(story)
 
@@ -186,7 +186,7 @@ def test_a_founder_that_missed_its_cluster_reports_the_peers_that_dial_it():
             network.open_path(*path)
         await asyncio.sleep(10)
         assert (await operator.doctor()).startswith(
-            "error: Node n1 is also a member of another cluster, from which n2, n3 dial it"
+            "error: Node n1 is also a member of another cluster, from which n2, n3 keep trying to connect"
         )
         assert "The link between n1 and n2 is refused: this is another cluster" in await operator.doctor("n2")
         for name in ("n2", "n3"):

@@ -59,7 +59,10 @@ def test_updates_of_several_threads_all_count(cluster):
             client.put("count", "41", only="unchanged")
         assert client.get("count").value is None
         assert client.statistics().stale == 0
-    with client_of(cluster, "0") as client, pytest.raises(InvalidRequest, match="needs an exact bucket"):
+    with (
+        client_of(cluster, "0") as client,
+        pytest.raises(InvalidRequest, match="requires a strongly consistent bucket"),
+    ):
         client.update("plain", lambda old: "2")
 
 

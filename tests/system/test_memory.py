@@ -117,7 +117,7 @@ def test_tombstones_that_fill_the_memory_are_counted_and_named() -> None:
                     break
         assert not metric(nodes[0], "memory_full")
         assert metric(nodes[0], "tombstones") == pytest.approx(jobs, abs=1000)
-        assert "tombstones, which are purged" in text(nodes[0], "/v1/overview"), jobs
+        assert "tombstones, which cannot all be purged" in text(nodes[0], "/v1/overview"), jobs
 
 
 def test_refused_and_abandoned_uploads_leave_the_memory_flat(tmp_path: Path) -> None:

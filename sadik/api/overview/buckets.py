@@ -148,9 +148,10 @@ def conflict_findings(node: FullNode) -> Findings:
     for bucket in buckets[:NAMED_MAX]:
         yield (
             "warning",
-            f"Bucket {quoted(bucket.name)} has lost its value of {', '.join(bucket.timestamps.overruled)}, "
-            "which conflicted with another change of its properties",
-            "Set it again with `sadik bucket set`. To accept the default, set that",
+            f"Bucket {quoted(bucket.name)} had {', '.join(bucket.timestamps.overruled)} reset to the "
+            "default, because concurrent changes of its properties conflicted",
+            "Set the value again with `sadik bucket set`. To keep the default and clear this warning, set "
+            "the default explicitly",
         )
     # Readers of the overview need not have the permission to list users.
     if count := len(node.users.overruled()):

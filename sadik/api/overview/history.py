@@ -207,7 +207,7 @@ class RecentHistory:
             try:
                 self._add(decoded(frame.payload, HistorySample))
             except ProtocolError as error:
-                log.warning("node %s does not say how many requests it has: %s", node, error)
+                log.warning("node %s sent malformed request statistics: %s", node, error)
 
     # Fetching the history from other nodes.
 
@@ -219,7 +219,7 @@ class RecentHistory:
         for node, outcome in (await self._endpoint.ask_all(others[:_ASKED_MAX], None)).items():
             if isinstance(outcome, SadikError):
                 # The node is stopping, or has an earlier version.
-                log.debug("node %s tells nothing of the last hour: %s", node, outcome)
+                log.debug("cannot fetch the last hour of statistics from node %s: %s", node, outcome)
             else:
                 self._merge_history(outcome)
                 self._attempts = _ATTEMPTS_MAX

@@ -30,8 +30,9 @@ def link_findings(nodes: Sequence[Mapping[str, Any]], links: BrokenLinks) -> Fin
         yield (
             "warning",
             f"The link between {' and '.join(sorted(ends))} is refused: {reason}",
-            "These nodes do not count each other as replicas. Correct the version or option, or rebuild a "
-            "node with an old copy. Check `sadik can-stop` before stopping another node",
+            "These nodes cannot replicate to each other. Fix the mismatched version or option, or rebuild "
+            "the node if it runs on an outdated copy of its data. Check `sadik can-stop` before stopping "
+            "another node",
         )
     cut = links.keys() - refused.keys()
     running = {node["node"] for node in nodes if node["state"] == "alive"}.union(*cut)

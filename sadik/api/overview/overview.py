@@ -261,7 +261,7 @@ class OverviewService:
         try:
             answer = await self._endpoint.call(node, None)
         except ProtocolError as error:
-            return _MissingReport(f"node {node} sent no report: {error}")
+            return _MissingReport(f"node {node} sent a malformed status report: {error}")
         except SadikError as error:
             return _MissingReport(str(error))
         return answer.wall_ms - (asked_ms + self._clock.wall_ms()) // 2, answer.report

@@ -55,7 +55,7 @@ _LIMITS: Final = {
 }
 _BOTTLENECKS: Final = {
     "overload": (
-        "was overloaded: requests waited long in its queues, or were shed",
+        "was overloaded: requests were queued for a long time, or were shed",
         "Reduce the load, or add nodes or processes. Clients should back off before they retry",
     ),
     "hot_key": (
@@ -67,7 +67,7 @@ _BOTTLENECKS: Final = {
         "Process fewer elements per command. SLOWLOG on that node lists such commands",
     ),
     "rewrite": (
-        "rewrote {} to change a part of it or its TTL",
+        "rewrote {} to change only part of the value or its TTL",
         "Each change stores and replicates the whole value. Split it into keys of a few kilobytes, or set "
         "the TTL together with the value",
     ),
@@ -167,8 +167,9 @@ def _missing_majorities(strong_buckets: Sequence[Mapping[str, Any]]) -> Findings
             "error",
             f"Strongly consistent {plural(len(buckets), 'bucket', 'buckets')} {_listed(buckets)} "
             f"{plural(len(buckets), 'has', 'have')} no majority in {_partitions(partitions)}",
-            "Start the nodes that are down, or restore network connectivity. A partition that is new or has "
-            "lost most of its disks needs all nodes. `sadik explain` shows a key's voters",
+            "Start the nodes that are down, or restore network connectivity. A partition that is new, or "
+            "whose replicas have mostly lost their data, needs all nodes to be up. `sadik explain` shows a "
+            "key's voters",
         )
 
 
@@ -237,7 +238,7 @@ def _memory(reports: Mapping[str, Any]) -> Findings:
         advice = "Delete keys, raise --memory-max, or add nodes with `sadik join`"
         if (count := report.get("tombstones")) and count * _TOMBSTONE_BYTES > report["memory_bytes"] / 10:
             advice = (
-                f"It holds {counted(count, 'tombstone')}, which are purged only in part while a member is "
+                f"It holds {counted(count, 'tombstone')}, which cannot all be purged while a member is "
                 "down. Restart or remove any such member, or raise --memory-max"
             )
         problem, bytes_max = report["status"].get("trouble") or "", report["status"].get("memory_max_bytes")
@@ -283,7 +284,9 @@ def _failures(reports: Mapping[str, Any]) -> Findings:
                 through[name] = None
     advice = "Clients received errors. Check for nodes that are down or slow, and read their logs"
     if set(codes) == {"BUSY"}:
-        advice = "The nodes refused them because of overload. Let clients back off before they retry"
+        advice = (
+            "The nodes rejected these requests because of overload. Clients should back off before they retry"
+        )
     missed = sum(report["quorums"]["missed"] + report["quorums"]["refused"] for report in reports.values())
     if failed := codes.total():
         text = f"{counted(failed, 'request')} failed in the last minute on {_listed([*through])}"
@@ -350,7 +353,7 @@ def _down_nodes(
                 f"Site {site} is unreachable: {_listed(names)} {plural(len(names), 'is', 'are')} down or cut "
                 "off",
                 "Check the network to the site first. Its nodes may still be taking writes that no other "
-                f"site has. Only if it is lost for good, run {steps}",
+                f"site has. Only if it is permanently lost, run {steps}",
             )
     if down := [name for name in down if name not in running]:
         command = "replace" if in_layout.intersection(down) else f"remove {' '.join(down)}"

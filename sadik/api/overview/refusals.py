@@ -62,7 +62,8 @@ def node_refusals(reports: Mapping[NodeId, NodeReport], clock_offset_max_ms: int
         if report.has_unknown_losses:
             yield (
                 "warning",
-                f"Node {name} has lost unknown records, and answers CORRUPT for keys that it does not find",
+                f"Node {name} has lost records whose keys are unknown, so it returns CORRUPT for keys that "
+                "it cannot find",
                 "Run `sadik repair --all`. If no other replica has the data, start the node once with "
                 "--accept-loss",
             )
@@ -70,7 +71,8 @@ def node_refusals(reports: Mapping[NodeId, NodeReport], clock_offset_max_ms: int
             yield (
                 "error",
                 f"Node {name} is also a member of another cluster, from which {', '.join(callers)} "
-                f"{plural(len(callers), 'dials', 'dial')} it. That cluster does not get its writes",
+                f"{plural(len(callers), 'keeps', 'keep')} trying to connect. Its writes are not replicated "
+                "to that cluster",
                 f"If {name} has lost its disk and founded this cluster by mistake, stop its clients, save "
                 "new keys with `sadik export`, and restart it with an empty directory and --seed-node. "
                 "Otherwise remove it from the other cluster",

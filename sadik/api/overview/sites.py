@@ -48,8 +48,8 @@ def site_findings(
                     "warning",
                     f"Replication from site {site['site']} to {other} lags by {duration(backlog['lag_ms'])}, "
                     f"with a backlog of {counted(backlog['writes'], 'write')}",
-                    f"Check the nodes of {other} and the link's bandwidth. If {site['site']} is lost now, so "
-                    "are the writes that no other site has",
+                    f"Check the nodes of {other} and the link's bandwidth. If {site['site']} is lost now, "
+                    "its unreplicated writes are lost too",
                 )
     for node in nodes:
         if (zone := zones.get(node["node"], node["zone"])) != node["zone"]:

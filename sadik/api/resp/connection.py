@@ -335,7 +335,7 @@ class RespConnection(asyncio.BaseProtocol):
         self.transport.write(data)
         self.buffer.queued = True
         if self.blocked and self.transport.get_write_buffer_size() > self.server.limits.output_bytes_max:
-            self.cut_off("its replies exceed the output limit")
+            self.cut_off("its unsent replies exceed the output buffer limit (--resp-output-bytes-max)")
         elif self.blocked:
             self.server.budget.note(self)
 
@@ -344,7 +344,9 @@ class RespConnection(asyncio.BaseProtocol):
         if self.held is None:
             self.send(message)
         elif len(self.held) > self.server.limits.output_bytes_max:
-            self.cut_off("its messages exceed the output limit")
+            self.cut_off(
+                "its unsent pub/sub messages exceed the output buffer limit (--resp-output-bytes-max)"
+            )
         else:
             self.held += message
 
@@ -374,7 +376,7 @@ class RespConnection(asyncio.BaseProtocol):
                 async with asyncio.timeout(self.server.limits.output_soft_ms / 1000):
                     await self.until_unblocked()
         except TimeoutError:
-            self.cut_off("it does not take its reply")
+            self.cut_off("it did not read its reply in time")
 
     def _note_taken(self) -> None:
         if self.taken is not None and not self.taken.done():
@@ -383,7 +385,7 @@ class RespConnection(asyncio.BaseProtocol):
     def cut_off(self, reason: str) -> None:
         """Close at once, whatever replies are missing."""
         self.server.instruments.cut_off.value += 1
-        log.warning("client %s is cut off: %s", self.session.address, reason)
+        log.warning("disconnecting client %s: %s", self.session.address, reason)
         self.closing = True
         self.update_buffer()
         if self.lost:
@@ -471,13 +473,13 @@ class RespConnection(asyncio.BaseProtocol):
             self.over_soft_since_ns = self.over_soft_since_ns or now_ns
             if now_ns - self.over_soft_since_ns > limits.output_soft_ms * 1_000_000:
                 if self.closing:
-                    reason = "it does not take its last replies"
+                    reason = "it did not read its final replies in time"
                 elif is_stuck:
                     reason = (
                         f"it has sent {buffer.buffered()} bytes of requests and does not read its replies"
                     )
                 else:
-                    reason = "its replies exceed the soft output limit for too long"
+                    reason = "its unsent replies exceeded the soft output buffer limit for too long"
                 self.cut_off(reason)
             return
         self.over_soft_since_ns = 0

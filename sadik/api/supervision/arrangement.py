@@ -95,13 +95,13 @@ class Arrangement:
         if count == self._wanted:
             return ""
         if not layout.is_settled:
-            return f"the data of layout {layout.version} is still moving"
+            return f"rebalancing for layout {layout.version} is still in progress"
         if self._wanted > count and (buckets := still_whole(self._node.buckets, layout)):
             if buckets[0].name != self._named:
                 self._named = buckets[0].name
                 log.warning("with %d processes, %s", self._wanted, warning(self._named))
             # Any user may read this reason, so only the log names the bucket.
-            return f"{warning(None)}. The log of the node names it"
+            return f"{warning(None)}. The node's log names the bucket"
         # Rebalancing may stall while a node is down, and would keep the operator from replacing that node.
         names = {*layout.names, *(process_name(me, at + 1) for at in range(self._wanted))}
         if down := sorted(
@@ -119,7 +119,7 @@ class Arrangement:
             self._retry_ns = self._node.clock.monotonic_ns() + pause_ns
             return self._failure
         log.info(
-            "layout %d: node %s goes from %d to %d processes", committed.version, me, count, self._wanted
+            "layout %d: changing node %s from %d to %d processes", committed.version, me, count, self._wanted
         )
         return ""
 
@@ -136,8 +136,8 @@ class Arrangement:
         needed = int(_COPY_COST * share * live) + reserve
         if free < needed:
             raise StorageFull(
-                f"rebalancing needs {(needed >> 20) + 1} MiB of free disk, and {free >> 20} MiB are free; "
-                f"make room, or start with --processes {count}"
+                f"rebalancing needs {(needed >> 20) + 1} MiB of disk space, but only {free >> 20} MiB are "
+                f"free; free some space, or start with --processes {count}"
             )
 
     def _report_wait(self, reason: str) -> None:
@@ -146,7 +146,7 @@ class Arrangement:
             self._unhindered_ns = now_ns
         waits = reason if now_ns - self._unhindered_ns > _REPORT_AFTER_NS else ""
         if waits and waits != self.waits:
-            log.warning("the change to %d processes waits: %s", self._wanted, waits)
+            log.warning("waiting to change to %d processes: %s", self._wanted, waits)
         self.waits = waits
 
 

@@ -130,7 +130,7 @@ class Child:
             if node.readiness.ready() or not node.members.view.nodes:
                 break
             await asyncio.sleep(_POLL_S)
-        assert serving.http is not None, "a node of several processes has HTTP"
+        assert serving.http is not None, "a multi-process node always has an HTTP listener"
         await serving.resp.share(ports.resp)
         await serving.http.share(ports.http, ports.probe)
         self._update_state(is_serving=True)
@@ -190,5 +190,9 @@ class Child:
 
 def _stop_after_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
-        log.error("this process stops: %s", error, exc_info=None if isinstance(error, OSError) else error)
+        log.error(
+            "stopping this process after an error: %s",
+            error,
+            exc_info=None if isinstance(error, OSError) else error,
+        )
         signal.raise_signal(signal.SIGTERM)

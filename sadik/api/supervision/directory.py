@@ -59,8 +59,8 @@ class DataDirectory:
     def __init__(self, config: NodeConfig, files: Files) -> None:
         if config.storage.engine == "memory":
             raise InvalidRequest(
-                "several processes need a data directory, because a process that is started again must find "
-                "its data: give another --engine, such as log, or leave out --processes"
+                "a multi-process node needs persistent storage, so that a restarted process keeps its data: "
+                "choose another --engine, such as log, or omit --processes"
             )
         self._config, self._files, self._root = config, files, config.data_directory
         _check_name(config.node_id)
@@ -125,8 +125,9 @@ class DataDirectory:
         root, engine = self._root, self._config.storage.engine
         if (self._record or self.found) and not directories.has_identity(self._files, root, engine):
             raise WrongFormat(
-                f"{root} has lost the files of its first process. Bring them back from a copy; or, if other "
-                f"nodes have the data, move {root} away and start with the same --node-id and a seed node"
+                f"the files of the first process are missing from {root}. Restore them from a backup; or, "
+                f"if other nodes have the data, move {root} away and start with the same --node-id and a "
+                "seed node"
             )
         return self._read(root, self._config.node_id)
 
@@ -149,23 +150,22 @@ class DataDirectory:
             path = directories.directory_of(self._root, number)
             if record := self._read(path, process_name(first.node_id, number)):
                 if record.cluster_id != first.cluster_id:
-                    raise WrongFormat(f"{path} belongs to another cluster: bring back the right directory")
+                    raise WrongFormat(f"{path} belongs to another cluster: restore this node's own directory")
                 initialized.add(number)
         for number in sorted({*(self._record.directories if self._record else ())} - initialized):
             path = directories.directory_of(self._root, number)
             if not self._config.storage.accept_loss:
                 raise WrongFormat(
-                    f"{path} is missing or empty, and has held a part of this node's data. Bring it back "
-                    "from a copy, or start once with --accept-loss: other nodes then fill it with their "
-                    "replicas"
+                    f"{path} is missing or empty, but held part of this node's data. Restore it from a "
+                    "backup, or start once with --accept-loss to rebuild it from other replicas"
                 )
-            log.warning("%s is lost, and its data is given up", path)
+            log.warning("%s is missing or empty; continuing without its data because of --accept-loss", path)
         return initialized
 
 
 def _check_name(node: str | None) -> None:
     if node is not None and len(node) > NAME_CHARACTERS_MAX:
         raise InvalidRequest(
-            f"the name of a node with several processes has at most {NAME_CHARACTERS_MAX} characters, "
-            f"not {len(node)}"
+            f"the name of a multi-process node must be at most {NAME_CHARACTERS_MAX} characters, not "
+            f"{len(node)}"
         )

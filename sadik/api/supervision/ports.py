@@ -46,7 +46,7 @@ class Ports:
         if (has_advertised_port or config.resp.cluster_advertise) and not config.process_ports:
             option = "--advertise" if has_advertised_port else "--resp-cluster-advertise"
             raise InvalidRequest(
-                f"{option} needs known ports for all processes: give --process-ports above 0"
+                f"{option} requires a fixed port for each process: set --process-ports above 0"
             )
         with contextlib.ExitStack() as held, contextlib.ExitStack() as tried:
             self.resp = self._take(config.resp.listen, "--resp", held)
@@ -90,8 +90,8 @@ class Ports:
         )
         if number == 1:
             return own
-        assert node is not None, "the first process names the node"
-        assert first is not None, "the first process has an address before the further ones start"
+        assert node is not None, "the node's name must be known from the first process"
+        assert first is not None, "the first process must have an address before the others start"
         return replace(
             own,
             node_id=NodeId(node),
@@ -122,7 +122,7 @@ class Ports:
         except OSError as error:
             if not resp.cluster_is_optional:
                 raise
-            log.warning("no port for clients of Redis Cluster: %s", error.strerror)
+            log.warning("starting without the Redis Cluster port: %s", error.strerror)
             return None
         return resp.cluster
 
@@ -132,7 +132,9 @@ class Ports:
         first = self._config.process_ports
         port = first and first + PORTS_EACH * (number - 1) + offset
         if port > _PORT_MAX:
-            raise InvalidRequest(f"process_ports {first} leaves no port below 65536 for process {number}")
+            raise InvalidRequest(
+                f"--process-ports {first} is too high: process {number} would need a port above 65535"
+            )
         return shared.with_port(port)
 
     def _take(self, address: Address, option: str, stack: contextlib.ExitStack) -> SharedPort:

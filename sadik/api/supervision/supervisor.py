@@ -70,7 +70,7 @@ def run(config: NodeConfig, guard: Guard) -> int:
         return process.run(config)
     if not sys.platform.startswith("linux"):
         raise InvalidRequest(
-            "several processes need Linux, which spreads the connections of a port over them"
+            "--processes above 1 requires Linux, which balances a port's connections across processes"
         )
     configure_logging(config.log)
     with contextlib.closing(DataDirectory(config, files)) as directory:
@@ -178,7 +178,7 @@ class Supervisor:
                 try:
                     self._start(slot)
                 except (OSError, InvalidRequest) as error:
-                    self._schedule_restart(slot, f"cannot be started: {error}", 1)
+                    self._schedule_restart(slot, f"failed to start: {error}", 1)
 
     def _start(self, slot: _ChildSlot) -> None:
         config = self._ports.config_of(slot.number, self._node, self._first)
@@ -230,7 +230,7 @@ class Supervisor:
             if number in process.STOP_SIGNALS:
                 self._stop()
             else:
-                log.info("%s changes nothing: SIGTERM stops a node", number.name)
+                log.info("ignoring %s; send SIGTERM to stop the node", number.name)
 
     def _on_message(self, slot: _ChildSlot) -> None:
         assert slot.channel is not None, "only the channels of running processes are watched"
@@ -251,7 +251,7 @@ class Supervisor:
             self._directory.note_opened(slot.number)
         except OSError as error:
             # The directories themselves say which processes there are.
-            log.warning("the list of processes cannot be stored: %s", error)
+            log.warning("cannot save the list of processes: %s", error)
         if slot.number == 1:
             self._node, self._first = state.node, Address.parse_peer(state.advertised)
             for number in state.needed:
@@ -271,11 +271,11 @@ class Supervisor:
             if slot.state.node and not slot.state.is_drained:
                 slot.silent_beats += 1
                 if slot.silent_beats == SILENT_BEATS_MAX:
-                    log.error("process %d hangs, and is killed", slot.number)
+                    log.error("process %d is unresponsive; killing it", slot.number)
                     os.kill(slot.pid, signal.SIGKILL)
 
     def _on_end(self, slot: _ChildSlot) -> None:
-        assert slot.channel is not None, "a process ends once"
+        assert slot.channel is not None, "the process has already exited"
         self._selector.unregister(slot.channel)
         slot.channel.close()
         state, slot.channel, slot.state = slot.state, None, ChildState()
@@ -290,12 +290,12 @@ class Supervisor:
         elif code < 0:
             self._schedule_restart(slot, f"was killed by {signal.strsignal(-code)} ({-code})", 1)
         else:
-            self._schedule_restart(slot, f"has ended with exit code {code}", code)
+            self._schedule_restart(slot, f"exited with code {code}", code)
 
     def _schedule_restart(self, slot: _ChildSlot, what: str, code: int) -> None:
         """Start a process again after a pause. If the node is still starting, the whole start fails."""
         if code == _WRONG_FORMAT or not (self._is_ready or slot.has_opened):
-            log.error("process %d %s, so the node stops", slot.number, what)
+            log.error("process %d %s; stopping the node", slot.number, what)
             self._code = self._code or code or 1
             self._stop()
             return
@@ -303,16 +303,16 @@ class Supervisor:
         slot.deaths = 1 if now_ns - slot.started_ns > _STEADY_NS else slot.deaths + 1
         pause_ms = _PAUSES.after(slot.deaths)
         slot.due_ns = now_ns + int(pause_ms * 1_000_000)
-        log.warning("process %d %s, and is started again in %d ms", slot.number, what, pause_ms)
+        log.warning("process %d %s; restarting it in %d ms", slot.number, what, pause_ms)
 
     def _delete(self, slot: _ChildSlot) -> None:
         del self._slots[slot.number]
         try:
             self._directory.delete(slot.number)
         except OSError as error:
-            log.warning("the directory of process %d cannot be deleted: %s", slot.number, error)
+            log.warning("cannot delete the directory of process %d: %s", slot.number, error)
         else:
-            log.info("process %d has given its data away, and its directory is deleted", slot.number)
+            log.info("process %d has handed off its data; deleted its directory", slot.number)
 
     def _announce_if_ready(self) -> None:
         states = [slot.state for slot in self._slots.values()]

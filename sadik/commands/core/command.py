@@ -180,7 +180,7 @@ class Command:
         self.element_at, self.element_step = elements
         self.tries_first, self.needs_task, self.is_lengthy = tries_first, needs_task, is_lengthy
         by_flags = [_PERMISSIONS[flag] for flag in flags if flag in _PERMISSIONS]
-        assert right or by_flags, f"{name} does not say who may run it"
+        assert right or by_flags, f"command {name} declares no required permission"
         self.right = right or by_flags[0]
         self.level = self.right.level
         self.writes, self.reads, self.blocks = "write" in flags, "readonly" in flags, "blocking" in flags

@@ -56,7 +56,7 @@ def reply_of(name: str, failure: Exception) -> Failure:
     if isinstance(failure, SadikError):
         return refusal(failure)
     log.error("%s failed: %s", name, failure, exc_info=failure)
-    return refusal(InternalError(f"an internal error; it {UNKNOWN}"))
+    return refusal(InternalError(f"internal error; it {UNKNOWN}"))
 
 
 def is_node_refusal(reply: Reply) -> bool:
@@ -73,7 +73,7 @@ def checked_reply(reply: Reply) -> Reply:
     """
     if not isinstance(reply, Encoded) or is_reply(reply.value):
         return reply
-    return refusal(Unavailable("another node has answered with what is no reply", maybe_applied=True))
+    return refusal(Unavailable("another node sent a malformed reply", maybe_applied=True))
 
 
 def raise_if_error(reply: Reply) -> Reply:
@@ -106,4 +106,4 @@ def refusal_of_parts(failed: Iterable[Failure], *, whole: bool) -> Failure:
     """
     # An unknown outcome is worse than a write that surely did not happen.
     worst = min(failed, key=lambda reply: UNKNOWN not in reply.value)
-    return worst if whole else outcome_unknown(worst, "other keys of it")
+    return worst if whole else outcome_unknown(worst, "writes to the other keys")

@@ -13,8 +13,8 @@ def check_script_memory(bytes_max: int, size: int) -> None:
     if size > bytes_max:
         raise Unread(
             LimitReached(
-                f"the commands of the script take more than {bytes_max} bytes (--resp-request-bytes-max and "
-                "four times --resp-script-bytes-max); nothing was done"
+                f"the script's commands use more than {bytes_max} bytes of memory (--resp-request-bytes-max "
+                "plus four times --resp-script-bytes-max); nothing was done"
             )
         )
 

@@ -97,7 +97,7 @@ class Job:
             self.earlier, self.first_arguments = [], self.arguments
         self.earlier.append(part.value)
         if has_written:
-            self.done = part.done or "a part of it was done"
+            self.done = part.done or "part of the command was applied"
         if isinstance(part.rest, list):
             self.arguments, self.handler = part.rest, None
         else:
@@ -107,11 +107,13 @@ class Job:
     def finish(self, reply: Reply) -> None:
         """Finish the command with the reply of its last part, merged with those of earlier parts."""
         if self.earlier is not None:
-            assert self.command.combine is not None, f"{self.command.name} has run in parts"
+            assert self.command.combine is not None, (
+                f"{self.command.name} ran in parts, but cannot combine their replies"
+            )
             reply = self.command.combine([*self.earlier, reply])
             if isinstance(reply, Failure) and self.done:
                 text = outcome_unknown(reply).value.removesuffix(f"; it {UNKNOWN}")
-                reply = outcome_unknown(Failure(f"{text}; {self.done} before"))
+                reply = outcome_unknown(Failure(f"{text}; {self.done} before the error"))
         if self.then is not None:
             then, self.then = self.then, None
             reply = then(self, reply)

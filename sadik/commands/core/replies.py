@@ -61,7 +61,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
     if isinstance(reply, dict):
         items = [encode(part, protocol) for pair in reply.items() for part in pair]
         return b"%%%d\r\n%b" % (len(reply), b"".join(items)) if protocol == 3 else resp.array(items)
-    raise TypeError(f"a {type(reply).__name__} is no reply")
+    raise TypeError(f"cannot encode {type(reply).__name__} as a RESP reply")
 
 
 def _array(items: list[Any], protocol: int) -> bytes:
@@ -91,7 +91,7 @@ def _special(reply: Special, protocol: int) -> bytes:
     if kind is Verbatim:
         text = value.encode()
         return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else resp.bulk(text)
-    raise TypeError(f"a {kind.__name__} is no reply")
+    raise TypeError(f"cannot encode {kind.__name__} as a RESP reply")
 
 
 def from_resp(data: bytes) -> Reply:

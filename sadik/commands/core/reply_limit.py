@@ -61,8 +61,8 @@ def fit_message(clients: Sequence[Sequence[Job]], bytes_max: int) -> None:
                 left -= size
                 continue
             text = (
-                f"the reply does not fit into the {bytes_max} bytes of a message between nodes (twice "
-                "--set-bytes-max); ask for less at once"
+                f"the reply exceeds the internode message limit of {bytes_max} bytes (twice "
+                "--set-bytes-max); request less data per command"
             )
             job.reply = refusal(LimitReached(f"{text}; it {UNKNOWN}" if job.writes else text))
 

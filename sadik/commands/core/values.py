@@ -208,9 +208,9 @@ def unpack(payload: bytes) -> list[Reply]:
     try:
         replies = _decode(payload)
     except DECODE_ERRORS as error:
-        raise ProtocolError(f"replies cannot be read: {error}") from None
+        raise ProtocolError(f"cannot decode replies from another node: {error}") from None
     if not isinstance(replies, list):
-        raise ProtocolError("replies cannot be read: they are no array")
+        raise ProtocolError("cannot decode replies from another node: expected an array")
     return replies
 
 
@@ -221,7 +221,9 @@ def _pack_special(reply: Special) -> msgspec.msgpack.Ext:
 def _unpack_special(code: int, data: memoryview) -> Special:
     value = _decode(data)
     if not 0 <= code < len(_SPECIALS) or not isinstance(value, _SPECIALS[code][1]):
-        raise ProtocolError(f"replies cannot be read: a value does not fit the extension type {code}")
+        raise ProtocolError(
+            f"cannot decode replies from another node: invalid value for extension type {code}"
+        )
     return _SPECIALS[code][0](value)
 
 

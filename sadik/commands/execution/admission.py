@@ -145,7 +145,7 @@ class Admission:
                 "RESET are allowed in this context"
             )
         if session.is_monitor and (command.reads or command.writes):
-            raise CommandError("ERR a connection in MONITOR cannot use keys; send RESET first")
+            raise CommandError("ERR a connection in MONITOR mode cannot access keys; send RESET first")
         if loading and "loading" not in command.flags:
             raise CommandError(LOADING)
         if session.failed_settings and (command.level or command.reads or command.writes):
@@ -159,7 +159,7 @@ class Admission:
             raise CommandError("ERR Command not allowed inside a transaction")
         size = _ARGUMENT_BYTES * (len(arguments) + 1) + sum(map(len, arguments))
         if session.queue_bytes + size > self._queue_bytes_max:
-            raise CommandError(f"LIMIT the queued commands take more than {self._queue_bytes_max} bytes")
+            raise CommandError(f"LIMIT the queued commands use more than {self._queue_bytes_max} bytes")
         session.queue_bytes += size
         assert session.queue is not None
         session.queue.append(arguments)

@@ -39,7 +39,9 @@ def check_message(server: Services, arguments: Sequence[bytes]) -> None:
     """Raise the error of a PUBLISH whose channel or message is too long, or which would mislead clients."""
     channel = arguments[1]
     if channel in _SENTINEL_CHANNELS and server.pubsub.serves_sentinel and arguments[0].lower() == _WORD:
-        raise CommandError(f"ERR only nodes publish on {channel.decode()}: clients of Sentinel trust it")
+        raise CommandError(
+            f"ERR clients cannot publish on {channel.decode()}: the channel is reserved for Sentinel events"
+        )
     check_channels([channel])
     check_value_bytes(server, len(arguments[2]))
 

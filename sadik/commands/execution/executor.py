@@ -182,7 +182,7 @@ class Executor:
 
     def _not_run(self) -> Reply:
         limit = output_limit(self._server.limits.output_bytes_max)
-        return refusal(LimitReached(f"not run: what this request answers exceeds {limit}"))
+        return refusal(LimitReached(f"not run: the replies to this request exceed {limit}"))
 
     def run_keyless(self, session: Session, job: Job) -> Reply:
         """The reply of a command that needs no transaction."""

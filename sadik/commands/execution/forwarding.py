@@ -168,7 +168,7 @@ class Forwarding:
         if monotonic_ns(self._services.clock) >= pipeline.deadline_ns > 0:
             pipeline.deadline_ns = 0
             for job in jobs:
-                job.finish(refusal(Unavailable(f"node {node} does not answer; nothing was done")))
+                job.finish(refusal(Unavailable(f"node {node} is not responding; nothing was done")))
         self._resume(pipeline)
 
     def _send(self, node: NodeId, runs: list[Run]) -> None:
@@ -194,7 +194,7 @@ class Forwarding:
         if isinstance(outcome, list):
             replies = outcome
         else:
-            replies = [reply_of("a message with commands", outcome)] * sum([len(jobs) for _, jobs in runs])
+            replies = [reply_of("forwarding commands", outcome)] * sum([len(jobs) for _, jobs in runs])
         self._take_replies(
             node,
             runs,
@@ -283,7 +283,7 @@ class Forwarding:
                 job, [self._words_of(inner_job, scripts) for inner_job in transactions.step_commands(job)]
             )
         if job.handler is not None:
-            raise Unavailable("the key has got another coordinator in the middle of the command")
+            raise Unavailable("the key's coordinator changed while the command was running")
         words = [b"SADIK.MARK", job.keys[0]] if job.command is watching.WATCH else job.arguments
         if not (job.command.is_script and job.command.name.startswith("evalsha")) or words[1] in scripts:
             return words
@@ -401,7 +401,7 @@ class Forwarding:
 
     def _add(self, pipeline: Pipeline, words: list[bytes]) -> None:
         if not words:
-            raise ProtocolError("a command has no name")
+            raise ProtocolError("a forwarded command is empty")
         if (inner := _NODE_COMMANDS.get(words[0])) is not None and inner.arity_fits(len(words)):
             job = job_of(pipeline.session, inner, words)
             if inner is watching.MARK:
@@ -409,7 +409,7 @@ class Forwarding:
                 job.need = THIS_NODE
             pipeline.jobs.append(job)
         elif not self._add_command(pipeline, words):
-            raise ProtocolError("a command without keys stands behind other commands")
+            raise ProtocolError("a forwarded command without keys cannot follow other commands")
 
 
 def _is_lengthy(jobs: list[Job]) -> bool:
@@ -435,7 +435,9 @@ def _replies_in(node: NodeId, count: int, payload: bytes) -> list[Reply]:
             return [_checked_and_decoded(node, reply) for reply in replies]
     except ProtocolError:
         pass
-    raise Unavailable(f"node {node} has not answered each command", maybe_applied=True)
+    raise Unavailable(
+        f"node {node} did not return a valid reply for every forwarded command", maybe_applied=True
+    )
 
 
 def _packed(clients: list[CallsOfClient], bytes_max: int, jobs: list[Job]) -> bytes:
@@ -465,7 +467,7 @@ def _checked_and_decoded(node: NodeId, reply: Reply) -> Reply:
         return reply
     if type(reply) is WithCalls:
         if len(reply.value) != 2 or type(reply.value[0]) is WithCalls or type(reply.value[1]) is not bytes:
-            raise ProtocolError("the calls of a script cannot be read")
+            raise ProtocolError("cannot decode the list of commands that a forwarded script ran")
         return WithCalls([_checked_and_decoded(node, reply.value[0]), bytearray(reply.value[1])])
     if type(reply) is Raised:
         return refusal(decode_failure(reply.value, node))

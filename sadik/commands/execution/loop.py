@@ -62,7 +62,7 @@ _AHEAD_KEYS_OF_COMMAND: Final = 4
 _FETCHED_KEYS_MAX: Final = 4096
 _WAITS_MAX: Final = WAITS_MAX
 _COORDINATOR: Final = COORDINATOR
-TIMED_OUT: Final = "the time was over before the command had all of its data; nothing was done"
+TIMED_OUT: Final = "the command timed out while reading its data; nothing was done"
 
 
 class TransactionLoop:
@@ -269,7 +269,9 @@ class TransactionLoop:
             if isinstance(error, Unread):
                 job.result = refusal(error.failure)
             elif isinstance(error, MemoryError):
-                job.result = refusal(MemoryFull("the node has no memory for this command; nothing was done"))
+                job.result = refusal(
+                    MemoryFull("the node ran out of memory for this command; nothing was done")
+                )
             elif isinstance(error, (Interruption, Unloaded, Misrouted, ColdRead)):
                 job.result, job.is_interrupted = drop_traceback(error), True
             else:

@@ -38,7 +38,7 @@ async def run_in_parts(call: Call) -> Reply:
     """Run a command as several smaller commands, and merge their replies."""
     job, session = call.job, call.session.for_parts(call.session.protocol)
     command, bytes_left = job.command, call.server.limits.output_bytes_max // 2
-    assert command.combine is not None, f"{command.name} cannot be cut"
+    assert command.combine is not None, f"{command.name} cannot be split into parts"
     # A name or a value that is too long is refused before any part has run.
     if command.pairs:
         check_value_bytes(call.server, max(map(len, job.arguments[2::2])))
@@ -54,7 +54,8 @@ async def run_in_parts(call: Call) -> Reply:
         part_replies = await call.server.executor.run_jobs(session, parts)
         if (bytes_left := bytes_left - size_of(part_replies)) < 0:
             limit = output_limit(call.server.limits.output_bytes_max)
-            part_replies.append(refusal(LimitReached(f"the reply with its copy exceeds {limit}")))
+            too_large = LimitReached(f"the reply, counted twice because it is copied, exceeds {limit}")
+            part_replies.append(refusal(too_large))
         if failed := failures_in(part_replies):
             # Earlier parts have been applied, and later parts do not run.
             return refusal_of_parts(

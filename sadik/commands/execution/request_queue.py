@@ -42,7 +42,10 @@ _SHEDDING_TIMEOUT_NS: Final = 1_000_000_000
 _SHEDDING_MAX_NS: Final = 5_000_000_000
 """Shedding ends after this time at the latest, as rejected clients cannot show if they would wait."""
 _OVERLOADED: Final = refusal(
-    Overloaded("the node is overloaded, and many of its clients time out; nothing was done")
+    Overloaded(
+        "the node is overloaded, and is shedding requests because many clients are timing out; "
+        "nothing was done"
+    )
 )
 _POLL_S: Final = 0.02
 _STUCK_TARGETS: Final = 5

@@ -79,7 +79,7 @@ _LOOK = Command(
     1,
     "sadik",
     "0.3.0",
-    "Reads keys for this node.",
+    "Reads keys on behalf of this node.",
     lambda call: None,
 )
 

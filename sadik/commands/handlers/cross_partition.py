@@ -36,9 +36,9 @@ def cross_slot_error(call: Call, keys: str, then: str = "") -> CommandError:
     """The error for a command whose keys cannot change in one commit. ``keys`` describes them."""
     name = call.session.bucket
     properties = call.server.node.buckets.properties(name)
-    where = "" if properties.slots or properties.tags else " in a bucket with the property tags or slots"
+    where = "" if properties.slots or properties.tags else " in a bucket with tags=true or slots=true"
     if properties.consistent:
-        fault = f"in an exact bucket, {keys} must be in one partition"
+        fault = f"in a strongly consistent bucket, {keys} must be in one partition"
     else:
         fault = f"{keys} must be in one partition, because not every node holds all keys"
     return CommandError(

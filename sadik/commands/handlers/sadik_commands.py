@@ -72,7 +72,9 @@ def _options(first: int, allowed: frozenset[str], arguments: list[bytes]) -> Req
     for name, _ in pairs:
         if name.lower() not in allowed:
             known = ", ".join(sorted(allowed))
-            raise InvalidRequest(f"option {name.lower()} means nothing here; options are {known}")
+            raise InvalidRequest(
+                f"option {name.lower()} is not valid for this command; valid options are {known}"
+            )
     return options
 
 
@@ -162,7 +164,9 @@ def write(call: Call) -> Reply:
     has_versions = call.replication.is_linearizable
     if request.condition is not None:
         if not has_versions:
-            raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
+            raise Misrouted(
+                "the node has not yet learned that the bucket is strongly consistent; nothing was done"
+            )
         request.condition.check(record)
     context = _write(call, request.payload, request.metadata, request.context)
     return encode(WriteReply(context, version_of(record) if has_versions and context is not None else b""))
@@ -198,7 +202,7 @@ def write_reply_or_raise(reply: Reply) -> bytes:
     """The encoded ``WriteReply`` of SADIK.WRITE. Raises its error."""
     if isinstance(reply, Failure):
         raise reply.cause or failure_of(ErrorReply(reply.value))
-    assert isinstance(reply, bytes), "a write answers with a WriteReply"
+    assert isinstance(reply, bytes), "a write must return a WriteReply"
     return reply
 
 
@@ -230,9 +234,9 @@ def _condition(call: Call, options: list[bytes]) -> bytes | None:
     if not words:
         return None
     if len(words) > 1 or words[0] not in (*_CONDITIONS, _UNCHANGED):
-        raise InvalidRequest("option only is given once, with new, known or unchanged")
+        raise InvalidRequest("option ONLY can be given once, and must be NEW, KNOWN or UNCHANGED")
     if not call.replication.is_linearizable:
-        raise InvalidRequest("a write with a condition needs an exact bucket (the property consistent)")
+        raise InvalidRequest("a conditional write requires a strongly consistent bucket (consistent=true)")
     return words[0]
 
 
@@ -342,11 +346,11 @@ WRITE: Final = Command(
 
 ROWS: Final = (
     Command(
-        *("sadik.get", -2, _READ, 1, 1, 1, _GROUP, "0.1.0", "Shows all values, and their context.", get),
+        *("sadik.get", -2, _READ, 1, 1, 1, _GROUP, "0.1.0", "Returns siblings and their context.", get),
         options=_options_of_get,
     ),
     Command(
-        *("sadik.put", -4, _WRITE, 1, 1, 1, _GROUP, "0.1.0", "Replaces what its context has seen.", put),
+        *("sadik.put", -4, _WRITE, 1, 1, 1, _GROUP, "0.1.0", "Replaces the siblings in a context.", put),
         options=partial(_options, 4, _WRITE_OPTIONS),
         blind=always_blind,
     ),
@@ -360,7 +364,7 @@ ROWS: Final = (
             1,
             _GROUP,
             "0.1.0",
-            "Deletes what its context has seen.",
+            "Deletes the siblings in a context.",
             delete,
         ),
         options=partial(_options, 3, _DELETE_OPTIONS),
@@ -376,7 +380,7 @@ ROWS: Final = (
             1,
             _GROUP,
             "0.1.0",
-            "Shows what each replica of a key has.",
+            "Shows each replica's copy of a key.",
         ),
         awaited=explain,
     ),
@@ -390,20 +394,20 @@ ROWS: Final = (
             0,
             _GROUP,
             "0.3.0",
-            "Shows which node holds what.",
+            "Shows which nodes hold each partition.",
             layout,
         ),
         right=Permission.ANYONE,
     ),
     Command(
         *("sadik.quorum", -1, ("loading", "stale", "fast"), 0, 0, 0, _GROUP, "0.1.0"),
-        "Chooses quorums for a connection.",
+        "Sets this connection's quorums.",
         quorum,
         right=Permission.ANYONE,
     ),
     Command(
         *("sadik.use", 2, ("loading", "stale", "fast"), 0, 0, 0, _GROUP, "0.1.0"),
-        "Takes a bucket by name.",
+        "Selects a bucket by name.",
         use,
         right=Permission.ANYONE,
     ),

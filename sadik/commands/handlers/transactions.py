@@ -47,7 +47,7 @@ _DEFERRED_COMMANDS: Final = frozenset({"echo", "ping", "time", "unwatch", *PUBLI
 _ALIVE_EVERY: Final = 1024
 
 _Item = TypeVar("_Item")
-_WATCHED: Final = "the watched keys and those of the transaction"
+_WATCHED: Final = "the watched keys and the transaction's keys"
 
 
 class ForwardedExec(Packed, array_like=True, frozen=True):
@@ -243,7 +243,7 @@ def _with_other_replies(server: Services, session: Session, job: Job, reply: Rep
     step_replies = iter(reply)
     for queued in job.inner:
         if queued.command is None:
-            assert isinstance(queued.reply, Failure), "no command is queued inside of EXEC"
+            assert isinstance(queued.reply, Failure), "commands are never queued during EXEC"
             server.instruments.error(queued.reply)
         elif queued.command.uses_data:
             queued.reply = next(step_replies)
@@ -271,7 +271,8 @@ async def run_in_order(call: Call) -> Reply:
     if call.replication.is_linearizable:
         if obstacle is not None:
             raise CommandError(
-                f"EXECABORT in an exact bucket, {obstacle.name} cannot be in a transaction with WATCH"
+                f"EXECABORT in a strongly consistent bucket, {obstacle.name} cannot be in a transaction "
+                "with WATCH"
             )
         raise cross_slot_error(call, _WATCHED, "; nothing was done")
     async with watching.unchanged(call, watched) as may_run:
@@ -292,7 +293,7 @@ ROWS: Final = (
         right=Permission.ANYONE,
     ),
     Command(
-        *("discard", 1, _FLAGS, 0, 0, 0, _GROUP, "2.0.0", "Forgets a transaction.", discard),
+        *("discard", 1, _FLAGS, 0, 0, 0, _GROUP, "2.0.0", "Discards a transaction.", discard),
         right=Permission.ANYONE,
     ),
     Command(

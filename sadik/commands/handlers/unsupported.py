@@ -24,7 +24,7 @@ _NAMES_BY_REASON: Final = {
     "databases cannot be swapped atomically": "swapdb",
     "use EVAL instead of functions": """ fcall fcall_ro function|load function|delete
         function|list function|restore function|dump function|kill function|stats""",
-    "no replication from or to Redis": """
+    "a node cannot replicate from or to Redis": """
         replicaof slaveof psync sync replconf failover migrate""",
     "compaction is automatic": "bgrewriteaof",
     "use `--sync always` to fsync every write, or SAVE to fsync once": "waitaof",
@@ -40,9 +40,9 @@ _NAMES_BY_REASON: Final = {
         sentinel|monitor sentinel|remove sentinel|reset sentinel|set sentinel|config sentinel|flushconfig""",
     "nodes do not peer with Redis Sentinel servers": """ sentinel|is-master-down-by-addr sentinel|info-cache
         sentinel|pending-scripts sentinel|simulate-failure sentinel|debug""",
-    "no modules": "module",
-    "no debugging commands": "debug lolwut pfdebug pfselftest script|debug",
-    "no maintenance notifications": "client|maint_notifications",
+    "Redis modules cannot be loaded": "module",
+    "there are no debugging commands": "debug lolwut pfdebug pfselftest script|debug",
+    "the node sends no maintenance notifications": "client|maint_notifications",
     "clients cannot be paused": "client|pause client|unpause",
     "use INFO or the Prometheus metrics": """
         memory|stats memory|doctor memory|malloc-stats memory|purge latency|doctor latency|graph""",

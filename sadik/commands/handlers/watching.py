@@ -158,7 +158,7 @@ async def watch(call: Call) -> Reply:
         if (address := (session.bucket, key)) not in session.watched
     ]
     if len(session.watched) + len(new) > KEYS_MAX:
-        raise LimitReached(f"a connection may watch {KEYS_MAX} keys")
+        raise LimitReached(f"a connection can watch at most {KEYS_MAX} keys")
     marks = [_fetch_mark(call, address) for address in sorted(new)]
     # ``gather`` makes a task of each, which costs more than the mark of one key.
     states = [await marks[0]] if len(marks) == 1 else await asyncio.gather(*marks)
@@ -200,7 +200,9 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
         # All clients lock in the same order, so that one of two competing transactions gets all its guards.
         for address in sorted(guarded):
             if isinstance(reply := await ask(address, b"TAKE"), Failure):
-                raise CommandError(f"EXECABORT Transaction discarded: {reply.code} of a watched key")
+                raise CommandError(
+                    f"EXECABORT Transaction discarded: checking a watched key failed with {reply.code}"
+                )
             if not unwrapped(reply):
                 break
             taken.append(address)
@@ -233,7 +235,7 @@ _FLAGS: Final = ("noscript", "loading", "stale", "fast")
 
 WATCH: Final = Command(
     *("watch", -2, ("noscript", "stale", "fast"), 1, -1, 1, "transactions", "2.2.0"),
-    "Lets EXEC fail if a key changes.",
+    "Makes EXEC fail if a key changes.",
     mark,
     awaited=watch,
     need=COORDINATOR,
@@ -242,18 +244,18 @@ WATCH: Final = Command(
 ROWS: Final = (
     WATCH,
     Command(
-        *("unwatch", 1, _FLAGS, 0, 0, 0, "transactions", "2.2.0", "Forgets the watched keys.", unwatch),
+        *("unwatch", 1, _FLAGS, 0, 0, 0, "transactions", "2.2.0", "Stops watching all keys.", unwatch),
         right=Permission.ANYONE,
     ),
     Command(
         *("sadik.guard", 3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),
-        "Keeps other transactions that watch a key from running.",
+        "Locks a watched key against other transactions that watch it.",
         guard,
         need=ONE_NODE,
     ),
 )
 MARK: Final = Command(
-    *("sadik.mark", 2, ("noscript",), 1, 1, 1, "sadik", "0.3.0", "Gives the mark that WATCH compares.", mark),
+    *("sadik.mark", 2, ("noscript",), 1, 1, 1, "sadik", "0.3.0", "Returns a key's WATCH marker.", mark),
     need=COORDINATOR,
     right=Permission.READ,
 )

@@ -35,9 +35,9 @@ class ClientErrors:
     def __init__(self, registry: Registry) -> None:
         self._counter = registry.counter(
             "sadik_client_errors_total",
-            "Errors that clients got by the Redis protocol or HTTP, by code and cause: cluster (it could not "
-            "serve a right request), request (it was wrong, forbidden or beyond a limit), protocol (clients "
-            "expect it, such as `MOVED`).",
+            "Errors returned to Redis and HTTP clients, by code and cause: cluster (a valid request could "
+            "not be served), request (invalid, forbidden or over a limit), protocol (expected by clients, "
+            "such as `MOVED`).",
             labels=("cause", "code"),
         )
         # Prometheus sees no increase in a series that begins at 1.

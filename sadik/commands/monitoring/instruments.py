@@ -56,8 +56,8 @@ class RespInstruments:
         )
         self._errors = registry.counter(
             "sadik_resp_errors_total",
-            "Error replies, by their first word, also those to commands that were not run. "
-            "`ERR` also counts the words that scripts invent.",
+            "Error replies, by error code, including those for rejected commands. Custom codes from scripts "
+            "count as `ERR`.",
             labels=("code",),
         )
         self.client_errors = ClientErrors(registry)
@@ -73,15 +73,15 @@ class RespInstruments:
         self.misses = looked_up.labels("miss")
         connections = registry.counter(
             "sadik_resp_connections_total",
-            "Connections, by fate: accepted, refused (there were too many), cut_off (the client did "
-            "not read its replies).",
+            "Client connections, by outcome: accepted, refused (too many connections), cut_off (the client "
+            "did not read its replies).",
             labels=("fate",),
         )
         self.accepted = connections.labels("accepted")
         self.refused = connections.labels("refused")
         self.cut_off = connections.labels("cut_off")
         self.protocol_errors = registry.counter(
-            "sadik_resp_protocol_errors_total", "Connections ended because the client did not speak RESP."
+            "sadik_resp_protocol_errors_total", "Connections closed because of a RESP protocol error."
         ).child
         volume = registry.counter(
             "sadik_resp_bytes_total", "Bytes read from and written to clients.", labels=("direction",)
@@ -90,11 +90,12 @@ class RespInstruments:
         self.bytes_out = volume.labels("out")
         self.latency = registry.histogram(
             "sadik_resp_request_seconds",
-            "Time from reading a request to handing over its reply, with the wait for its quorum.",
+            "Request latency, from reading the request to sending its reply, including the wait for a "
+            "quorum.",
             SECONDS,
         ).child
         self.batch_operations = registry.histogram(
-            "sadik_resp_batch_operations", "Operations of fast-path commands that ran as one batch.", COUNTS
+            "sadik_resp_batch_operations", "Fast-path operations per batch.", COUNTS
         ).child
         self._invented = Counter[str]()
         self.command_stats: dict[str, CommandStatistics] = OnDemand(

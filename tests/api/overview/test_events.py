@@ -26,6 +26,10 @@ def audit(change: str, given: dict[str, object], user: str = "default", outcome:
         ("1 hints for n3 are not kept: disks are full", "1 hint for n3 is not kept: disks are full"),
         ("anti-entropy with node n2: 1 keys repaired", "anti-entropy with node n2: 1 key repaired"),
         ("layout 3: node n1 goes from 2 to 1 processes", "layout 3: node n1 goes from 2 to 1 process"),
+        (
+            "layout 3: changing node n1 from 2 to 1 processes",
+            "layout 3: changing node n1 from 2 to 1 process",
+        ),
         ("node n3 asks for the facts of the cluster", ""),
         ("asking 127.0.0.1:7381 which cluster to join", ""),
         ("node n3 at 127.0.0.1:7401, attempt 8: cannot be reached: Connection refused", ""),

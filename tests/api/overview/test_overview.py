@@ -72,7 +72,7 @@ def test_who_does_not_answer_is_named_with_the_reason() -> None:
             found = by_name(document)
             assert found["n1"]["missing"] == ""
             assert "no request of kind 40" in found["n2"]["missing"]
-            assert "node n3 sent no report" in found["n3"]["missing"]
+            assert "node n3 sent a malformed status report" in found["n3"]["missing"]
             assert found["n4"]["missing"] == "node n4 cannot be reached"
             assert [found[name]["report"] is None for name in nodes.names] == [False, True, True, True]
             assert document["moves"]["nodes"][3]["up"] is False

@@ -94,7 +94,7 @@ class ReplyModel:
             case (b"ECHO", text):
                 return bulk(text)
             case (b"MODULE", *_):
-                return b"-ERR MODULE is not supported: no modules\r\n"
+                return b"-ERR MODULE is not supported: Redis modules cannot be loaded\r\n"
         raise AssertionError(words)
 
 

@@ -497,7 +497,7 @@ DIFFERENCES = [
         ["CONFIG", "SET", "appendonly", "no"],
         b"+OK\r\n",
         b"-ERR CONFIG SET failed (possibly related to argument 'appendonly') - "
-        b"it is fixed while the node runs; set it when the node starts\r\n",
+        b"it cannot be changed at runtime; set it when the node starts\r\n",
     ),
     (
         "a batch goes on where EXEC itself was called wrongly",

@@ -131,7 +131,10 @@ def test_the_change_waits_for_room_on_the_disk() -> None:
         async with cluster(1, engine="log") as one:
             await fill(one)
             live = one.node("n1").engine.statistics().live_bytes
-            for free, count, waits in ((live // 2, 1, "rebalancing needs 1 MiB of free disk"), (live, 2, "")):
+            for free, count, waits in (
+                (live // 2, 1, "rebalancing needs 1 MiB of disk space"),
+                (live, 2, ""),
+            ):
                 arrangement = arrangement_of(one, "n1", 2, free)
                 for _ in range(60):
                     await step(one, "n1", arrangement)

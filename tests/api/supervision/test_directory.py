@@ -110,7 +110,7 @@ def test_parts_that_do_not_belong_together(tmp_path: Path) -> None:
     with pytest.raises(WrongFormat, match="process-3 belongs to another cluster"):
         opened(one)
     (other / "BIRTH").unlink()
-    with pytest.raises(WrongFormat, match="has lost the files of its first process"):
+    with pytest.raises(WrongFormat, match="files of the first process are missing"):
         opened(other)
 
 
@@ -126,7 +126,7 @@ def test_directory_in_use(tmp_path: Path, name: str) -> None:
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        ({"engine": "memory"}, "need a data directory"),
+        ({"engine": "memory"}, "needs persistent storage"),
         ({"node_id": "n" * 62}, "at most 61 characters, not 62"),
     ],
 )

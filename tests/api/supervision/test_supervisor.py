@@ -107,7 +107,7 @@ def test_starts_that_are_refused(tmp_path: Path) -> None:
         assert node.stop() == 0
         (node.directory / "process-2" / "log" / "FORMAT").write_text("sadik log 999\n")
         code, log = refusal(node)
-        assert (code, "process 2 has ended with exit code 4, so the node stops" in log) == (4, True)
+        assert (code, "process 2 exited with code 4; stopping the node" in log) == (4, True)
         shutil.rmtree(node.directory / "process-2")
         code, log = refusal(node)
         assert (code, "process-2 is missing or empty" in log) == (4, True)
@@ -130,4 +130,4 @@ def test_a_process_that_hangs_is_killed_and_started_again(tmp_path: Path) -> Non
         os.kill(stopped, signal.SIGSTOP)
         wait_until(lambda: is_gone(stopped), TIMEOUT_S, "the process is killed")
         wait_until(lambda: not missing(node, KEYS), TIMEOUT_S, "all keys are served")
-        assert "process 2 hangs, and is killed" in node.log.read_text()
+        assert "process 2 is unresponsive; killing it" in node.log.read_text()

@@ -40,7 +40,7 @@ def test_missed_quorum_names_who_did_not_answer() -> None:
 
 def test_bug_is_logged_and_told_without_its_insides(caplog: pytest.LogCaptureFixture) -> None:
     reply = reply_of("get", KeyError("a secret"))
-    assert reply == Failure("INTERNAL an internal error; it may have been applied")
+    assert reply == Failure("INTERNAL internal error; it may have been applied")
     assert caplog.messages == ["get failed: 'a secret'"]
 
 
@@ -48,6 +48,6 @@ def test_error_of_a_part_speaks_for_the_whole() -> None:
     """What may be done is worse than what surely is not, and other parts may be done."""
     assert refusal_of_parts([REFUSED, OPEN], whole=True) == OPEN
     assert refusal_of_parts([REFUSED, REFUSED], whole=True) == REFUSED
-    told = Failure("UNAVAILABLE nobody is there; other keys of it may have been applied")
+    told = Failure("UNAVAILABLE nobody is there; writes to the other keys may have been applied")
     assert refusal_of_parts([REFUSED], whole=False) == told
     assert outcome_unknown(OPEN) == OPEN

@@ -73,7 +73,9 @@ def test_forwarded_replies_share_a_message_or_say_that_they_do_not_fit(monkeypat
             await call.send(["LRANGE", "l", 0, 29])
         for call in callers:
             assert await call.take() == [[VALUE] * 30]
-        assert (await call("LRANGE", "l", 0, -1)).text.endswith("--set-bytes-max); ask for less at once")
+        assert (await call("LRANGE", "l", 0, -1)).text.endswith(
+            "--set-bytes-max); request less data per command"
+        )
         assert (await call("LPOP", "l", 60)).text.endswith("it may have been applied")
         await nodes.close()
 

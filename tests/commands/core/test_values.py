@@ -71,7 +71,7 @@ def test_the_size_of_values_is_about_that_of_their_resp(values) -> None:
     "payload", [b"", b"\x01", b"\x91\xd4\x00\x01", b"\x91\xd4\x63\xc0", b"\x91" * 100_000]
 )
 def test_a_payload_without_replies_is_a_protocol_error(payload: bytes) -> None:
-    with pytest.raises(ProtocolError, match="replies cannot be read"):
+    with pytest.raises(ProtocolError, match="cannot decode replies"):
         unpack(payload)
 
 

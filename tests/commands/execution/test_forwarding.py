@@ -46,7 +46,7 @@ def test_another_replica_is_tried(refusal: Failure | SadikError) -> None:
     [
         QuorumMissed("1 of 2 replicas answered; may have been applied", maybe_applied=True),
         Unavailable("no answer", maybe_applied=True),
-        Failure("OOM other keys of it may have been applied"),
+        Failure("OOM writes to the other keys may have been applied"),
         Failure("QUOTA enough"),
         Failure("WRONGTYPE other"),
     ],

@@ -68,7 +68,7 @@ def test_what_fails_in_the_middle_says_what_may_be_done() -> None:
             assert await client.call(b"MSET", *PAIRS) == OK
             fill_disk_after_one_commit(world.node)
             assert await client.call(b"DEL", *KEYS) == (
-                b"-OOM the disk is full; other keys of it may have been applied\r\n"
+                b"-OOM the disk is full; writes to the other keys may have been applied\r\n"
             )
             # Here nothing was done before it.
             assert await client.call(b"DEL", *reversed(KEYS)) == b"-OOM the disk is full\r\n"

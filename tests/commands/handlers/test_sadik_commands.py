@@ -70,14 +70,17 @@ def test_contexts_are_bound_to_their_key(sadik: Harness) -> None:
     ("command", "reason"),
     [
         (("SADIK.GET", "k", "R"), "option 'R' has no value"),
-        (("SADIK.GET", "k", "W", 1), "option w means nothing here; options are pr, r, timeout_ms"),
+        (
+            ("SADIK.GET", "k", "W", 1),
+            "option w is not valid for this command; valid options are pr, r, timeout_ms",
+        ),
         (("SADIK.GET", "k", "R", 2), "r=2 is more than the 1 replica(s) of this bucket"),
         (("SADIK.GET", "k", "R", 0), "option r must be 1 to"),
         (("SADIK.GET", "k", "R", "x"), "option r must be a positive whole number"),
         (("SADIK.GET", "k", "R", 1, "r", 1), "option r is given twice"),
-        (("SADIK.PUT", "k", "", "v", "R", 1), "option r means nothing here"),
+        (("SADIK.PUT", "k", "", "v", "R", 1), "option r is not valid for this command"),
         (("SADIK.PUT", "k", "", "v", "Q\r\n", 1), "unknown option 'Q\\r\\n'"),
-        (("SADIK.DEL", "k", "", "TTL_MS", 1), "option ttl_ms means nothing here"),
+        (("SADIK.DEL", "k", "", "TTL_MS", 1), "option ttl_ms is not valid for this command"),
     ],
 )
 def test_native_options_are_checked_before_any_effect(

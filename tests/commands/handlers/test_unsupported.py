@@ -17,7 +17,7 @@ from tests.api.resp_harness import Harness, Redis, decode
     ("command", "reply"),
     [
         (("FCALL", "f", "0"), "FCALL is not supported: use EVAL instead of functions"),
-        (("SCRIPT", "debug", "yes"), "SCRIPT DEBUG is not supported: no debugging commands"),
+        (("SCRIPT", "debug", "yes"), "SCRIPT DEBUG is not supported: there are no debugging commands"),
         (
             ("WAITAOF", 0, 0, 0),
             "unknown command 'WAITAOF': use `--sync always` to fsync every write, or SAVE to fsync once",
@@ -25,10 +25,10 @@ from tests.api.resp_harness import Harness, Redis, decode
         (("CLIENT", "Pause", "1"), "CLIENT PAUSE is not supported: clients cannot be paused"),
         (
             ("CLIENT", "MAINT_NOTIFICATIONS", "ON"),
-            "CLIENT MAINT_NOTIFICATIONS is not supported: no maintenance notifications",
+            "CLIENT MAINT_NOTIFICATIONS is not supported: the node sends no maintenance notifications",
         ),
         (("CLUSTER", "SLOTS"), "This instance has cluster support disabled"),
-        (("DEBUG", "SLEEP", 1), "DEBUG is not supported: no debugging commands"),
+        (("DEBUG", "SLEEP", 1), "DEBUG is not supported: there are no debugging commands"),
     ],
 )
 def test_what_redis_has_and_sadik_has_not_is_refused_with_its_reason(

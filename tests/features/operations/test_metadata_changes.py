@@ -149,7 +149,7 @@ def test_the_doctor_reports_conflicting_changes_until_the_property_is_set_again(
             await one.heal()
             await one.pass_s(1)
             (_, bucket, _), (_, users, remedy) = conflict_findings(one.node("n2"))
-            assert bucket.startswith("Bucket 0 has lost its value of lww,")
+            assert bucket.startswith("Bucket 0 had lww reset to the default,")
             assert users.startswith("1 user has lost permissions,")
             assert "ann" not in users + remedy
             await change(one, "n1", lww=False)

@@ -29,7 +29,7 @@ def test_node_that_takes_the_bucket_for_plain_writes_nothing():
     async def story():
         async with cluster(1) as one:
             write = one.plain("n1").write
-            with pytest.raises(Misrouted, match="does not know of the exact bucket"):
+            with pytest.raises(Misrouted, match="has not yet learned that the bucket is strongly consistent"):
                 await write(
                     *(b"0", b"k", b"v"),
                     context=None,
@@ -85,10 +85,10 @@ def test_wrong_conditions_write_nothing():
             await call(one, "n1", "SADD", "set", "a")
             for name in one.names:
                 for words, start in (
-                    (("SADIK.PUT", "k", "", "v", "ONLY", "old"), b"-ERR option only is given once"),
-                    (("SADIK.PUT", "k", "", "v", "ONLY", "new", "ONLY", "new"), b"-ERR option only is"),
+                    (("SADIK.PUT", "k", "", "v", "ONLY", "old"), b"-ERR option ONLY can be given once"),
+                    (("SADIK.PUT", "k", "", "v", "ONLY", "new", "ONLY", "new"), b"-ERR option ONLY can"),
                     (("SADIK.PUT", "k", "", "v", "ONLY"), b"-ERR option 'ONLY' has no value"),
-                    (("SADIK.GET", "k", "ONLY", "new"), b"-ERR option only means nothing here"),
+                    (("SADIK.GET", "k", "ONLY", "new"), b"-ERR option only is not valid"),
                     (("SADIK.DEL", "set", "", "ONLY", "known"), b"-WRONGTYPE"),
                     (("SADIK.PUT", "set", "", "v", "ONLY", "new"), b"-WRONGTYPE"),
                 ):
@@ -96,7 +96,7 @@ def test_wrong_conditions_write_nothing():
             assert await call(one, "n1", "EXISTS", "k", "set") == b":1\r\n"
             plain = one.connect("n1")
             await plain.call(b"SELECT", b"1")
-            assert b"needs an exact bucket" in await plain.call(
+            assert b"requires a strongly consistent bucket" in await plain.call(
                 b"SADIK.PUT", b"k", b"", b"v", b"ONLY", b"NEW"
             )
             assert await plain.call(b"EXISTS", b"k") == b":0\r\n"

@@ -185,7 +185,7 @@ class Batcher:
             # After a bug, some clients would wait for ever, or match replies to the wrong requests. A closed
             # connection tells them correctly that the outcome is unknown.
             for buffer in taken:
-                buffer.owner.cut_off("an internal error")
+                buffer.owner.cut_off("internal error")
             raise
         finally:
             for buffer in taken:
@@ -303,7 +303,7 @@ class Batcher:
             try:
                 self._answer_bucket(runs, batch, bucket_numbers, self._store.bucket(name))
             except Exception:
-                log.exception("a batch's answers in one bucket were not sent")
+                log.exception("failed to send a batch's replies for one bucket")
 
     def _answer_bucket(
         self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int], bucket: Bucket
@@ -333,7 +333,7 @@ class Batcher:
     def _cut_off_clients(self, runs: BatchRuns, numbers: Sequence[int]) -> None:
         """Close the connections of some runs after a bug, so no client hangs or gets a wrong reply."""
         for number in numbers:
-            runs.lanes[number].owner.cut_off("an internal error")
+            runs.lanes[number].owner.cut_off("internal error")
         self._close(runs, numbers, ())
 
     def _count(self, runs: BatchRuns, counts: Sequence[tuple[str, int]]) -> None:
@@ -380,7 +380,7 @@ class Batcher:
             try:
                 self._answer_run(runs, batch, number)
             except Exception:
-                log.exception("a batch's answer to one client was not sent")
+                log.exception("failed to send a batch's replies to one client")
                 self._cut_off_clients(runs, (number,))
 
     def _answer_run(self, runs: BatchRuns, batch: columns.Batch, number: int) -> None:

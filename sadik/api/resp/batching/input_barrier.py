@@ -48,4 +48,4 @@ def _run(group: list[Work]) -> None:
             work()
         except Exception:
             # A bug must not leave other clients without their answers.
-            log.exception("a message or a reply was not sent")
+            log.exception("failed to send a deferred pub/sub message or reply")

@@ -55,7 +55,7 @@ def pull(
         ProtocolError: The input is malformed. Earlier commands are in the batch, or refused.
     """
     buffer, allowance = connection.buffer, connection.session.allowance
-    assert allowance is not None, "only connections with a limit come here"
+    assert allowance is not None, "only connections with a quota are metered"
     if allowed := allowance.room():
         first = batch.count
         try:

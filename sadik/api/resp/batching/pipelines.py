@@ -272,7 +272,7 @@ class Pipelines:
         try:
             data = self._encoded(pipeline, client)
         except Exception:
-            connection.cut_off("an internal error")
+            connection.cut_off("internal error")
             self._end(pipeline, client)
             raise
         if client.subscribes and self._pubsub.is_telling() and _begins_subscriptions(pipeline):

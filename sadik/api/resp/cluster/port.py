@@ -155,7 +155,7 @@ class ClusterPort:
 
     def _addresses_for(self, host: str) -> dict[NodeId, Address]:
         """The addresses for a client that has reached this node at ``host``."""
-        assert self.address is not None, "only clients of the port ask for a map"
+        assert self.address is not None, "only clients of the Redis Cluster port request a slot map"
         me = self._batches.node
         addresses = {
             node: Address(host, address.port) if address.is_everywhere else address

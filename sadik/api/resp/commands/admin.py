@@ -108,7 +108,7 @@ _SCRIPTING: Final = "scripting"
 _FUNCTION: Final = (
     Command(
         *("function|flush", -2, ("noscript",), 0, 0, 0, _SCRIPTING, "7.0.0"),
-        "No effect: there are none.",
+        "Has no effect, because functions are not supported.",
         function_flush,
         right=Permission.ANYONE,
     ),
@@ -123,7 +123,7 @@ _MEMORY: Final = (
         1,
         _SERVER,
         "4.0.0",
-        "Counts the bytes that a key takes.",
+        "Shows the size of a key in bytes.",
         memory_usage,
     ),
 )
@@ -131,12 +131,12 @@ _MEMORY: Final = (
 ROWS: Final = (
     Command(
         *("role", 1, ("noscript", "loading", "stale", "fast"), 0, 0, 0, _SERVER, "2.8.12"),
-        "Always a master without replicas: any node takes reads and writes.",
+        "Always reports a master without replicas, because every node accepts reads and writes.",
         role,
         right=Permission.ANYONE,
     ),
     Command(
-        *("info", -1, _OPEN, 0, 0, 0, _SERVER, "1.0.0", "Shows what the node is and does.", info),
+        *("info", -1, _OPEN, 0, 0, 0, _SERVER, "1.0.0", "Shows the node's status and statistics.", info),
         right=Permission.ANYONE,
     ),
     Command(
@@ -145,16 +145,16 @@ ROWS: Final = (
     ),
     Command(
         *("wait", 3, ("noscript",), 0, 0, 0, "generic", "3.0.0"),
-        "Always 0: each write has waited for its replicas.",
+        "Always returns 0, because every write already waits for its quorum.",
         wait,
         right=Permission.ANYONE,
     ),
     Command(
         *("monitor", 1, (*_OPEN, "noscript", "no_multi"), 0, 0, 0, _SERVER, "1.0.0"),
-        "Shows the commands of clients.",
+        "Streams the commands that clients run.",
         awaited=monitor,
         right=Permission.ADMIN,
     ),
-    container("function", _SCRIPTING, "7.0.0", "Functions, of which there are none.", _FUNCTION),
-    container("memory", _SERVER, "4.0.0", "Memory of a key.", _MEMORY),
+    container("function", _SCRIPTING, "7.0.0", "Redis functions, which are not supported.", _FUNCTION),
+    container("memory", _SERVER, "4.0.0", "Reports the memory usage of keys.", _MEMORY),
 )

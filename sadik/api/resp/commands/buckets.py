@@ -29,7 +29,7 @@ async def set_(call: Call) -> Reply:
     """SADIK.BUCKET SET changes: sets the given properties only, and replies with all properties."""
     session, node, document = call.session, server_of(call).node, call.arguments[2]
     if len(document) > _DOCUMENT_BYTES_MAX:
-        raise LimitReached(f"properties take at most {_DOCUMENT_BYTES_MAX} bytes")
+        raise LimitReached(f"bucket properties must be at most {_DOCUMENT_BYTES_MAX} bytes")
     changes = decode_changes(document)
     arguments = {"bucket": session.bucket.decode("latin-1"), **changes}
     with audited(session.user.name, session.address, "SADIK.BUCKET SET", lambda: arguments):
@@ -42,14 +42,35 @@ _SINCE: Final = "0.3.0"
 
 _PARTS: Final = (
     Command(
-        *("sadik.bucket|get", 2, ("noscript",), 0, 0, 0, _GROUP, _SINCE, "Shows the properties.", get),
+        *(
+            "sadik.bucket|get",
+            2,
+            ("noscript",),
+            0,
+            0,
+            0,
+            _GROUP,
+            _SINCE,
+            "Shows the bucket's properties.",
+            get,
+        ),
         right=Permission.READ,
     ),
     Command(
-        *("sadik.bucket|set", 3, ("noscript",), 0, 0, 0, _GROUP, _SINCE, "Changes some properties."),
+        *(
+            "sadik.bucket|set",
+            3,
+            ("noscript",),
+            0,
+            0,
+            0,
+            _GROUP,
+            _SINCE,
+            "Changes the given properties of the bucket.",
+        ),
         awaited=set_,
         right=Permission.ADMIN,
     ),
 )
 
-ROWS: Final = (container("sadik.bucket", _GROUP, _SINCE, "Properties of the bucket.", _PARTS),)
+ROWS: Final = (container("sadik.bucket", _GROUP, _SINCE, "Shows and changes bucket properties.", _PARTS),)

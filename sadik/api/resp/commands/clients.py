@@ -166,7 +166,7 @@ async def kill(call: Call) -> Reply:
     count = len(victims) + sum(counts.values())
     if unresponsive := [node for node in others if node not in counts]:
         raise Unavailable(
-            f"node {unresponsive[0]} has not answered, and {count} connection(s) of other nodes are closed",
+            f"node {unresponsive[0]} did not respond; closed {count} connection(s) on the other nodes",
             maybe_applied=True,
         )
     if is_short and not count:
@@ -230,7 +230,8 @@ async def unblock(call: Call) -> Reply:
         return 1
     if unresponsive := [node for node in others if replies.get(node) != 0]:
         raise Unavailable(
-            f"node {unresponsive[0]} has not said whether it has the connection", maybe_applied=True
+            f"node {unresponsive[0]} did not respond, and the client may be connected to it",
+            maybe_applied=True,
         )
     return 0
 
@@ -271,22 +272,66 @@ ROWS: Final = (
         "client",
         _GROUP,
         "2.4.0",
-        "Shows and ends connections.",
+        "Inspects and manages client connections.",
         (
             Command(
-                *("client|id", 2, _FLAGS, 0, 0, 0, _GROUP, "5.0.0", "Shows its number.", client_id),
+                *(
+                    "client|id",
+                    2,
+                    _FLAGS,
+                    0,
+                    0,
+                    0,
+                    _GROUP,
+                    "5.0.0",
+                    "Shows the ID of this connection.",
+                    client_id,
+                ),
                 right=Permission.ANYONE,
             ),
             Command(
-                *("client|getname", 2, _FLAGS, 0, 0, 0, _GROUP, "2.6.9", "Shows its name.", get_name),
+                *(
+                    "client|getname",
+                    2,
+                    _FLAGS,
+                    0,
+                    0,
+                    0,
+                    _GROUP,
+                    "2.6.9",
+                    "Shows the name of this connection.",
+                    get_name,
+                ),
                 right=Permission.ANYONE,
             ),
             Command(
-                *("client|setname", 3, _FLAGS, 0, 0, 0, _GROUP, "2.6.9", "Names this connection.", set_name),
+                *(
+                    "client|setname",
+                    3,
+                    _FLAGS,
+                    0,
+                    0,
+                    0,
+                    _GROUP,
+                    "2.6.9",
+                    "Sets the name of this connection.",
+                    set_name,
+                ),
                 right=Permission.ANYONE,
             ),
             Command(
-                *("client|setinfo", 4, _FLAGS, 0, 0, 0, _GROUP, "7.2.0", "Names its library.", set_library),
+                *(
+                    "client|setinfo",
+                    4,
+                    _FLAGS,
+                    0,
+                    0,
+                    0,
+                    _GROUP,
+                    "7.2.0",
+                    "Sets the client library's name or version.",
+                    set_library,
+                ),
                 right=Permission.ANYONE,
             ),
             Command(
@@ -294,11 +339,22 @@ ROWS: Final = (
                 right=Permission.ANYONE,
             ),
             Command(
-                *("client|list", -2, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Describes each connection."),
+                *("client|list", -2, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Lists the client connections."),
                 awaited=list_,
             ),
             Command("client|kill", -3, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Closes connections.", awaited=kill),
-            Command("client|unblock", -3, _ADMIN, 0, 0, 0, _GROUP, "5.0.0", "Ends a wait.", awaited=unblock),
+            Command(
+                "client|unblock",
+                -3,
+                _ADMIN,
+                0,
+                0,
+                0,
+                _GROUP,
+                "5.0.0",
+                "Unblocks a client that is in a blocking command.",
+                awaited=unblock,
+            ),
             *tracking.ROWS,
             Command(
                 *("client|reply", 3, _NOT_IN_MULTI, 0, 0, 0, _GROUP, "3.2.0"),
@@ -320,7 +376,7 @@ ROWS: Final = (
             ),
             Command(
                 *("client|no-touch", 3, _FLAGS, 0, 0, 0, _GROUP, "7.2.0"),
-                "No effect: each read counts as a use.",
+                "Has no effect: every read counts as an access.",
                 accept_switch,
                 right=Permission.ANYONE,
             ),

@@ -23,7 +23,7 @@ _PAGE_KEYS: Final = 2000
 
 def _cluster_connection(call: Call) -> ClusterPortSide:
     connection = cluster_of(call.session)
-    assert connection is not None, "admission refuses the command on other connections"
+    assert connection is not None, "this command is only admitted on the Redis Cluster port"
     return connection
 
 
@@ -109,7 +109,8 @@ async def _keys_in(call: Call, slot: int, enough: int | None = None) -> list[byt
     properties = node.buckets.properties(bucket)
     if not (properties.slots or properties.together):
         raise CommandError(
-            f"ERR bucket '{as_text(bucket)}' lacks the property slots, so the keys of a slot are on all nodes"
+            f"ERR bucket '{as_text(bucket)}' does not have slots=true, so the keys of a slot are spread "
+            "over all nodes"
         )
     partition_mask = (
         None if properties.together else np.arange(len(slot_map.owners)) == slot_map.partition_of(slot)
@@ -143,18 +144,27 @@ def _listing_row(name: str, arity: int, summary: str, handler: AwaitedHandler) -
 
 # A node that is loading gives no map. It may see no other node yet, and would claim all slots.
 _SUBCOMMANDS: Final = (
-    _listing_row("cluster|countkeysinslot", 3, "Counts the keys of a slot.", count_keys_in_slot),
-    _listing_row("cluster|getkeysinslot", 4, "Lists keys of a slot.", get_keys_in_slot),
-    _row("cluster|info", 2, "3.0.0", "Figures of the map.", info, "stale"),
-    _row("cluster|keyslot", 3, "3.0.0", "The slot of a key.", keyslot, "loading", "stale"),
+    _listing_row("cluster|countkeysinslot", 3, "Counts the keys in a hash slot.", count_keys_in_slot),
+    _listing_row("cluster|getkeysinslot", 4, "Lists keys in a hash slot.", get_keys_in_slot),
+    _row("cluster|info", 2, "3.0.0", "Shows the cluster's state and slot counts.", info, "stale"),
+    _row("cluster|keyslot", 3, "3.0.0", "Shows the hash slot of a key.", keyslot, "loading", "stale"),
     _row("cluster|links", 2, "7.0.0", "Lists the links to other nodes.", links, "loading", "stale"),
-    _row("cluster|myid", 2, "3.0.0", "The id of this node.", my_id, "loading", "stale"),
-    _row("cluster|myshardid", 2, "7.2.0", "The id of this node, as MYID.", my_id, "loading", "stale"),
-    _row("cluster|nodes", 2, "3.0.0", "The map, a line for each node.", partial(show_map, "nodes"), "stale"),
+    _row("cluster|myid", 2, "3.0.0", "Shows the ID of this node.", my_id, "loading", "stale"),
+    _row("cluster|myshardid", 2, "7.2.0", "Shows the ID of this node, like MYID.", my_id, "loading", "stale"),
+    _row(
+        "cluster|nodes",
+        2,
+        "3.0.0",
+        "Shows the slot map, one line per node.",
+        partial(show_map, "nodes"),
+        "stale",
+    ),
     _row("cluster|replicas", 3, "5.0.0", "Always empty: every node is a master.", replicas, "admin", "stale"),
-    _row("cluster|shards", 2, "7.0.0", "The map, by nodes.", partial(show_map, "shards"), "stale"),
-    _row("cluster|slaves", 3, "3.0.0", "Always empty, as REPLICAS.", replicas, "admin", "stale"),
-    _row("cluster|slots", 2, "3.0.0", "The map, by ranges of slots.", partial(show_map, "slots"), "stale"),
+    _row("cluster|shards", 2, "7.0.0", "Shows the slot map, by shard.", partial(show_map, "shards"), "stale"),
+    _row("cluster|slaves", 3, "3.0.0", "Always empty, like REPLICAS.", replicas, "admin", "stale"),
+    _row(
+        "cluster|slots", 2, "3.0.0", "Shows the slot map, by slot range.", partial(show_map, "slots"), "stale"
+    ),
 )
 
 ROWS: Final = (

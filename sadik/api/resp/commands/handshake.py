@@ -184,7 +184,7 @@ _GROUP: Final = "connection"
 
 ROWS: Final = (
     Command(
-        *("ping", -1, ("fast",), 0, 0, 0, _GROUP, "1.0.0", "Answers PONG, or the message.", ping),
+        *("ping", -1, ("fast",), 0, 0, 0, _GROUP, "1.0.0", "Returns PONG, or the given message.", ping),
         right=Permission.ANYONE,
     ),
     Command(
@@ -196,7 +196,7 @@ ROWS: Final = (
         0,
         _GROUP,
         "1.0.0",
-        "Answers the message.",
+        "Echoes the given message.",
         echo,
         right=Permission.ANYONE,
     ),
@@ -223,13 +223,24 @@ ROWS: Final = (
             0,
             _GROUP,
             "6.2.0",
-            "Takes the connection back to its start.",
+            "Resets the connection to its initial state.",
             reset,
         ),
         right=Permission.ANYONE,
     ),
     Command(
-        *("select", 2, _FAST_FLAGS, 0, 0, 0, _GROUP, "1.0.0", "Takes the bucket of that number.", select),
+        *(
+            "select",
+            2,
+            _FAST_FLAGS,
+            0,
+            0,
+            0,
+            _GROUP,
+            "1.0.0",
+            "Selects the bucket with the given database number.",
+            select,
+        ),
         right=Permission.ANYONE,
     ),
     Command(

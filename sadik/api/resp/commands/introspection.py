@@ -52,10 +52,14 @@ def command_row(commands: Commands) -> Command:
         row("count", 2, "2.8.13", "Counts commands.", count),
         row("list", -2, "7.0.0", "Lists the names of commands.", list_),
         row("info", -2, "2.8.13", "Shows arity, flags and key positions.", info),
-        row("docs", -2, "7.0.0", "Tells what commands do and take.", docs),
+        row("docs", -2, "7.0.0", "Shows the summaries and arguments of commands.", docs),
         row("getkeys", -4, "2.8.13", "Finds the keys in a command.", get_keys),
         row(
-            "getkeysandflags", -4, "7.0.0", "Finds the keys in a command, and their use.", get_keys_and_flags
+            "getkeysandflags",
+            -4,
+            "7.0.0",
+            "Finds the keys in a command, with their access flags.",
+            get_keys_and_flags,
         ),
     )
     return container(

@@ -27,7 +27,7 @@ async def save(call: Call) -> Reply:
     """SAVE: OK once all live nodes have synced their logs to disk."""
     server, node = server_of(call), server_of(call).node
     if node.about.status()["engine"] == "memory":
-        raise CommandError("ERR the engine 'memory' keeps nothing on disk")
+        raise CommandError("ERR cannot save: the 'memory' engine stores nothing on disk")
     await node.sync_all()
     failures = await asyncio.gather(*(_save_at(call, node) for node in other_members(call)))
     if any(failures):
@@ -42,7 +42,7 @@ async def _save_at(call: Call, node: NodeId) -> str:
         reply = await call.server.executor.forwarding.ask(node, [b"SAVE"], _SYNC_MS)
     except SadikError as failure:
         reply = refusal(failure)
-    return f"node {node} has not confirmed its sync: {reply.value}" if isinstance(reply, Failure) else ""
+    return f"node {node} did not confirm its fsync: {reply.value}" if isinstance(reply, Failure) else ""
 
 
 async def bgsave(call: Call) -> Reply:
@@ -62,15 +62,17 @@ _ADMIN: Final = ("admin", "noscript")
 _COMMON_FIELDS: Final = (0, 0, 0, "server", "1.0.0")
 
 ROWS: Final = (
-    Command("save", 1, (*_ADMIN, "no_multi"), *_COMMON_FIELDS, "Syncs the logs of all nodes.", awaited=save),
-    Command("bgsave", -1, _ADMIN, *_COMMON_FIELDS, "Syncs the logs of all nodes, like SAVE.", awaited=bgsave),
+    Command("save", 1, (*_ADMIN, "no_multi"), *_COMMON_FIELDS, "Fsyncs the logs of all nodes.", awaited=save),
+    Command(
+        "bgsave", -1, _ADMIN, *_COMMON_FIELDS, "Fsyncs the logs of all nodes, like SAVE.", awaited=bgsave
+    ),
     Command(
         *(
             "lastsave",
             1,
             ("loading", "stale", "fast"),
             *_COMMON_FIELDS,
-            "The time of the last SAVE.",
+            "Shows the time of the last SAVE.",
             lastsave,
         ),
         right=Permission.ANYONE,

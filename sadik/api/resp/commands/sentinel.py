@@ -120,11 +120,14 @@ async def check_quorum(call: Call) -> Reply:
     live = server_of(call).node.batches.view.live_node_count
     if live <= needed:
         raise CommandError(
-            f"NOQUORUM {usable} usable Sentinels. A failover needs {needed + 1} live nodes, and has {live}"
+            f"NOQUORUM {usable} usable Sentinels. A failover needs {needed + 1} live nodes, but the cluster "
+            f"has {live}"
         )
     if usable < 2:
-        raise CommandError(f"NOQUORUM {usable} usable Sentinels. A failover needs two nodes with this name")
-    return Status(f"OK {usable} usable Sentinels. Another node can take the clients of the master")
+        raise CommandError(
+            f"NOQUORUM {usable} usable Sentinels. A failover needs two nodes that serve this master name"
+        )
+    return Status(f"OK {usable} usable Sentinels. Clients can fail over to another node")
 
 
 def my_id(call: Call) -> Reply:
@@ -149,14 +152,22 @@ def _row(
 
 
 _SUBCOMMANDS: Final = (
-    _row("ckquorum", 3, "2.8.4", "Checks that another node could take the clients.", awaited=check_quorum),
-    _row("get-master-addr-by-name", 3, "2.8.4", "Host and port of the master.", awaited=master_address),
-    _row("master", 3, "2.8.4", "Describes the master of a name.", awaited=master),
-    _row("masters", 2, "2.8.4", "Describes the master of each name.", awaited=masters),
-    _row("myid", 2, "6.2.0", "The id of this node.", handler=my_id),
+    _row(
+        "ckquorum", 3, "2.8.4", "Checks that clients could fail over to another node.", awaited=check_quorum
+    ),
+    _row(
+        "get-master-addr-by-name",
+        3,
+        "2.8.4",
+        "Shows the host and port of the master.",
+        awaited=master_address,
+    ),
+    _row("master", 3, "2.8.4", "Describes the named master.", awaited=master),
+    _row("masters", 2, "2.8.4", "Describes all masters.", awaited=masters),
+    _row("myid", 2, "6.2.0", "Shows the ID of this node.", handler=my_id),
     _row("replicas", 3, "5.0.0", "Always empty: every node is a master.", handler=replicas),
-    _row("sentinels", 3, "2.8.4", "Lists the other nodes that take clients.", awaited=sentinels),
-    _row("slaves", 3, "2.8.0", "Always empty, as REPLICAS.", handler=replicas),
+    _row("sentinels", 3, "2.8.4", "Lists the other nodes that act as Sentinels.", awaited=sentinels),
+    _row("slaves", 3, "2.8.0", "Always empty, like REPLICAS.", handler=replicas),
 )
 
 ROWS: Final = (container("sentinel", _GROUP, "2.8.4", "Tells clients which node to use.", _SUBCOMMANDS),)

@@ -266,9 +266,9 @@ async def set_(call: Call) -> Reply:
             except ValueError as refusal:
                 raise _set_error(argument, str(refusal)) from None
         elif value != settings[name]:
-            raise _set_error(argument, "it is fixed while the node runs; set it when the node starts")
+            raise _set_error(argument, "it cannot be changed at runtime; set it when the node starts")
         if len(given) > VALUE_BYTES_MAX:
-            raise _set_error(argument, f"longer than {VALUE_BYTES_MAX} bytes")
+            raise _set_error(argument, f"the value is longer than {VALUE_BYTES_MAX} bytes")
         changes[name] = value
     audit_arguments: dict[str, object] = {**changes}
     if for_bucket := {name: changes.pop(name) for name in _BUCKET_SETTINGS if name in changes}:
@@ -303,7 +303,11 @@ def _change_node(call: Call, changes: dict[str, str]) -> None:
             if apply is not None:
                 apply(server_of(call), value)
             else:
-                log.warning("%s: CONFIG SET %s has no effect here", call.session.address, name)
+                log.warning(
+                    "client %s: CONFIG SET %s is accepted for compatibility, but has no effect",
+                    call.session.address,
+                    name,
+                )
     settings.update(changes)
 
 
@@ -341,17 +345,17 @@ ROWS: Final = (
             Command("config|get", -3, _ADMIN, 0, 0, 0, _GROUP, "2.0.0", "Shows settings by pattern.", get),
             Command(
                 *("config|set", -4, _ADMIN, 0, 0, 0, _GROUP, "2.0.0"),
-                f"Changes {_LIVE}; keeps other settings of Redis without effect.",
+                f"Changes {_LIVE}. Other Redis settings are stored, but have no effect.",
                 awaited=set_,
             ),
             Command(
                 *("config|resetstat", 2, _ADMIN, 0, 0, 0, _GROUP, "2.0.0"),
-                "Starts the counters of INFO and LATENCY HISTOGRAM again.",
+                "Resets the counters of INFO and LATENCY HISTOGRAM.",
                 reset_statistics,
             ),
             Command(
                 *("config|rewrite", 2, _ADMIN, 0, 0, 0, _GROUP, "2.8.0"),
-                "Always refused: the node writes no configuration file.",
+                "Always fails, because the node has no configuration file to rewrite.",
                 rewrite,
             ),
         ),

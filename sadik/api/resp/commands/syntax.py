@@ -386,7 +386,7 @@ _PER_KEY: Final = "O(N) in the number of keys"
 _PER_BYTE: Final = "O(N) in the length of the value"
 _PER_ELEMENT: Final = "O(N) in the number of elements"
 _PER_BUCKET_KEY: Final = "O(N) in the keys of the bucket"
-_PER_PLACE: Final = "O(N) in the places in and around the area"
+_PER_PLACE: Final = "O(N) in the number of members in and around the area"
 _PER_CLIENT: Final = "O(N) in the number of connections"
 
 _COMPLEXITY: Final = {
@@ -400,13 +400,13 @@ _COMPLEXITY: Final = {
     **dict.fromkeys(("sinter", "sintercard", "sinterstore", "sunion", "sunionstore"), _PER_ELEMENT),
     **dict.fromkeys(("sdiff", "sdiffstore"), _PER_ELEMENT),
     **dict.fromkeys(("linsert", "lpos", "lrange", "lrem", "ltrim"), _PER_ELEMENT),
-    "exec": "That of the queued commands",
+    "exec": "Depends on the queued commands",
     **{name: _PER_PLACE for name in SYNTAX if name.startswith(("georadius", "geosearch"))},
     "keys": _PER_BUCKET_KEY,
     "lcs": "O(N*M) in the lengths of the values",
     "publish": "O(N+M) in the subscribers of the channel and all patterns",
     "pubsub|channels": "O(N) in the number of channels",
-    "scan": "O(1) a call, " + _PER_BUCKET_KEY + " for a whole walk",
+    "scan": "O(1) per call, " + _PER_BUCKET_KEY + " for a full iteration",
 }
 """The complexity of the commands that are not O(1)."""
 
@@ -457,7 +457,7 @@ def arguments(name: str) -> tuple[Argument, ...]:
     """The arguments of a command."""
     words = _WORDS.findall(SYNTAX.get(name, ""))
     parsed = _choice(words)
-    assert not words, f"{name}: {words} are left"
+    assert not words, f"the syntax of {name} has unparsed words: {words}"
     return parsed
 
 

@@ -92,24 +92,46 @@ ROWS: Final = (
         "slowlog",
         _GROUP,
         "2.2.12",
-        "The latest commands that took long.",
+        "Inspects the log of slow commands.",
         (
             Command(
-                "slowlog|get", -2, _SLOW, 0, 0, 0, _GROUP, "2.2.12", "Shows the latest of them.", slowlog_get
+                "slowlog|get",
+                -2,
+                _SLOW,
+                0,
+                0,
+                0,
+                _GROUP,
+                "2.2.12",
+                "Shows the most recent slow commands.",
+                slowlog_get,
             ),
-            Command("slowlog|len", 2, _SLOW, 0, 0, 0, _GROUP, "2.2.12", "Counts them.", slowlog_length),
-            Command("slowlog|reset", 2, _SLOW, 0, 0, 0, _GROUP, "2.2.12", "Forgets them.", slowlog_reset),
+            Command(
+                "slowlog|len",
+                2,
+                _SLOW,
+                0,
+                0,
+                0,
+                _GROUP,
+                "2.2.12",
+                "Counts the slow log's entries.",
+                slowlog_length,
+            ),
+            Command(
+                "slowlog|reset", 2, _SLOW, 0, 0, 0, _GROUP, "2.2.12", "Clears the slow log.", slowlog_reset
+            ),
         ),
     ),
     container(
         "latency",
         _GROUP,
         "2.8.13",
-        "How long commands take.",
+        "Reports command latencies.",
         (
             Command(
                 *("latency|histogram", -2, _ADMIN, 0, 0, 0, _GROUP, "7.0.0"),
-                "Counts the calls of each command by how long they took.",
+                "Shows a latency histogram for each command.",
                 latency_histogram,
             ),
             Command(
@@ -124,7 +146,7 @@ ROWS: Final = (
             ),
             Command(
                 *("latency|reset", -2, _ADMIN, 0, 0, 0, _GROUP, "2.8.13"),
-                "Always 0: there are no events to forget.",
+                "Always returns 0: there are no latency events to reset.",
                 reset_no_events,
             ),
         ),

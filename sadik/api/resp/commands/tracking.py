@@ -87,7 +87,8 @@ def _merged_prefixes(known: list[bytes], given: list[bytes]) -> list[bytes]:
     """Add prefixes to those of a connection, and sort them. The empty prefix stands for all keys."""
     if len(known) + len(given) > PREFIXES_MAX or sum(map(len, known + given)) > PREFIX_BYTES_MAX:
         raise LimitReached(
-            f"a connection may have {PREFIXES_MAX} prefixes of {PREFIX_BYTES_MAX} bytes in all"
+            f"a connection can track at most {PREFIXES_MAX} prefixes, with a total of {PREFIX_BYTES_MAX} "
+            "bytes"
         )
     if not given:
         return [b""]
@@ -150,20 +151,40 @@ _ROW: Final = (("noscript", "loading", "stale"), 0, 0, 0, "connection")
 
 ROWS: Final = (
     Command(
-        *("client|tracking", -3, *_ROW, "6.0.0", "Reports changes of the keys that it caches."),
+        *(
+            "client|tracking",
+            -3,
+            *_ROW,
+            "6.0.0",
+            "Turns invalidation messages for client-side caching on or off.",
+        ),
         awaited=tracking,
         right=Permission.ANYONE,
     ),
     Command(
-        *("client|caching", 3, *_ROW, "6.0.0", "Says whether it caches the next reply.", caching),
+        *("client|caching", 3, *_ROW, "6.0.0", "Sets whether the next command's keys are tracked.", caching),
         right=Permission.ANYONE,
     ),
     Command(
-        *("client|getredir", 2, *_ROW, "6.0.0", "Shows who gets its invalidations.", get_redirect),
+        *(
+            "client|getredir",
+            2,
+            *_ROW,
+            "6.0.0",
+            "Shows which client receives this connection's invalidations.",
+            get_redirect,
+        ),
         right=Permission.ANYONE,
     ),
     Command(
-        *("client|trackinginfo", 2, *_ROW, "6.2.0", "Describes its tracking.", tracking_info),
+        *(
+            "client|trackinginfo",
+            2,
+            *_ROW,
+            "6.2.0",
+            "Shows this connection's tracking settings.",
+            tracking_info,
+        ),
         right=Permission.ANYONE,
     ),
 )

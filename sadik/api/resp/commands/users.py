@@ -51,11 +51,11 @@ def acl_row(commands: Commands) -> Command:
             partial(cat, commands),
             Permission.ANYONE,
         ),
-        row("list", 2, "Lists users with their rights.", list_),
+        row("list", 2, "Lists users with their permissions.", list_),
         row("users", 2, "Lists the names of users.", users),
         row("whoami", 2, "Shows who is logged in.", who_am_i, Permission.ANYONE),
     )
-    return container("acl", _GROUP, "6.0.0", "Users and their rights.", subcommands)
+    return container("acl", _GROUP, "6.0.0", "Shows users and their permissions.", subcommands)
 
 
 def cat(commands: Commands, call: Call) -> Reply:

@@ -161,10 +161,10 @@ def _bucket_row(
 
 
 ROWS: Final = (
-    _bucket_row("keys", 2, _READ, _GENERIC, "1.0.0", "All keys that match a pattern.", keys),
-    _bucket_row("scan", -2, _READ, _GENERIC, "2.8.0", "Walks through the keys in steps.", scan),
-    _bucket_row("randomkey", 1, _READ, _GENERIC, "1.0.0", "Some key.", random_key),
-    _bucket_row("dbsize", 1, _READ_FAST, _SERVER, "1.0.0", "Number of keys, about.", database_size),
+    _bucket_row("keys", 2, _READ, _GENERIC, "1.0.0", "Lists all keys that match a pattern.", keys),
+    _bucket_row("scan", -2, _READ, _GENERIC, "2.8.0", "Scans the keys with a cursor.", scan),
+    _bucket_row("randomkey", 1, _READ, _GENERIC, "1.0.0", "Returns a random key.", random_key),
+    _bucket_row("dbsize", 1, _READ_FAST, _SERVER, "1.0.0", "Estimates the number of keys.", database_size),
     _bucket_row("flushdb", -1, _WRITE, _SERVER, "1.0.0", "Empties a bucket.", flush_database),
     _bucket_row(
         "flushall", -1, _WRITE, _SERVER, "1.0.0", "Empties buckets 0 to 15.", flush_all, Permission.WRITE_ALL

@@ -130,7 +130,7 @@ class MessageOrder:
             try:
                 self._learn(decoded(frame.payload, MessageNumbers).latest)
             except ProtocolError as error:
-                log.warning("node %s sent malformed numbers of messages: %s", node, error)
+                log.warning("node %s sent malformed pub/sub sequence numbers: %s", node, error)
 
     def _learn(self, numbers: Mapping[str, int]) -> None:
         for node, number in numbers.items():

@@ -181,7 +181,7 @@ class Monitors:
             if not connection.session.user.may(
                 Permission.OPERATE if scope is None else Permission.ADMIN, scope or b""
             ):
-                connection.cut_off("its user has lost the right to monitor")
+                connection.cut_off("its user no longer has permission to run MONITOR")
             elif connection.session.is_monitor:
                 data = data or b"".join([b"+%b\r\n" % line for line in lines])
                 connection.push(data)
@@ -221,7 +221,7 @@ class Monitors:
             try:
                 message = decoded(frame.payload, MonitorLines)
             except ProtocolError as error:
-                log.warning("commands of node %s are not shown to monitors: %s", node, error)
+                log.warning("dropping malformed MONITOR output from node %s: %s", node, error)
             else:
                 self._deliver(message.scope, message.lines, is_local=False)
 

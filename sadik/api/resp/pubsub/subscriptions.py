@@ -439,7 +439,7 @@ class PubSub:
             try:
                 self._take(node, decoded(frame.payload, PublishedMessage))
             except ProtocolError as error:
-                log.warning("a message of node %s is not delivered: %s", node, error)
+                log.warning("dropping a malformed pub/sub message from node %s: %s", node, error)
             if node not in self._wanted_nodes() and self._peers is not None and self._listen is not None:
                 self._listen.reset(node)
                 self._peers.send(node, Kind.PUBLISH | REPLY, frame.request, ())

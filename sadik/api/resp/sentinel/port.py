@@ -144,7 +144,10 @@ class SentinelConnection(asyncio.Protocol):
         session, adds = self.session, b"unsub" not in word
         own = session.patterns if word.startswith(b"p") else session.channels
         if adds and not (names and len({*own, *names}) <= _SUBSCRIPTIONS_MAX):
-            raise CommandError(f"ERR the Sentinel port takes 1 to {_SUBSCRIPTIONS_MAX} subscriptions")
+            raise CommandError(
+                f"ERR a connection to the Sentinel port can subscribe to 1 to {_SUBSCRIPTIONS_MAX} channels "
+                "or patterns"
+            )
         if not (names or own):
             yield push([word, None, session.subscriptions], session.protocol)
         for name in names or list(own):

@@ -59,7 +59,7 @@ log = logging.getLogger("sadik.resp")
 
 PORT_USER: Final = User("sentinel port", [])
 """The user of all clients of the Sentinel port. It has no permissions."""
-NO_MASTER: Final = "NOQUORUM this node reaches too few nodes to name a master; ask another node"
+NO_MASTER: Final = "NOQUORUM this node cannot reach enough nodes to choose a master; ask another node"
 
 _SWITCH: Final = b"+switch-master"
 _TICK_S: Final = 0.05
@@ -332,7 +332,8 @@ class Sentinel:
             self._has_released = True
             if any(choice.node == node_of(self._me) for choice in self._announced.values()):
                 log.warning(
-                    "this node reaches too few nodes, and closes its clients' connections for Sentinel"
+                    "this node cannot reach enough nodes; disconnecting its clients so that they ask "
+                    "Sentinel for a new master"
                 )
                 self._close_clients(lambda session: True)
         elif self._stranded_hosts:
@@ -353,7 +354,7 @@ class Sentinel:
         if old.address == master.address:
             return
         log.info(
-            "clients of Sentinel go from node %s to node %s for the name %s", old.node, master.node, name
+            "Sentinel master switched from node %s to node %s for the name %s", old.node, master.node, name
         )
         # node-redis listens only to the first of these channels.
         self._publish(b"+sdown", f"master {name}", old.address)

@@ -203,12 +203,14 @@ _WRITE: Final = ("write", "denyoom")
 _BITMAP: Final = "bitmap"
 
 ROWS: Final = (
-    Command("setbit", 4, _WRITE, 1, 1, 1, _BITMAP, "2.2.0", "Sets a bit, answers the old.", setbit),
-    Command("getbit", 3, ("readonly", "fast"), 1, 1, 1, _BITMAP, "2.2.0", "A bit of a value.", getbit),
+    Command("setbit", 4, _WRITE, 1, 1, 1, _BITMAP, "2.2.0", "Sets a bit, and returns its old value.", setbit),
+    Command(
+        "getbit", 3, ("readonly", "fast"), 1, 1, 1, _BITMAP, "2.2.0", "Returns one bit of a string.", getbit
+    ),
     Command("bitcount", -2, _READ, 1, 1, 1, _BITMAP, "2.6.0", "Counts bits that are 1.", bitcount),
     Command("bitpos", -3, _READ, 1, 1, 1, _BITMAP, "2.8.7", "Finds the first 0 or 1.", bitpos),
     Command(
-        *("bitop", -4, _WRITE, 2, -1, 1, _BITMAP, "2.6.0", "Combines values bit by bit.", bitop),
+        *("bitop", -4, _WRITE, 2, -1, 1, _BITMAP, "2.6.0", "Applies a bitwise operation to strings.", bitop),
         target=0,
     ),
 )

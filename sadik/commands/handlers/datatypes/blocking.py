@@ -328,8 +328,8 @@ ROWS: Final = (
     _waiting_row("bzpopmax", "5.0.0", "ZPOPMAX that waits for a member.", b"MAX"),
     _move_row("blmove", 6, "6.2.0", "LMOVE that waits for an element."),
     _move_row("brpoplpush", 4, "2.2.0", "RPOPLPUSH that waits for an element."),
-    _counted_row("lmpop", "Takes elements from the first list that has any."),
+    _counted_row("lmpop", "Pops from the first non-empty list."),
     _counted_row("blmpop", "LMPOP that waits for an element."),
-    _counted_row("zmpop", "Takes members from the first set that has any."),
+    _counted_row("zmpop", "Pops from the first non-empty sorted set."),
     _counted_row("bzmpop", "ZMPOP that waits for a member."),
 )

@@ -46,7 +46,7 @@ def parse_amount(text: bytes, refusal: str = "ERR value is not a valid float") -
     if number.adjusted() > 18:
         raise CommandError("ERR increment would exceed the range of a counter")
     sign, digits, exponent = number.as_tuple()
-    assert isinstance(exponent, int), "the pattern lets only finite numbers through"
+    assert isinstance(exponent, int), "the pattern matches only finite numbers"
     units, shift = int("".join(map(str, digits))), exponent + _DECIMALS
     if shift < 0:
         units, shift = (units + int("5" + "0" * (-shift - 1))) // int("1" + "0" * -shift), 0
@@ -114,10 +114,21 @@ _UP, _DOWN = partial(_increase, 1), partial(_increase, -1)
 
 ROWS: Final = (
     Command("incr", 2, _FLAGS, 1, 1, 1, _STRING, "1.0.0", "Adds one to a counter.", _UP),
-    Command("decr", 2, _FLAGS, 1, 1, 1, _STRING, "1.0.0", "Takes one from a counter.", _DOWN),
+    Command("decr", 2, _FLAGS, 1, 1, 1, _STRING, "1.0.0", "Subtracts one from a counter.", _DOWN),
     Command("incrby", 3, _FLAGS, 1, 1, 1, _STRING, "1.0.0", "Adds to a counter.", _UP),
-    Command("decrby", 3, _FLAGS, 1, 1, 1, _STRING, "1.0.0", "Takes from a counter.", _DOWN),
+    Command("decrby", 3, _FLAGS, 1, 1, 1, _STRING, "1.0.0", "Subtracts from a counter.", _DOWN),
     Command(
-        *("incrbyfloat", 3, _FLAGS, 1, 1, 1, _STRING, "2.6.0", "Adds a decimal number.", increase_by_float)
+        *(
+            "incrbyfloat",
+            3,
+            _FLAGS,
+            1,
+            1,
+            1,
+            _STRING,
+            "2.6.0",
+            "Adds a decimal to a counter.",
+            increase_by_float,
+        )
     ),
 )

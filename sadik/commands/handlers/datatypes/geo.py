@@ -129,13 +129,13 @@ _row = partial(element_row, GROUP, typed.SORTED)
 
 ROWS: Final = (
     _row(
-        *("geoadd", -5, ("write", "denyoom"), "3.2.0", "Writes places.", geoadd),
+        *("geoadd", -5, ("write", "denyoom"), "3.2.0", "Adds members with their coordinates.", geoadd),
         elements=(4, 3),
         combine=sum_replies,
         options=_check_locations,
         skipped=_option_count,
     ),
-    _row("geopos", -2, _READ, "3.2.0", "Longitude and latitude of places.", geopos, combine=mget_reply),
-    _row("geohash", -2, _READ, "3.2.0", "Places as geohash strings.", geohash, combine=mget_reply),
-    Command("geodist", -4, _READ, 1, 1, 1, GROUP, "3.2.0", "The distance between two places.", geodist),
+    _row("geopos", -2, _READ, "3.2.0", "Returns members' coordinates.", geopos, combine=mget_reply),
+    _row("geohash", -2, _READ, "3.2.0", "Returns members' geohashes.", geohash, combine=mget_reply),
+    Command("geodist", -4, _READ, 1, 1, 1, GROUP, "3.2.0", "Returns the distance between members.", geodist),
 )

@@ -304,12 +304,12 @@ def _radius_rows(name: str, centre: bytes, what: str) -> tuple[Command, Command]
 
 
 ROWS: Final = (
-    _reading("geosearch", -7, _READ, 1, 1, 1, GROUP, "6.2.0", "Shows the places in an area.", geosearch),
+    _reading("geosearch", -7, _READ, 1, 1, 1, GROUP, "6.2.0", "Finds members in an area.", geosearch),
     _storing(
-        *("geosearchstore", -8, _WRITE, 1, 2, 1, GROUP, "6.2.0", "Stores the places in an area."),
+        *("geosearchstore", -8, _WRITE, 1, 2, 1, GROUP, "6.2.0", "Stores the members in an area."),
         geosearchstore,
         target=0,
     ),
-    *_radius_rows("georadius", b"FROMLONLAT", "the places around a point"),
-    *_radius_rows("georadiusbymember", b"FROMMEMBER", "the places around a member"),
+    *_radius_rows("georadius", b"FROMLONLAT", "the members around a point"),
+    *_radius_rows("georadiusbymember", b"FROMMEMBER", "the members around another member"),
 )

@@ -53,7 +53,7 @@ def put_field(call: Call, field: Record, value: bytes, when: int) -> None:
 
 
 def _allow_expiry(field: Record) -> None:
-    assert field.owner is not None, "a field has a key"
+    assert field.owner is not None, "the hash of an existing field must exist"
     field.owner.expect_field_expiry()
 
 
@@ -110,7 +110,7 @@ def hexpire(unit: bytes, call: Call) -> Reply:
     """HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT key time [NX | XX | GT | LT] FIELDS numfields field..."""
     check_kind(call.record, typed.HASH)
     positions, condition, when = parse_hexpire(call.arguments, unit, call.now_ms)
-    assert when is not None, "the time is no option"
+    assert when is not None, "the expiry time is a required argument"
     return _for_each(call, positions, partial(_expire, condition, when))
 
 
@@ -214,17 +214,15 @@ def _remaining_row(name: str, unit_ms: int, is_relative: bool, summary: str) -> 
 
 
 ROWS: Final = (
-    _expire_row("hexpire", b"EX", "Lets fields go after some seconds."),
-    _expire_row("hpexpire", b"PX", "Lets fields go after some milliseconds."),
-    _expire_row("hexpireat", b"EXAT", "Lets fields go at a Unix time in seconds."),
-    _expire_row("hpexpireat", b"PXAT", "Lets fields go at a Unix time in milliseconds."),
-    _remaining_row("httl", 1000, True, "Seconds until fields go."),
-    _remaining_row("hpttl", 1, True, "Milliseconds until fields go."),
-    _remaining_row("hexpiretime", 1000, False, "Unix time in seconds at which fields go."),
-    _remaining_row("hpexpiretime", 1, False, "Unix time in milliseconds at which fields go."),
-    _row(
-        "hpersist", -5, _WRITE, "7.4.0", "Takes the expiry from fields.", partial(_without_options, _persist)
-    ),
+    _expire_row("hexpire", b"EX", "Sets the TTL of fields in seconds."),
+    _expire_row("hpexpire", b"PX", "Sets the TTL of fields in milliseconds."),
+    _expire_row("hexpireat", b"EXAT", "Expires fields at a Unix time in seconds."),
+    _expire_row("hpexpireat", b"PXAT", "Expires fields at a Unix time in milliseconds."),
+    _remaining_row("httl", 1000, True, "Returns the TTL of fields in seconds."),
+    _remaining_row("hpttl", 1, True, "Returns the TTL of fields in milliseconds."),
+    _remaining_row("hexpiretime", 1000, False, "Returns when fields expire, in Unix seconds."),
+    _remaining_row("hpexpiretime", 1, False, "Returns when fields expire, in Unix milliseconds."),
+    _row("hpersist", -5, _WRITE, "7.4.0", "Removes the TTL of fields.", partial(_without_options, _persist)),
     _row("hgetex", -5, _WRITE, "8.0.0", "Reads fields, and changes their expiry.", hgetex),
     _row(
         *("hsetex", -6, ("write", "denyoom", "fast"), "8.0.0", "Writes fields with an expiry.", hsetex),

@@ -252,16 +252,16 @@ def _whole_row(name: str, arity: int, since: str, summary: str, handler: Handler
 
 ROWS: Final = (
     _row("hset", -4, _WRITE, "2.0.0", "Writes fields.", hset, PAIRS, sum_replies, hset_options),
-    _row("hmset", -4, _WRITE, "2.0.0", "Writes fields, as HSET.", hmset, PAIRS, last_reply, hset_options),
-    _row("hsetnx", 4, _WRITE, "2.0.0", "Writes a field where none is (advisory).", hsetnx, PAIRS),
+    _row("hmset", -4, _WRITE, "2.0.0", "Writes fields, like HSET.", hmset, PAIRS, last_reply, hset_options),
+    _row("hsetnx", 4, _WRITE, "2.0.0", "Writes a field if it is absent (advisory).", hsetnx, PAIRS),
     _row("hincrby", 4, _WRITE, "2.0.0", "Adds to a counter in a field.", hincrby, PAIRS),
     _row("hincrbyfloat", 4, _WRITE, "2.6.0", "Adds a decimal number to a field.", hincrbyfloat, PAIRS),
     _row("hget", 3, _READ, "2.0.0", "The value of a field.", hget),
     _row("hmget", -3, _READ, "2.0.0", "The values of several fields.", hmget, combine=mget_reply),
-    _row("hexists", 3, _READ, "2.0.0", "Tells whether a field is there.", hexists),
+    _row("hexists", 3, _READ, "2.0.0", "Tells whether a field exists.", hexists),
     _row("hstrlen", 3, _READ, "3.2.0", "Length of a field's value in bytes.", hstrlen),
     _row(
-        *("hgetdel", -5, ("write", "fast"), "8.0.0", "Removes fields, and answers their values.", hgetdel),
+        *("hgetdel", -5, ("write", "fast"), "8.0.0", "Removes fields, and returns their values.", hgetdel),
         (4, 1),
     ),
     _row("hdel", -3, ("write", "fast"), "2.0.0", "Removes fields.", hdel, combine=sum_replies),
@@ -269,6 +269,6 @@ ROWS: Final = (
     _whole_row("hkeys", 2, "2.0.0", "The names of all fields.", partial(_encoded, kernel.NAMES)),
     _whole_row("hvals", 2, "2.0.0", "The values of all fields.", partial(_encoded, kernel.VALUES)),
     _whole_row("hlen", 2, "2.0.0", "Number of fields.", hlen, "fast"),
-    _whole_row("hrandfield", -2, "6.2.0", "Some fields.", hrandfield),
-    _whole_row("hscan", -3, "2.8.0", "Walks through the fields in steps.", hscan),
+    _whole_row("hrandfield", -2, "6.2.0", "Returns random fields.", hrandfield),
+    _whole_row("hscan", -3, "2.8.0", "Scans the fields with a cursor.", hscan),
 )

@@ -89,11 +89,11 @@ ROWS: Final = (
     ),
     Command(
         *("pfcount", -2, ("readonly",), 1, -1, 1, _GROUP, "2.8.9"),
-        "Counts the different elements of HyperLogLogs, about.",
+        "Estimates the number of distinct elements in HyperLogLogs.",
         count,
     ),
     Command(
-        *("pfmerge", -2, _WRITE, 1, -1, 1, _GROUP, "2.8.9", "Unites HyperLogLogs in the first.", merge),
+        *("pfmerge", -2, _WRITE, 1, -1, 1, _GROUP, "2.8.9", "Merges HyperLogLogs into the first key.", merge),
         target=0,
     ),
 )

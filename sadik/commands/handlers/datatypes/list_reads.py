@@ -94,8 +94,8 @@ def _row(name: str, arity: int, since: str, summary: str, handler: Handler) -> C
 
 
 ROWS: Final = (
-    _row("llen", 2, "1.0.0", "Number of elements.", length),
-    _row("lrange", 4, "1.0.0", "Elements by their indexes.", elements),
+    _row("llen", 2, "1.0.0", "Length of a list.", length),
+    _row("lrange", 4, "1.0.0", "Returns a range of elements.", elements),
     _row("lindex", 3, "1.0.0", "The element at an index.", element),
-    _row("lpos", -3, "6.0.6", "The indexes of a value.", indexes),
+    _row("lpos", -3, "6.0.6", "Finds the indexes of a value.", indexes),
 )

@@ -177,7 +177,7 @@ def place(call: Call, kind: int = typed.LIST, is_valid: Callable[[bytes, bytes],
     if len(positions) != len(values):
         raise wrong_arity_error(name.decode().lower())
     if not all(map(is_valid, positions, values)):
-        raise CommandError("ERR a position or a value is none that an export has")
+        raise CommandError("ERR invalid element position or value; use those from an export")
     check_value_bytes(call.server, max(map(len, values)))
     target, count = OrderedCollection(call, call.record, kind), part_of(values)
     target.open()
@@ -255,18 +255,18 @@ def _row(name: str, arity: int, flags: str, since: str, summary: str, handler: H
 _ADDS: Final = "denyoom fast"
 
 ROWS: Final = (
-    _row("lpush", -3, _ADDS, "1.0.0", "Adds at the left end.", partial(push, True, True)),
-    _row("rpush", -3, _ADDS, "1.0.0", "Adds at the right end.", partial(push, False, True)),
+    _row("lpush", -3, _ADDS, "1.0.0", "Pushes elements onto the head.", partial(push, True, True)),
+    _row("rpush", -3, _ADDS, "1.0.0", "Pushes elements onto the tail.", partial(push, False, True)),
     _row("lpushx", -3, _ADDS, "2.2.0", "LPUSH if the list exists.", partial(push, True, False)),
     _row("rpushx", -3, _ADDS, "2.2.0", "RPUSH if the list exists.", partial(push, False, False)),
-    _row("lpop", -2, "fast", "1.0.0", "Takes from the left end.", partial(pop, True)),
-    _row("rpop", -2, "fast", "1.0.0", "Takes from the right end.", partial(pop, False)),
+    _row("lpop", -2, "fast", "1.0.0", "Pops elements from the head.", partial(pop, True)),
+    _row("rpop", -2, "fast", "1.0.0", "Pops elements from the tail.", partial(pop, False)),
     _row("lmove", 5, "denyoom", "6.2.0", "Moves an element to another list.", move),
     _row("rpoplpush", 3, "denyoom", "1.2.0", "LMOVE from the right end to the left end.", move),
-    _row("linsert", 5, "denyoom", "2.2.0", "Adds beside an element.", insert),
+    _row("linsert", 5, "denyoom", "2.2.0", "Inserts before or after an element.", insert),
     _row("lset", 4, "denyoom", "1.0.0", "Replaces the element at an index.", replace),
     _row("lrem", 4, "", "1.0.0", "Removes elements by their value.", remove),
-    _row("ltrim", 4, "", "1.0.0", "Keeps only a range.", trim),
-    _row("sadik.pop", 4, "", "0.3.0", "Takes as many elements as one commit holds.", pop_part),
-    _row("sadik.place", -4, "denyoom", "0.3.0", "Writes elements at their positions.", place),
+    _row("ltrim", 4, "", "1.0.0", "Trims a list to a range.", trim),
+    _row("sadik.pop", 4, "", "0.3.0", "Pops as many elements as fit in one commit.", pop_part),
+    _row("sadik.place", -4, "denyoom", "0.3.0", "Imports list elements at their exported positions.", place),
 )

@@ -64,7 +64,7 @@ class OrderedCollection:
         self.open()
         position = between(low, high, self._owner.dot_source.actor, self._owner.dot_source.timestamp_above(0))
         if len(position) > POSITION_BYTES_MAX:
-            raise LimitReached("there were too many insertions at this place of the list")
+            raise LimitReached("too many elements were inserted at the same position of this list")
         self.add(position, value)
 
     def push(self, values: list[bytes], left: bool) -> None:

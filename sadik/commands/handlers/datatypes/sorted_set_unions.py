@@ -288,12 +288,12 @@ def _rows(name: str, summary: str, combine: Combine, options: frozenset[bytes]) 
 
 
 ROWS: Final = (
-    *_rows("zunion", "the members of any sorted set.", _union, _WEIGHT_OPTIONS),
-    *_rows("zinter", "the members of all sorted sets.", _intersection, _WEIGHT_OPTIONS),
-    *_rows("zdiff", "the members of the first sorted set only.", _difference, frozenset()),
+    *_rows("zunion", "the union of sorted sets.", _union, _WEIGHT_OPTIONS),
+    *_rows("zinter", "the intersection of sorted sets.", _intersection, _WEIGHT_OPTIONS),
+    *_rows("zdiff", "the difference of sorted sets.", _difference, frozenset()),
     Command(
         *("zintercard", -3, ("readonly", "movablekeys"), 0, 0, 0, _SORTED, "7.0.0"),
-        "Counts the members of all sorted sets.",
+        "Counts the members of an intersection of sorted sets.",
         zintercard,
         combine=last_reply,
         need=REPLICA,

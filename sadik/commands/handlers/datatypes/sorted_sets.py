@@ -147,7 +147,16 @@ _row = partial(element_row, _SORTED, typed.SORTED)
 
 ROWS: Final = (
     _row(
-        "zadd", -4, _WRITE, "1.2.0", "Writes scores.", zadd, (3, 2), sum_replies, zadd_options, _option_count
+        "zadd",
+        -4,
+        _WRITE,
+        "1.2.0",
+        "Adds members, or updates scores.",
+        zadd,
+        (3, 2),
+        sum_replies,
+        zadd_options,
+        _option_count,
     ),
     _row("zincrby", 4, _WRITE, "1.2.0", "Adds to a score.", zincrby, (3, 1)),
     _row("zrem", -3, ("write", "fast"), "1.2.0", "Removes members.", zrem, combine=sum_replies),

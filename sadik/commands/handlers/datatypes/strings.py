@@ -93,7 +93,7 @@ def parse_set_options(arguments: list[bytes]) -> dict[bytes, bytes]:
     for item in rest:
         word = option_word(item)
         if word in (b"IFDEQ", b"IFDNE"):
-            raise CommandError("ERR SET compares values (IFEQ, IFNE), no digests of them")
+            raise CommandError("ERR SET does not support digest conditions; compare values with IFEQ or IFNE")
         operand = next(rest, None) if word in UNITS or word in _COMPARISONS else b""
         rivals = _CONDITIONS if word in _CONDITIONS else _TIMES if word in _TIMES else {b"GET"}
         if operand is None or word not in rivals or (rivals & options.keys()) - {word}:
@@ -275,27 +275,40 @@ _STRING: Final = "string"
 ROWS: Final = (
     Command("get", 2, _READ_FAST, 1, 1, 1, _STRING, "1.0.0", "The newest value of a key.", get),
     Command(
-        *("set", -3, _WRITE, 1, 1, 1, _STRING, "1.0.0", "Writes a value, whatever was there.", set_),
+        *("set", -3, _WRITE, 1, 1, 1, _STRING, "1.0.0", "Writes a value, replacing any existing one.", set_),
         blind=set_is_blind,
     ),
-    Command("setnx", 3, _WRITE_FAST, 1, 1, 1, _STRING, "1.0.0", "Writes where no key is (advisory).", setnx),
+    Command("setnx", 3, _WRITE_FAST, 1, 1, 1, _STRING, "1.0.0", "Writes a key if absent (advisory).", setnx),
     Command(
-        *("setex", 4, _WRITE, 1, 1, 1, _STRING, "2.0.0", "Writes a value for some seconds.", setex),
+        *("setex", 4, _WRITE, 1, 1, 1, _STRING, "2.0.0", "Writes a value with a TTL in seconds.", setex),
         blind=always_blind,
     ),
     Command(
-        *("psetex", 4, _WRITE, 1, 1, 1, _STRING, "2.6.0", "Writes a value for some milliseconds.", psetex),
+        *(
+            "psetex",
+            4,
+            _WRITE,
+            1,
+            1,
+            1,
+            _STRING,
+            "2.6.0",
+            "Writes a value with a TTL in milliseconds.",
+            psetex,
+        ),
         blind=always_blind,
     ),
-    Command("getset", 3, _WRITE_FAST, 1, 1, 1, _STRING, "1.0.0", "Writes, answers the old.", getset),
-    Command("getdel", 2, ("write", "fast"), 1, 1, 1, _STRING, "6.2.0", "Deletes and answers.", getdel),
-    Command("getex", -2, ("write", "fast"), 1, 1, 1, _STRING, "6.2.0", "A value, with a new expiry.", getex),
+    Command("getset", 3, _WRITE_FAST, 1, 1, 1, _STRING, "1.0.0", "Swaps in a new value.", getset),
+    Command("getdel", 2, ("write", "fast"), 1, 1, 1, _STRING, "6.2.0", "Reads and deletes a key.", getdel),
+    Command(
+        "getex", -2, ("write", "fast"), 1, 1, 1, _STRING, "6.2.0", "Reads a key and sets its TTL.", getex
+    ),
     Command(
         *("mget", -2, _READ_FAST, 1, -1, 1, _STRING, "1.0.0", "The newest values of several keys.", mget),
         combine=mget_reply,
     ),
     Command(
-        *("mset", -3, _WRITE, 1, -1, 2, _STRING, "1.0.1", "Writes several keys, each on its own.", mset),
+        *("mset", -3, _WRITE, 1, -1, 2, _STRING, "1.0.1", "Writes several keys, each independently.", mset),
         options=mset_options,
         blind=always_blind,
         combine=last_reply,
@@ -308,10 +321,8 @@ ROWS: Final = (
         target=0,
     ),
     Command("strlen", 2, _READ_FAST, 1, 1, 1, _STRING, "2.2.0", "Length of a value in bytes.", strlen),
-    Command("append", 3, _WRITE_FAST, 1, 1, 1, _STRING, "2.0.0", "Adds bytes at the end.", append),
-    Command(
-        "setrange", 4, _WRITE, 1, 1, 1, _STRING, "2.2.0", "Overwrites bytes from an offset on.", setrange
-    ),
-    Command("getrange", 4, _READ, 1, 1, 1, _STRING, "2.4.0", "A part of a value.", getrange),
+    Command("append", 3, _WRITE_FAST, 1, 1, 1, _STRING, "2.0.0", "Appends to a string.", append),
+    Command("setrange", 4, _WRITE, 1, 1, 1, _STRING, "2.2.0", "Overwrites bytes at an offset.", setrange),
+    Command("getrange", 4, _READ, 1, 1, 1, _STRING, "2.4.0", "Returns a substring.", getrange),
     Command("substr", 4, _READ, 1, 1, 1, _STRING, "1.0.0", "The older name of GETRANGE.", getrange),
 )

@@ -356,7 +356,7 @@ def pick(
     if shows_values and abs(count) > INT64_MAX // 2:
         raise CommandError("ERR value is out of range")
     if count < -REPEATS_MAX:
-        raise LimitReached(f"at most {REPEATS_MAX} elements are picked at once")
+        raise LimitReached(f"a negative count can request at most {REPEATS_MAX} random elements")
     collection = call.members(kind)
     if collection is None:
         return []

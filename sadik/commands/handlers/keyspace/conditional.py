@@ -23,7 +23,7 @@ def delete_if(call: Call) -> Reply:
         return delete(call)
     word = option_word(options[0])
     if word in (b"IFDEQ", b"IFDNE"):
-        raise CommandError("ERR DELEX compares values (IFEQ, IFNE), no digests of them")
+        raise CommandError("ERR DELEX does not support digest conditions; compare values with IFEQ or IFNE")
     if len(options) != 2 or word not in (b"IFEQ", b"IFNE"):
         raise CommandError(SYNTAX_ERROR)
     record = call.record
@@ -37,7 +37,7 @@ def delete_if(call: Call) -> Reply:
 ROWS: Final = (
     Command(
         *("delex", -2, ("write", "fast"), 1, 1, 1, "string", "8.4.0"),
-        "Deletes a key if it has a certain value, as one who releases a lock (advisory).",
+        "Deletes a key if its value matches, for example to release an advisory lock.",
         delete_if,
     ),
 )

@@ -178,7 +178,9 @@ async def _rename(call: Call, *options: bytes) -> bool:
                 return True
         # The collection has changed since the copy. This command has made the new key, so NX is dropped.
         options = ()
-    raise CommandError(f"ERR the old key changes all the time; the rename {UNKNOWN}: {BOTH_KEYS_MAY_EXIST}")
+    raise CommandError(
+        f"ERR the source key kept changing during the rename; the rename {UNKNOWN}: {BOTH_KEYS_MAY_EXIST}"
+    )
 
 
 def _ends(call: Call, new: bytes, bucket: bytes) -> tuple[TransferEnd, TransferEnd]:
@@ -228,7 +230,7 @@ async def move(call: Call) -> Reply:
             return 0
         if await source.remove(pages, destination):
             return 1
-    raise CommandError("ERR the key changes all the time, and stays in its database")
+    raise CommandError("ERR the key kept changing during the move, and remains in its original database")
 
 
 async def run(call: Call, *arguments: bytes) -> Any:
@@ -275,13 +277,13 @@ ROWS: Final = (
     ),
     Command(
         *("renamenx", 3, ("write", "fast"), 1, 2, 1, _GENERIC, "1.0.0"),
-        "Renames a key where none has the new name (advisory).",
+        "Renames a key if the new name is unused (advisory).",
         partial(rename_in_one_step, False),
         awaited=rename_if_free,
     ),
     Command(
         *("sadik.copy", -3, ("write", "denyoom"), 1, 2, 1, "sadik", "0.3.0"),
-        "Copies a key's values, and answers their context.",
+        "Copies a key's siblings, and returns their context.",
         copy_with_context,
         combine=last_reply,
         target=1,

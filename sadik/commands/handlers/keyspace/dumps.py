@@ -211,13 +211,19 @@ _ROW: Final = (1, 1, 1, "sadik", "0.3.0")
 _WRITE: Final = ("write", "noscript")
 
 DUMP: Final = Command(
-    "sadik.dump", 3, ("readonly", "noscript"), *_ROW, "Gives a page.", dump, need=LIST_READER
+    "sadik.dump", 3, ("readonly", "noscript"), *_ROW, "Reads one page of a key.", dump, need=LIST_READER
 )
-FILL: Final = Command("sadik.fill", -3, _WRITE, *_ROW, "Stores a page.", fill, combine=last_reply)
-ADD: Final = Command("sadik.add", -3, (*_WRITE, "denyoom"), *_ROW, "Adds a page.", fill, combine=last_reply)
+FILL: Final = Command(
+    "sadik.fill", -3, _WRITE, *_ROW, "Writes a page of a moved key.", fill, combine=last_reply
+)
+ADD: Final = Command(
+    "sadik.add", -3, (*_WRITE, "denyoom"), *_ROW, "Writes a page of a copied key.", fill, combine=last_reply
+)
 """FILL for a copy, whose source stays. It adds data, so a node at its memory limit rejects it."""
-DROP: Final = Command("sadik.drop", 3, _WRITE, *_ROW, "Removes a page.", drop, need=ONE_NODE)
-ENTRIES: Final = Command("sadik.entries", 4, DUMP.flags, *_ROW, "Gives some elements.", entries, need=REPLICA)
+DROP: Final = Command("sadik.drop", 3, _WRITE, *_ROW, "Removes a transferred page.", drop, need=ONE_NODE)
+ENTRIES: Final = Command(
+    "sadik.entries", 4, DUMP.flags, *_ROW, "Reads elements of a key.", entries, need=REPLICA
+)
 ROWS: Final = (DUMP, ENTRIES, FILL, ADD, DROP)
 """Only nodes send these commands."""
 
@@ -232,7 +238,7 @@ def dump_in(reply: Reply) -> Dump | None:
     if raise_if_error(reply) is None:
         return None
     if not isinstance(reply, bytes):
-        raise ProtocolError("a node has answered with what is no page of a key")
+        raise ProtocolError("another node sent a malformed reply to SADIK.DUMP")
     return decoded(reply, Dump)
 
 

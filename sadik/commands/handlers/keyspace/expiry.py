@@ -183,13 +183,13 @@ def _remaining_row(name: str, since: str, unit_ms: int, absolute: bool, summary:
 
 
 ROWS: Final = (
-    _expire_row("expire", "1.0.0", _SECONDS, True, "Lets a key go after some seconds."),
-    _expire_row("pexpire", "2.6.0", _MS, True, "Lets a key go after some milliseconds."),
-    _expire_row("expireat", "1.2.0", _SECONDS, False, "Lets a key go at a Unix time in seconds."),
-    _expire_row("pexpireat", "2.6.0", _MS, False, "Lets a key go at a Unix time in milliseconds."),
-    _remaining_row("ttl", "1.0.0", _SECONDS, False, "Seconds until a key goes."),
-    _remaining_row("pttl", "2.6.0", _MS, False, "Milliseconds until a key goes."),
-    _remaining_row("expiretime", "7.0.0", _SECONDS, True, "Unix time in seconds at which a key goes."),
-    _remaining_row("pexpiretime", "7.0.0", _MS, True, "Unix time in milliseconds at which a key goes."),
-    Command("persist", 2, _WRITE, 1, 1, 1, "generic", "2.2.0", "Takes a key's expiry away.", persist),
+    _expire_row("expire", "1.0.0", _SECONDS, True, "Sets a key's TTL in seconds."),
+    _expire_row("pexpire", "2.6.0", _MS, True, "Sets a key's TTL in milliseconds."),
+    _expire_row("expireat", "1.2.0", _SECONDS, False, "Expires a key at a Unix time in seconds."),
+    _expire_row("pexpireat", "2.6.0", _MS, False, "Expires a key at a Unix time in milliseconds."),
+    _remaining_row("ttl", "1.0.0", _SECONDS, False, "Returns a key's TTL in seconds."),
+    _remaining_row("pttl", "2.6.0", _MS, False, "Returns a key's TTL in milliseconds."),
+    _remaining_row("expiretime", "7.0.0", _SECONDS, True, "Returns when a key expires, in Unix seconds."),
+    _remaining_row("pexpiretime", "7.0.0", _MS, True, "Returns when a key expires, in Unix milliseconds."),
+    Command("persist", 2, _WRITE, 1, 1, 1, "generic", "2.2.0", "Removes a key's TTL.", persist),
 )

@@ -86,7 +86,9 @@ def _begin(call: Call, step: ImportStep, kind: int, has_items: bool) -> int:
     if step.records and (
         shortage := shortage_of(call.server.node.meter.usage().room, step.records, step.size)
     ):
-        raise LimitReached(f"for this key, node {call.server.node.health.node} {shortage}; nothing was done")
+        raise LimitReached(
+            f"cannot import this key: node {call.server.node.health.node} {shortage}; nothing was done"
+        )
     if owner.readable and not owner.stored:
         return 0
     keeps_old_elements = not (step.replaces and step.is_last) and owner.readable and owner.kind == kind

@@ -112,7 +112,9 @@ def selected_bucket(session: Session, argument: bytes) -> bytes:
         return bucket
     if bucket != b"0":
         home = as_text(session.home)
-        raise CommandError(f"ERR the log-in names bucket '{home}', so database 0 is the only one")
+        raise CommandError(
+            f"ERR this connection logged in to bucket '{home}', so only database 0 is available"
+        )
     return session.home
 
 
@@ -134,8 +136,8 @@ def _object_row(name: str, since: str, summary: str, handler: Handler) -> Comman
 
 
 _OBJECT: Final = (
-    _object_row("encoding", "2.2.3", "Names the form of a value in Redis.", object_encoding),
-    _object_row("freq", "4.0.0", "Always an error: uses are not counted.", object_frequency),
+    _object_row("encoding", "2.2.3", "Shows the encoding that Redis would use.", object_encoding),
+    _object_row("freq", "4.0.0", "Always fails: access frequency is not tracked.", object_frequency),
     _object_row("idletime", "2.2.3", "Seconds since a key was written.", object_idletime),
     _object_row("refcount", "2.2.3", "Always 1: no values are shared.", object_refcount),
 )
@@ -146,17 +148,17 @@ TYPE: Final = Command("type", 2, _READ_FAST, 1, 1, 1, _GENERIC, "1.0.0", "Type o
 ROWS: Final = (
     Command("del", -2, _WRITE, 1, -1, 1, _GENERIC, "1.0.0", "Deletes keys.", delete, combine=sum_replies),
     Command(
-        *("unlink", -2, ("write", "fast"), 1, -1, 1, _GENERIC, "4.0.0", "Deletes keys, as DEL.", delete),
+        *("unlink", -2, ("write", "fast"), 1, -1, 1, _GENERIC, "4.0.0", "Deletes keys, like DEL.", delete),
         combine=sum_replies,
     ),
     Command(
-        *("exists", -2, _READ_FAST, 1, -1, 1, _GENERIC, "1.0.0", "Counts keys that are there.", exists),
+        *("exists", -2, _READ_FAST, 1, -1, 1, _GENERIC, "1.0.0", "Counts the given keys that exist.", exists),
         combine=sum_replies,
     ),
     Command(
-        *("touch", -2, _READ_FAST, 1, -1, 1, _GENERIC, "3.2.1", "Counts keys, as EXISTS.", exists),
+        *("touch", -2, _READ_FAST, 1, -1, 1, _GENERIC, "3.2.1", "Counts keys, like EXISTS.", exists),
         combine=sum_replies,
     ),
     TYPE,
-    container("object", _GENERIC, "2.2.3", "Figures of a single key.", _OBJECT),
+    container("object", _GENERIC, "2.2.3", "Shows details of a key.", _OBJECT),
 )

@@ -96,14 +96,25 @@ def _write(write: Handler, replaces: bool, expires_at_ms: int, call: Call) -> Re
 
 ROWS: Final = (
     Command(
-        *("dump", 2, ("readonly",), 1, 1, 1, "generic", "2.6.0", "A value in Redis' format.", dump),
+        *(
+            "dump",
+            2,
+            ("readonly",),
+            1,
+            1,
+            1,
+            "generic",
+            "2.6.0",
+            "Serializes a value in the Redis RDB format.",
+            dump,
+        ),
         combine=last_reply,
         is_lengthy=True,
         need=LIST_READER,
     ),
     Command(
         *("restore", -4, ("write", "denyoom"), 1, 1, 1, "generic", "2.6.0"),
-        "Makes a key from a reply of DUMP.",
+        "Creates a key from the output of DUMP.",
         restore,
         combine=last_reply,
         is_lengthy=True,

@@ -130,7 +130,7 @@ def _decoded(call: Call, payload: bytes) -> Steps[RdbValue]:
     try:
         return (yield from read_payload(payload, limit + ITEM_BYTES))
     except OversizedRdbError:
-        failure: Exception = LimitReached(f"the value takes more than {limit} bytes ({option})")
+        failure: Exception = LimitReached(f"the value is larger than {limit} bytes ({option})")
     except RdbError as damage:
         failure = CommandError(f"ERR Bad data format: {damage}")
     # An error that is raised outside the except clauses keeps no part of the value in memory.

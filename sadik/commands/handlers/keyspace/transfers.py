@@ -23,7 +23,7 @@ from sadik.features.collections.stream_records import GROUPS
 from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.kernels import typed
 
-BOTH_KEYS_MAY_EXIST: Final = "the new key is written, the old one may still be there"
+BOTH_KEYS_MAY_EXIST: Final = "the new key was written, and the old key may still exist"
 _INCOMPLETE: Final = "the old key is intact, the new one may be incomplete"
 
 

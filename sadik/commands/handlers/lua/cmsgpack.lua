@@ -27,7 +27,7 @@ local function head(length, short, short_max, marks)
   if length <= short_max then
     return char(short + length)
   elseif length >= 2 ^ 32 then
-    error("too long for MessagePack")
+    error("value is too long for MessagePack")
   end
   local size = length < 256 and marks[1] and 1 or length < 65536 and 2 or 4
   return marked(marks[size], length, size)

@@ -83,7 +83,7 @@ class Interpreter:
         try:
             lua = import_module("lupa.lua51")
         except ImportError as error:
-            raise Unavailable("scripts need a package: pip install 'lupa>=2.7'") from error
+            raise Unavailable("Lua scripting requires the lupa package: pip install 'lupa>=2.7'") from error
         self._words: list[object] = []
         self._now_ns, self._begun_ns = now_ns, 0
         self._too_long = (
@@ -181,7 +181,7 @@ class Interpreter:
             form, reply = self._run(*words)
         except self._memory_error as error:
             raise LimitReached(
-                "the script took more memory than allowed (--resp-script-bytes-max); nothing was done"
+                "the script used more memory than allowed (--resp-script-bytes-max); nothing was done"
             ) from error
         finally:
             self._host = self._host_call = None
@@ -316,4 +316,4 @@ def sha1(text: bytes) -> bytes:
 
 
 def _refuse(*_: object) -> NoReturn:
-    raise AttributeError("not for scripts")
+    raise AttributeError("scripts cannot access Python attributes")

@@ -25,7 +25,7 @@ local RESERVE_KIB = host.reserve_kib
 local NO_MEMORY = replies.no_memory
 local SOURCE = "@user_script"
 local TOO_LONG = host.too_long
-local TOO_LARGE = "ERR the script has taken more memory than allowed (--resp-script-bytes-max), and was stopped; "
+local TOO_LARGE = "ERR the script has used more memory than allowed (--resp-script-bytes-max), and was stopped; "
   .. "nothing was done"
 -- Python copies each word of a command, though all may be one string. The words may take so many times the script's memory.
 local WORDS_FACTOR = 4
@@ -156,7 +156,7 @@ end
 
 local function load_text(source, name)
   if type(source) == "string" and byte(source) == 27 then
-    return nil, "compiled code is not loaded"
+    return nil, "loading precompiled Lua bytecode is not allowed"
   end
   local chunk, failure = loadstring(source, name)
   if chunk then
@@ -350,7 +350,7 @@ local function taken(value, form, ...)
   elseif form == OK then
     return { ok = "OK" }
   elseif form == ENDED then
-    halt("ERR the script is run again")
+    halt("ERR the script was interrupted and will be rerun")
   elseif form == AS_IS or (form == RESP and #value > 65536) then
     check_memory()
   end
@@ -552,7 +552,7 @@ end
 
 local function compile(sha, source)
   if byte(source) == 27 then
-    return "compiled code is not loaded"
+    return "loading precompiled Lua bytecode is not allowed"
   end
   local chunk, failure = loadstring(source, SOURCE)
   scripts[sha] = chunk and loadstring(host.framed(dump(chunk)), SOURCE)

@@ -35,7 +35,7 @@ log = logging.getLogger(LOGGER)
 _NOT_ALLOWED: Final = Failure("ERR This Redis command is not allowed from script")
 _READ_ONLY: Final = Failure("ERR Write commands are not allowed from read-only scripts.")
 _TOO_LONG: Final = "ERR the script has run for longer"
-_TOO_LARGE: Final = "ERR the script has taken more memory"
+_TOO_LARGE: Final = "ERR the script has used more memory"
 _REFUSALS: Final = {
     "ERR unknown ": Failure("ERR Unknown Redis command called from script"),
     "ERR wrong number of arg": Failure("ERR Wrong number of args calling Redis command from script"),
@@ -211,7 +211,7 @@ class ScriptRun:
         nested = self._admission.admit(session, self._admission.find(words), words, False, False)
         command = nested.command
         if command is None:
-            assert isinstance(nested.reply, Failure), "a script queues no command"
+            assert isinstance(nested.reply, Failure), "commands called from a script are never queued"
             text = nested.reply.value
             for start, other in _REFUSALS.items():
                 if text.startswith(start):

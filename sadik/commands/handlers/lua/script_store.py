@@ -92,7 +92,7 @@ class ScriptStore:
         if name is None:
             name = sha1(source)
             if len(source) > SCRIPT_BYTES_MAX:
-                raise CommandError(f"ERR a script has at most {SCRIPT_BYTES_MAX} bytes")
+                raise CommandError(f"ERR a script must be at most {SCRIPT_BYTES_MAX} bytes")
             flags_of(source)
             failure = self.interpreter.compile(name, body_of(source))
             if failure is not None:

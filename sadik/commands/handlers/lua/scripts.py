@@ -120,17 +120,17 @@ def _part(
 
 
 _SCRIPT: Final = (
-    _part("exists", -3, "2.6.0", "Tells which scripts are known.", awaited=exists),
-    _part("flush", -2, "2.6.0", "Forgets all scripts.", awaited=flush, right=Permission.OPERATE),
-    _part("kill", 2, "2.6.0", "Always an error: a script ends by itself.", kill),
-    _part("load", 3, "2.6.0", "Keeps a script for EVALSHA.", load),
-    _part("show", 3, "8.0.0", "The text of a script.", show),
+    _part("exists", -3, "2.6.0", "Tells which scripts are cached.", awaited=exists),
+    _part("flush", -2, "2.6.0", "Empties the script cache.", awaited=flush, right=Permission.OPERATE),
+    _part("kill", 2, "2.6.0", "Always fails: scripts end at their timeout.", kill),
+    _part("load", 3, "2.6.0", "Caches a script for EVALSHA.", load),
+    _part("show", 3, "8.0.0", "Shows a cached script's source.", show),
 )
 
 ROWS: Final = (
     _row("eval", "2.6.0", "Runs a script."),
-    _row("evalsha", "2.6.0", "Runs a script that is known."),
-    _row("eval_ro", "7.0.0", "Runs a script that reads."),
-    _row("evalsha_ro", "7.0.0", "Runs a known script that reads."),
-    container("script", _GROUP, "2.6.0", "Scripts that clients have sent.", _SCRIPT),
+    _row("evalsha", "2.6.0", "Runs a cached script."),
+    _row("eval_ro", "7.0.0", "Runs a read-only script."),
+    _row("evalsha_ro", "7.0.0", "Runs a cached read-only script."),
+    container("script", _GROUP, "2.6.0", "Manages the script cache.", _SCRIPT),
 )

@@ -58,7 +58,7 @@ class ConsumerGroup:
     def members(self) -> kernel.CollectionIndex:
         """The stream including all changes so far. Ranks from an earlier access may be out of date."""
         collection = self.call.transaction.members(self.owner, typed.STREAM)
-        assert collection is not None, "the stream exists"
+        assert collection is not None, "the stream must exist"
         return collection
 
     def record(self, name: bytes) -> Record:

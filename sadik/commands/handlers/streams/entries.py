@@ -89,7 +89,7 @@ def id_text(number: int) -> bytes:
 def _number_at(name: bytes, first: int) -> int:
     """One of the two numbers of the id in an entry's name."""
     if len(name) < first + 8:
-        raise IndexError("the name has no id")
+        raise IndexError("the element name is not a stream entry ID")
     number, text = 0, name
     for at in range(first, first + 8):
         number = number << 8 | text[at]
@@ -569,13 +569,13 @@ ROWS: Final = (
     _write_row("xadd", -5, "denyoom fast", "Adds an entry.", add),
     _write_row("xtrim", -4, "", "Removes the oldest entries.", trim_entries),
     _write_row("xdel", -3, "fast", "Removes entries by their ids.", delete),
-    _write_row("sadik.xplace", -4, "denyoom", "Writes entries under their stored names.", place_records),
+    _write_row("sadik.xplace", -4, "denyoom", "Imports stream entries from an export.", place_records),
     _read_row("xlen", 2, "fast", "Number of entries.", length),
-    _read_row("xrange", -4, "", "Entries by their ids.", partial(entries, False)),
-    _read_row("xrevrange", -4, "", "Entries by their ids, the newest first.", partial(entries, True)),
+    _read_row("xrange", -4, "", "Returns a range of entries.", partial(entries, False)),
+    _read_row("xrevrange", -4, "", "Returns a range of entries, newest first.", partial(entries, True)),
     Command(
         *("xread", -4, ("readonly", "blocking", "movablekeys"), 0, 0, 0, "stream", "5.0.0"),
-        "Newer entries of several streams; may wait for them.",
+        "Reads new entries from streams, optionally blocking.",
         read,
         awaited=wait_for_entries,
         waits=may_block,

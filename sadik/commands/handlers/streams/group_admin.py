@@ -285,22 +285,28 @@ def _whole_group(group: ConsumerGroup, counts: StreamCounts, count: int) -> Repl
 
 
 _XGROUP: Final = (
-    group_row("xgroup|create", -5, "write denyoom", "Makes a consumer group.", create),
-    group_row("xgroup|createconsumer", 5, "write denyoom", "Makes a consumer.", create_consumer, "6.2.0"),
+    group_row("xgroup|create", -5, "write denyoom", "Creates a consumer group.", create),
+    group_row("xgroup|createconsumer", 5, "write denyoom", "Creates a consumer.", create_consumer, "6.2.0"),
     group_row(
         "xgroup|delconsumer", 5, "write", "Removes a consumer and its pending entries.", delete_consumer
     ),
     group_row("xgroup|destroy", 4, "write", "Removes a consumer group.", destroy),
-    group_row("xgroup|setid", -5, "write", "Sets the id behind which a group reads.", set_cursor),
+    group_row("xgroup|setid", -5, "write", "Sets a group's last delivered ID.", set_cursor),
 )
 _XINFO: Final = (
     group_row("xinfo|consumers", 4, "readonly", "The consumers of a group.", describe_consumers),
     group_row("xinfo|groups", 3, "readonly", "The consumer groups of a stream.", describe_groups),
-    group_row("xinfo|stream", -3, "readonly", "The ids, counters and ends of a stream.", describe_stream),
+    group_row(
+        "xinfo|stream",
+        -3,
+        "readonly",
+        "Shows a stream's IDs, counters, and first and last entries.",
+        describe_stream,
+    ),
 )
 
 ROWS: Final = (
-    container("xgroup", "stream", "5.0.0", "Makes and removes consumer groups.", _XGROUP),
+    container("xgroup", "stream", "5.0.0", "Manages consumer groups.", _XGROUP),
     container("xinfo", "stream", "5.0.0", "Describes streams and their groups.", _XINFO),
     group_row("xsetid", -3, "write denyoom fast", "Sets the last id of a stream.", set_last_id),
 )

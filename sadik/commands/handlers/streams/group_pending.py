@@ -282,10 +282,10 @@ _WRITE: Final = "write fast"
 ROWS: Final = (
     group_row("xack", -4, _WRITE, "Acknowledges pending entries.", acknowledge),
     group_row("xpending", -3, "readonly", "The entries that a group has not acknowledged.", pending),
-    group_row("xclaim", -6, _WRITE, "Gives pending entries to another consumer.", claim, combine=all_popped),
-    group_row("xautoclaim", -6, _WRITE, "Gives idle entries to another consumer.", auto_claim, "6.2.0"),
+    group_row("xclaim", -6, _WRITE, "Transfers pending entries to a consumer.", claim, combine=all_popped),
+    group_row("xautoclaim", -6, _WRITE, "Transfers idle pending entries to a consumer.", auto_claim, "6.2.0"),
     group_row(
-        *("xdelex", -5, _WRITE, "Removes entries, with regard to the groups."),
+        *("xdelex", -5, _WRITE, "Removes entries, with options for consumer groups."),
         *(partial(delete, False), "8.2.0", joined_or_error),
     ),
     group_row(

@@ -209,7 +209,7 @@ async def _check_groups(call: Call, group: bytes, streams: Sequence[tuple[bytes,
 ROWS: Final = (
     Command(
         *("xreadgroup", -7, ("write", "blocking", "movablekeys"), 0, 0, 0, "stream", "5.0.0"),
-        "Gives entries to one consumer of a group; may wait for them.",
+        "Reads entries as a consumer of a group, optionally blocking.",
         read,
         awaited=wait_for_entries,
         waits=may_block,

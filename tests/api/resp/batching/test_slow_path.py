@@ -103,7 +103,7 @@ def test_error_of_a_second_try_says_that_other_keys_were_done() -> None:
             # Handlers store their records in this way, and batches in another.
             world.node.store.commit_batch = full_disk
             assert await client.call(b"MSET", b"a", b"1", b"b", b"3", b"full", b"2", b"filled", b"4") == (
-                b"-OOM the disk is full; other keys of it may have been applied\r\n"
+                b"-OOM the disk is full; writes to the other keys may have been applied\r\n"
             )
             assert await client.call(b"MGET", b"a", b"b") == array([bulk(b"1"), bulk(b"3")])
 

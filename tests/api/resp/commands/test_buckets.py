@@ -26,7 +26,7 @@ def test_properties_change_one_by_one(caplog):
                 ("[", b"-ERR these are no bucket properties"),
                 ('{"exact": true}', b"-ERR these are no bucket properties"),
                 ('{"consistent": true, "r": 1}', b"-ERR r does not go with consistent"),
-                ("{}".ljust((1 << 16) + 1), b"-LIMIT properties take at most"),
+                ("{}".ljust((1 << 16) + 1), b"-LIMIT bucket properties must be at most"),
             ):
                 assert (await bucket("SET", changes)).startswith(start)
             exact = changed | {"consistent": True, "slots": True}

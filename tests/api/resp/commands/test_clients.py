@@ -94,7 +94,7 @@ def test_kill_tells_of_a_node_that_hangs_and_list_leaves_it_out() -> None:
             nodes.node("n3").peers._served_kinds[Kind.CALLS] = lambda *arguments: None
             assert [one["node"] for one in await listed(asker)] == ["n1", "n2"]
             reply = await asker("CLIENT", "KILL", "TYPE", "normal")
-            assert reply.text.startswith("UNAVAILABLE node n3 has not answered, and 1 connection(s)")
+            assert reply.text.startswith("UNAVAILABLE node n3 did not respond; closed 1 connection(s)")
             await nodes.kill("n3")
             assert await asker("CLIENT", "KILL", "TYPE", "normal") == 0
 

@@ -70,7 +70,7 @@ def test_any_node_counts_and_lists_the_keys_of_a_slot() -> None:
             assert set(await client.ask(b"CLUSTER", b"GETKEYSINSLOT", b"12182", b"9999")) == {b"foo", *tagged}
             assert len(await client.ask(b"CLUSTER", b"GETKEYSINSLOT", b"12182", b"3")) == 3
             await client.call(b"SADIK.USE", b"named")
-            assert b"lacks the property slots" in await client.call(b"CLUSTER", b"COUNTKEYSINSLOT", b"0")
+            assert b"does not have slots=true" in await client.call(b"CLUSTER", b"COUNTKEYSINSLOT", b"0")
 
     run(story())
 

@@ -34,7 +34,7 @@ def test_a_log_in_names_a_bucket() -> None:
             assert sadik("AUTH", "default~carts", SECRET) == OK
             assert (session.user.name, session.bucket) == ("default", b"carts")
             sadik("SET", "k", 1)
-            assert b"names bucket 'carts', so database 0 is the only one" in sadik("SELECT", 3)
+            assert b"logged in to bucket 'carts', so only database 0 is available" in sadik("SELECT", 3)
             assert sadik("SADIK.USE", "other") == OK
             assert sadik("GET", "k") == NIL
             assert sadik("SELECT", 0) == OK

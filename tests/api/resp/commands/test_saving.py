@@ -40,7 +40,10 @@ def test_a_node_without_a_disk_does_not_claim_to_save() -> None:
     async def story() -> None:
         async with cluster(1, engine="memory") as one:
             client = one.connect("n1")
-            assert await client.call(b"SAVE") == b"-ERR the engine 'memory' keeps nothing on disk\r\n"
+            assert (
+                await client.call(b"SAVE")
+                == b"-ERR cannot save: the 'memory' engine stores nothing on disk\r\n"
+            )
             assert await client.call(b"BGSAVE", b"NOW") == b"-ERR syntax error\r\n"
 
     run(story())
@@ -51,6 +54,6 @@ def test_a_node_that_dies_meanwhile_is_named() -> None:
         async with cluster(3, engine="log") as one:
             client, _ = one.connect("n1"), one.connect("n3")
             one.call_service("n3").run_calls = lambda *_: one.loop.call_soon(one.crash, "n3")
-            assert (await client.call(b"SAVE")).startswith(b"-ERR node n3 has not confirmed its sync")
+            assert (await client.call(b"SAVE")).startswith(b"-ERR node n3 did not confirm its fsync")
 
     run(story())

@@ -29,8 +29,8 @@ def test_inert_settings_are_kept_and_said_to_do_nothing(
     found = decode(sadik("CONFIG", "GET", "hash-max-ziplist-value", "save"))
     assert found == [b"hash-max-ziplist-value", b"1073741824", b"save", b""]
     assert [record.getMessage() for record in caplog.records] == [
-        "127.0.0.1:40001: CONFIG SET hash-max-ziplist-value has no effect here",
-        "127.0.0.1:40001: CONFIG SET save has no effect here",
+        f"client 127.0.0.1:40001: CONFIG SET {name} is accepted for compatibility, but has no effect"
+        for name in ("hash-max-ziplist-value", "save")
     ]
     assert without_effect(sadik.server.settings) == ["hash-max-ziplist-value", "save"]
     sadik("HELLO", 3)
@@ -64,7 +64,7 @@ def test_no_setting_takes_anything(sadik: Harness, name: str) -> None:
         ("tcp-keepalive", "-1", "argument must be between 0 and 2147483647 inclusive"),
         ("slowlog-max-len", "100000", "argument must be between 0 and 65536 inclusive"),
         ("save", "1", "Invalid save parameters"),
-        ("save", "1 1 " * 300, "longer than 1024 bytes"),
+        ("save", "1 1 " * 300, "the value is longer than 1024 bytes"),
         ("notify-keyspace-events", "K!", "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
     ],
 )
@@ -87,5 +87,5 @@ def test_live_settings_act(sadik: Harness) -> None:
 def test_fixed_settings_can_only_be_set_to_what_they_are(sadik: Harness) -> None:
     """An OK that changes nothing would be a lie; asking for what is so is none."""
     assert sadik("CONFIG", "SET", "appendonly", "yes") == OK
-    assert b"it is fixed while the node runs" in sadik("CONFIG", "SET", "value_bytes_max", "1")
+    assert b"it cannot be changed at runtime" in sadik("CONFIG", "SET", "value_bytes_max", "1")
     assert sadik.server.settings["value_bytes_max"] == str(16 << 20)

@@ -186,7 +186,7 @@ def test_no_client_can_announce_a_master(way: str) -> None:
             listeners = [await one.subscriber(name) for name in one.names]
             commands = [["SET", "k", "v"], ["publish", "+switch-master", f"{NAME} a 1 b 2"]]
             _, reply = await one.caller("n1").run(way, commands, ["k"])
-            assert "only nodes publish on +switch-master" in reply.text
+            assert "clients cannot publish on +switch-master" in reply.text
             assert [await client.drain(SETTLE_S) for client in listeners] == [[], []]
 
     run(story())

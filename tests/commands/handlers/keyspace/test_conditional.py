@@ -31,7 +31,7 @@ def test_other_conditions(sadik: Harness) -> None:
         assert sadik("DELEX", "k", *condition) == b":%d\r\n" % deleted
     for condition in (("IFEQ",), ("IFXX", "v"), ("IFEQ", "v", "w")):
         assert sadik("DELEX", "k", *condition) == b"-ERR syntax error\r\n"
-    assert b"compares values" in sadik("DELEX", "k", "IFDEQ", "0" * 16)
+    assert b"does not support digest conditions" in sadik("DELEX", "k", "IFDEQ", "0" * 16)
 
 
 def test_set_compares_the_old_value(sadik: Harness) -> None:
@@ -47,7 +47,7 @@ def test_set_compares_the_old_value(sadik: Harness) -> None:
 def test_set_takes_one_condition(sadik: Harness) -> None:
     for options in ("IFEQ", "IFEQ v NX", "XX IFNE v", "IFEQ v IFNE w", "IFEQ v KEEPTTL EX 1"):
         assert sadik("SET", "k", "v", *options.split()) == b"-ERR syntax error\r\n"
-    assert b"compares values" in sadik("SET", "k", "v", "IFDEQ", "0" * 16)
+    assert b"does not support digest conditions" in sadik("SET", "k", "v", "IFDEQ", "0" * 16)
     assert sadik("EXISTS", "k") == b":0\r\n"
 
 
