@@ -223,7 +223,7 @@ class FullNode(Node):
             wait_hints=self.replay.wait,
             sync_layout=self.cluster_state.sync_layout,
             demoted=self.takeover.reasons,
-            topology=lambda: self.batches.routes.choice.topology,
+            topology=lambda: self.batches.routes.inputs.topology,
             cut_sites=partial(cut_sites, self.config.slow_links),
             timeout_ms=timeout_ms,
         )

@@ -152,7 +152,7 @@ class MemoryWatch:
             was_full = limit.is_full
             limit.note(used, bytes_max)
             if limit.is_full != was_full:
-                self._node.health.look()
+                self._node.health.check()
                 if was_full:
                     log.info("memory usage is below the limit again; accepting all writes")
                 else:

@@ -62,7 +62,9 @@ class BackedUpKey(NamedTuple):
         stored = self.item[2]
         if view.total is not None:
             base = view.value or versions.Value(0, 0, 0, 0, -1, b"", b"")
-            return [base._replace(payload=amounts.shown(view) or b"", expires_at_ms=view.expires_at_ms)]
+            return [
+                base._replace(payload=amounts.visible_value(view) or b"", expires_at_ms=view.expires_at_ms)
+            ]
         if view.value is None:
             # A concurrent delete leaves its siblings visible, but an expired key must not show an older
             # value.
@@ -79,7 +81,7 @@ class BackedUpKey(NamedTuple):
         )
         for _, name, stored in self._by_name(records) if view.kind >= typed.LIST else records:
             element_view = typed.look(stored, view.cleared_at, now_ms, True)
-            if (value := amounts.shown(element_view, view.kind)) is not None:
+            if (value := amounts.visible_value(element_view, view.kind)) is not None:
                 yield Element(name[len(prefix) :], value, element_view.expires_at_ms)
 
     def _by_name(self, records: Iterable[Item]) -> Iterator[Item]:

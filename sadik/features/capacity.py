@@ -69,7 +69,7 @@ def layout_shortages(
         together: The single-partition buckets, each with its data by process. All data of such a bucket is
             charged to the new replicas of its partition. Other data is estimated from the mean per partition.
     """
-    spread = {name: usage.held for name, usage in usages.items()}
+    spread = {name: usage.data for name, usage in usages.items()}
     gains: list[_Gain] = []
     for properties, amounts in together:
         for name, amount in amounts.items():
@@ -99,7 +99,7 @@ def bucket_shortages(
         is_copy: The nodes store all keys again, and not only those that they lack.
     """
     held, wanted = _replicas(view, before), _replicas(view, after)
-    amounts = {name: usage.held for name, usage in usages.items()}
+    amounts = {name: usage.data for name, usage in usages.items()}
     gains = _mean_gains(amounts, held, wanted if is_copy else wanted - held)
     factor = _SINGLE_PARTITION_FACTOR if after.together else 1
     return _shortages(usages, [(name, factor * records, size) for name, records, size in gains])
@@ -133,7 +133,7 @@ def _shortages(usages: Mapping[NodeId, Usage], gains: Iterable[_Gain]) -> list[s
     return [
         f"node {node} {shortage}"
         for node in sorted(records.keys() & usages.keys())
-        if (shortage := shortage_of(usages[node].room, records[node], sizes[node]))
+        if (shortage := shortage_of(usages[node].capacity, records[node], sizes[node]))
     ]
 
 

@@ -16,8 +16,8 @@ from sadik.node.identity import (
     IdentityRecord,
     check_stored_state,
     copy_to_engine,
-    found_by,
-    read_or_found,
+    new_record_for,
+    read_or_create,
 )
 from sadik.storage.engine import Engine
 
@@ -69,7 +69,7 @@ def open_directory(
     with contextlib.ExitStack() as undo:
         lock: Lock | None = None
         if config.storage.engine == "memory":
-            identity = identity or found_by(config, clock, entropy, features)
+            identity = identity or new_record_for(config, clock, entropy, features)
         else:
             directory = config.data_directory
             files.make_directory(directory)
@@ -80,7 +80,7 @@ def open_directory(
             undo.callback(lock.release)
             backup_mark.check_location(files, directory)
             backup_mark.check_copy(files, directory, config.parts.engines.names())
-            identity = read_or_found(files, config, clock, entropy, features, fresh=identity)
+            identity = read_or_create(files, config, clock, entropy, features, fresh=identity)
         engine = environment.open_engine(config, identity, files, clock, entropy)
         undo.callback(engine.close)
         hint_engine = environment.open_hint_engine(config, identity, files, clock, entropy)

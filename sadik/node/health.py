@@ -30,9 +30,9 @@ from sadik.ids import NodeId
 from sadik.members.health import MemberHealth
 from sadik.node.data.store import Store
 
-UNREAD: Final = "nothing was read"
+NOTHING_WAS_READ: Final = "nothing was read"
 """The suffix of the error message of a read without a quorum. Another coordinator would fail, too."""
-STOPS: Final = "the node stops"
+STOPPING_REASON: Final = "the node stops"
 """The reason that a stopping node's status gives for being degraded."""
 _DISK_CHECK_NS: Final = 1_000_000_000
 """The time between two checks of a disk that has refused a write."""
@@ -47,8 +47,8 @@ class NodeHealth:
     """Tracks whether this node is degraded, and which other nodes are.
 
     Attributes:
-        degraded: The nodes that are up but demoted, for any reason. Each change creates a new set.
-        self_reported: The nodes that report themselves as degraded.
+        demoted_nodes: The nodes that are up but demoted, for any reason. Each change creates a new set.
+        degraded_nodes: The nodes that report themselves as degraded.
         write_error: The error with which this node rejects writes while it is degraded; otherwise None.
         is_stopping: This node is shutting down, and stays degraded.
         node: This node.
@@ -63,8 +63,8 @@ class NodeHealth:
         clock_offset_max_ms: int,
         member_health: MemberHealth,
     ) -> None:
-        self.degraded: frozenset[NodeId] = frozenset()
-        self.self_reported: frozenset[NodeId] = frozenset()
+        self.demoted_nodes: frozenset[NodeId] = frozenset()
+        self.degraded_nodes: frozenset[NodeId] = frozenset()
         self.write_error: SadikError | None = None
         self.is_stopping = False
         self.member_health = member_health
@@ -75,14 +75,14 @@ class NodeHealth:
         self._offset_max_ms = clock_offset_max_ms
         self._last_state = False, False
         self._checked_ns = 0
-        self._last_refusal: StorageError | None = None
+        self._last_disk_error: StorageError | None = None
 
     @property
     def reason(self) -> str:
         """The reason why this node is degraded, or ``""``."""
-        return str(self.write_error or (STOPS if self.is_stopping else ""))
+        return str(self.write_error or (STOPPING_REASON if self.is_stopping else ""))
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check the clock, disk and memory, and call ``on_change`` on a change. This takes microseconds."""
         now_ns = self.clock.monotonic_ns()
         self.write_error = self._clock_problem() or self._disk_problem(now_ns) or self._memory_problem()
@@ -91,10 +91,10 @@ class NodeHealth:
             self._last_state = state
             self.on_change()
 
-    def note_stop(self) -> None:
+    def mark_stopping(self) -> None:
         """Mark this node as about to stop."""
         self.is_stopping = True
-        self.look()
+        self.check()
 
     def _clock_problem(self) -> ClockError | None:
         ahead_ms = self.member_health.ahead_ms(self.node)
@@ -112,17 +112,17 @@ class NodeHealth:
 
     def _disk_problem(self, now_ns: int) -> StorageError | None:
         """Return the disk's latest write error, until a write succeeds or the engine is writable again."""
-        refusal = self._store.refusal
-        if refusal is None:
+        error = self._store.write_error
+        if error is None:
             return None
-        if refusal is not self._last_refusal:
-            self._last_refusal, self._checked_ns = refusal, now_ns
+        if error is not self._last_disk_error:
+            self._last_disk_error, self._checked_ns = error, now_ns
         elif now_ns - self._checked_ns > _DISK_CHECK_NS:
             self._checked_ns = now_ns
             engine = self._store.engine
             if engine.has_room() and engine.statistics().writable:
-                self._store.refusal = None
-        return self._store.refusal
+                self._store.write_error = None
+        return self._store.write_error
 
 
 def is_refusal(error: BaseException) -> bool:
@@ -131,5 +131,5 @@ def is_refusal(error: BaseException) -> bool:
         isinstance(error, Unavailable | StorageError)
         and not isinstance(error, _REQUEST_ERRORS)
         and not error.maybe_applied
-        and not str(error).endswith(UNREAD)
+        and not str(error).endswith(NOTHING_WAS_READ)
     )

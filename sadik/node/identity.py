@@ -143,7 +143,7 @@ class IdentityRecord(msgspec.Struct, frozen=True):
         )
 
 
-def read_or_found(
+def read_or_create(
     files: Files,
     config: NodeConfig,
     clock: Clock,
@@ -171,7 +171,7 @@ def read_or_found(
         features=features,
     )
     if record is None:
-        record = fresh or found_by(config, clock, entropy, features)
+        record = fresh or new_record_for(config, clock, entropy, features)
         write(files, config.data_directory, record)
     return record
 
@@ -309,7 +309,7 @@ def copy_to_engine(files: Files, directory: str, record: IdentityRecord) -> None
         write(files, directory, record)
 
 
-def found(
+def new_record(
     *,
     cluster: str | None,
     node_id: str | None,
@@ -339,11 +339,11 @@ def found(
     )
 
 
-def found_by(
+def new_record_for(
     config: NodeConfig, clock: Clock, entropy: Entropy, features: Sequence[str] = ALL_FEATURES
 ) -> IdentityRecord:
     """A new record of a node that founds its cluster with these options."""
-    return found(
+    return new_record(
         cluster=config.cluster,
         node_id=config.member,
         partitions=config.partitions,
@@ -374,7 +374,7 @@ def joined(
     """Build the identity record of a node that joins the cluster of its seeds.
 
     Args:
-        record: The result of ``found``, not written yet.
+        record: The result of ``new_record``, not written yet.
         wanted_cluster, wanted_partitions, wanted_hash: The operator's settings; None if not set.
     Raises:
         WrongFormat: The cluster differs from the operator's settings, or its hash is not installed.

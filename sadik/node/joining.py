@@ -59,7 +59,7 @@ async def join_cluster(
         files.make_directory(config.data_directory)
     if has_identity_record(config, files):
         return None, {}
-    record = identity.found(
+    record = identity.new_record(
         cluster=config.cluster,
         node_id=config.member,
         partitions=config.partitions,
@@ -116,7 +116,7 @@ async def join_cluster(
     )
     stored = answer.stored()
     if config.storage.engine != "memory":
-        warn_of_older_life(open_members(stored), NodeId(record.node_id), config.data_directory)
+        warn_of_lost_directory(open_members(stored), NodeId(record.node_id), config.data_directory)
     return record, stored
 
 
@@ -137,7 +137,7 @@ async def _rejoin(me: NodeId, peers: Peers, callers: list[Identity], until_s: fl
         await asyncio.sleep(_POLL_S)
 
 
-def warn_of_older_life(members: MemberTable, node: NodeId, directory: str) -> None:
+def warn_of_lost_directory(members: MemberTable, node: NodeId, directory: str) -> None:
     """Warn if a node starts on an empty directory, although the cluster knows it as a member.
 
     Its disk may just not be mounted. The old data is refused once the node has served without it.

@@ -157,7 +157,7 @@ class Node:
             KeyPlacement(identity.partitions, has_slots=identity.has_slots, hasher=hasher),
             node=self.id,
             retire=self._retire,
-            leaving=self.trees.leaving,
+            retiring=self.trees.retiring,
             newest=lambda: self.store.bound.at_start,
         )
         self.hybrid = HybridClock(clock, node=self.id, clock_offset_max_ms=offset_max_ms)
@@ -483,7 +483,11 @@ class Node:
 
     def _level_needed(self) -> int:
         """Return the feature level that a node needs to read the properties of all buckets."""
-        return levels.HOMES if any(properties.home for properties in self.buckets.kinds()) else levels.OLDEST
+        return (
+            levels.HOMES
+            if any(properties.home for properties in self.buckets.distinct_properties())
+            else levels.OLDEST
+        )
 
     def _collect_strong(self, entries: Sequence[Entry], now_ms: int) -> int:
         return self.batches.protocol.collect(entries, now_ms)
@@ -588,7 +592,7 @@ class Node:
         self.resume_guard.on_tick()
         self.peers.limits.refresh()
         self.batches.set_timeout(self.request_timeout_ms)
-        self.health.look()
+        self.health.check()
         now_ns = self.clock.monotonic_ns()
         cold_reads = self.store.cold_reads
         self.load.on_tick(now_ns, self.peers.limits.request_extra_ms * 1_000_000, cold_reads.fetched)
@@ -618,9 +622,9 @@ class Node:
             feature.on_view(view)
 
     def _on_bucket(self, name: bytes) -> None:
-        if self.buckets.leaving and self.buckets.get(name).is_strong:
+        if self.buckets.retiring and self.buckets.get(name).is_strong:
             # A strongly consistent bucket has no flush timestamp that would hide its flushed records.
-            self.trees.drop_leaving(self.engine)
+            self.trees.retire_all(self.engine)
         self.members.local_change()
         self.takeover.on_bucket(name)
         for feature in self._features:

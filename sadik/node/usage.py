@@ -36,8 +36,8 @@ class NodeCapacity(NamedTuple):
 class Usage(NamedTuple):
     """The capacity of a process's node, and the data that the process holds."""
 
-    room: NodeCapacity
-    held: Amount
+    capacity: NodeCapacity
+    data: Amount
 
 
 class UsageMeter:
@@ -61,9 +61,9 @@ class UsageMeter:
         if free is not None:
             # The log refuses writes before it uses its reserve.
             free = max(0, free - reserve_of(statistics.stored_bytes + free, self.segment_bytes_max))
-        held = Amount(statistics.keys, statistics.live_bytes) if bucket is None else self.amount(bucket)
+        data = Amount(statistics.keys, statistics.live_bytes) if bucket is None else self.amount(bucket)
         return Usage(
-            NodeCapacity(statistics.engine, self._memory.used_bytes, self._memory.bytes_max, free), held
+            NodeCapacity(statistics.engine, self._memory.used_bytes, self._memory.bytes_max, free), data
         )
 
     def amount(self, bucket: Bucket) -> Amount:

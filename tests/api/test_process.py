@@ -20,7 +20,7 @@ from sadik.ids import NodeId
 from sadik.members.state import Member, MemberTable
 from sadik.metrics import Registry
 from sadik.node.environment import Environment
-from sadik.node.joining import join_cluster, warn_of_older_life
+from sadik.node.joining import join_cluster, warn_of_lost_directory
 from sadik.settings import Address
 from tests.certificates import Authority
 
@@ -171,11 +171,11 @@ def test_node_in_the_open_warns_that_nothing_is_encrypted(
 def test_node_that_begins_empty_says_so_where_it_has_had_data(caplog: pytest.LogCaptureFixture) -> None:
     """Its disk may only not be mounted: then the others would fill the system's disk without a word."""
     known = Member(NodeId("n3"), 1, 1, 1, host="h", zone="z")
-    warn_of_older_life(MemberTable([known]), NodeId("n4"), "/data")
+    warn_of_lost_directory(MemberTable([known]), NodeId("n4"), "/data")
     left = msgspec.structs.replace(known, state="left")
-    warn_of_older_life(MemberTable([left]), NodeId("n3"), "/data")
+    warn_of_lost_directory(MemberTable([left]), NodeId("n3"), "/data")
     assert caplog.messages == []
-    warn_of_older_life(MemberTable([known]), NodeId("n3"), "/data")
+    warn_of_lost_directory(MemberTable([known]), NodeId("n3"), "/data")
     (line,) = caplog.messages
     assert line.startswith("/data is empty, and node n3 has had data in another directory")
 

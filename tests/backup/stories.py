@@ -81,7 +81,7 @@ def digest_and_name(number: int) -> tuple[bytes, bytes]:
 def node_directory(place: Path, node: str, keys: range = range(KEYS)) -> None:
     """Write the data directory of a stopped node."""
     place.mkdir(parents=True)
-    record = identity.found(
+    record = identity.new_record(
         cluster=None,
         node_id=node,
         partitions=None,

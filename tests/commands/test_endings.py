@@ -48,10 +48,10 @@ def disagreement(demoted: dict[str, str]) -> Fault:
     async def fault(nodes: Nodes) -> None:
         healths = {name: nodes.node(name).health for name in demoted}
         for name, health in healths.items():
-            health.degraded, health.look = frozenset({demoted[name]}), lambda: None
+            health.demoted_nodes, health.check = frozenset({demoted[name]}), lambda: None
         await nodes.pass_s(1.5)
         for health in healths.values():
-            del health.look
+            del health.check
 
     return fault
 

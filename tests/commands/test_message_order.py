@@ -116,7 +116,7 @@ def test_a_message_does_not_wait_for_a_lost_node(end: str) -> None:
             nodes.crash("n2")
         else:
             health = nodes.node("n3").health
-            health.degraded, health.look = frozenset({"n2"}), lambda: None
+            health.demoted_nodes, health.check = frozenset({"n2"}), lambda: None
         assert await heard(listener, 0.1 if end != "link" else 2.5) == ["next"]
 
     play(story)

@@ -70,7 +70,7 @@ def elements_move_by_the_n_of_any_bucket() -> Iterator[None]:
     than = SkippedSpaces.for_copies
 
     def keys_alone(self: SkippedSpaces, n: Copies) -> list[int]:
-        return [space for space in than(self, n) if not space & ELEMENTS or space in self._buckets.leaving]
+        return [space for space in than(self, n) if not space & ELEMENTS or space in self._buckets.retiring]
 
     with replaced(SkippedSpaces, "for_copies", keys_alone):
         yield

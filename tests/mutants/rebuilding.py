@@ -84,7 +84,7 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
 def a_total_that_still_grows_is_added_to_others() -> Iterator[None]:
     """Totals of a counter become one as soon as they are older than every delete that a replica remembers.
     A node goes on with its own total, so the increments before count twice."""
-    with replaced(pruning, "_SERIES_IDLE_MAX", 0):
+    with replaced(pruning, "_SERIES_IDLE", 0):
         yield
 
 

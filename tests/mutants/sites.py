@@ -58,7 +58,7 @@ def a_write_that_is_passed_on_is_taken_to_arrive() -> Iterator[None]:
 def a_silent_fallback_is_taken_to_keep_its_hint() -> Iterator[None]:
     """A fallback does not answer, and its coordinator keeps no hint in its place. The primary that is away
     never gets the write."""
-    with _no_hint_where(lambda asked: asked.what == quorum.HINT):
+    with _no_hint_where(lambda asked: asked.kind == quorum.HINT):
         yield
 
 
@@ -67,10 +67,10 @@ def _no_hint_where(is_forgotten: Callable[[ReplicaRequest], bool]) -> Iterator[N
     lose = UnansweredRequests._abandon
 
     def forget(self: UnansweredRequests, request: int, reason: str, *, sent: bool = True) -> None:
-        if not is_forgotten(self._asked[request]):
+        if not is_forgotten(self._requests[request]):
             lose(self, request, reason, sent=sent)
             return
-        with replaced(MissedWrites, "keep", lambda *arguments: None):
+        with replaced(MissedWrites, "store_hints", lambda *arguments: None):
             lose(self, request, reason, sent=sent)
 
     with replaced(UnansweredRequests, "_abandon", forget):

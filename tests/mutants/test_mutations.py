@@ -154,7 +154,7 @@ def test_one_look_at_many_mutations_names_those_that_fail_alone(
 def test_a_module_has_its_own_tests_first() -> None:
     own, others = nearest(Path("sadik/node/coordinator/forwards.py"))
     assert own == ["tests/node/coordinator/test_forwards.py"]
-    assert "tests/node/coordinator/embedded/test_coordinator.py" in others
+    assert "tests/node/coordinator/test_batches.py" in others
 
 
 def test_functions_change_where_they_are_and_tell_which_mutations_matter(

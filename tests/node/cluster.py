@@ -367,7 +367,7 @@ class Cluster:
 
     def _birth(self, config: NodeConfig, clock: NodeClock, entropy: SeededEntropy) -> IdentityRecord | None:
         """For an empty directory: of a node that joins, or founds the cluster."""
-        record = births.found(
+        record = births.new_record(
             cluster=config.cluster,
             node_id=config.member,
             partitions=config.partitions,
@@ -504,13 +504,13 @@ class Cluster:
     def are_all_in(self) -> bool:
         """Whether each live node coordinates its keys, and no key waits."""
         routes = [life.node.batches.routes for life in self.lives.values()]
-        return not any(one.choice.demoted & self.lives.keys() or one.earlier for one in routes)
+        return not any(one.inputs.demoted & self.lives.keys() or one.earlier for one in routes)
 
     @asynccontextmanager
     async def aside(self, *names: str) -> AsyncIterator[None]:
         """Let some nodes step aside, and return afterwards. They go on as replicas."""
         for name in names:
-            self.node(name).health.note_stop()
+            self.node(name).health.mark_stopping()
         await self.turns(20)
         yield
         for name in names:

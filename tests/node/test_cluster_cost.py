@@ -159,6 +159,6 @@ def test_a_flight_leaves_nothing_behind() -> None:
             for name in one.names:
                 pending_batches = one.node(name).batches
                 assert pending_batches.bytes_held == 0
-                assert not pending_batches.quorums.asked
+                assert not pending_batches.quorums.requests
 
     run(story(), CountingLoop)

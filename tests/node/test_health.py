@@ -48,19 +48,19 @@ def health_of() -> tuple[NodeHealth, HandClock, Store, list[bool]]:
 
 def test_a_node_whose_disk_refuses_is_unfit_until_a_write_would_succeed() -> None:
     health, clock, store, told = health_of()
-    health.look()
+    health.check()
     assert (health.reason, health.write_error, told) == ("", None, [])
-    store.refusal = full = StorageFull("no room")
-    health.look()
+    store.write_error = full = StorageFull("no room")
+    health.check()
     assert (health.reason, health.write_error, told) == ("no room", full, [True])
     # Writes of others still reach it as a replica; each refusal is news.
     for _ in range(5):
         clock.now_ms += 900
-        store.refusal = StorageFull("no room")
-        health.look()
+        store.write_error = StorageFull("no room")
+        health.check()
         assert health.reason == "no room"
     clock.now_ms += 1100
-    health.look()
+    health.check()
     assert (health.reason, health.write_error, told) == ("", None, [True, False])
 
 
@@ -71,7 +71,7 @@ def test_a_node_whose_clock_is_off_names_itself() -> None:
     for offset_ms, text in ((-2000, "2000 ms ahead of"), (3_600_000, "3600000 ms behind"), (500, "")):
         for node in (OTHER, NodeId("n3")):
             health.member_health.note(node, clock.wall_ms() + offset_ms, clock.monotonic_ns())
-        health.look()
+        health.check()
         if text:
             assert isinstance(health.write_error, ClockError)
             assert str(health.write_error).startswith(

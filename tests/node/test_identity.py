@@ -21,7 +21,7 @@ from sadik.node.identity import (
     check_partitions,
     joined,
     read,
-    read_or_found,
+    read_or_create,
 )
 from sadik.sim.runtime.disk_faults import Fault
 from sadik.sim.runtime.files import SimFiles
@@ -38,7 +38,7 @@ def born(
 ) -> IdentityRecord:
     storage = StorageConfig(engine=engine)
     config = NodeConfig(data_directory=str(directory), storage=storage, without_slots=not slots, **options)
-    return read_or_found(SystemFiles(), config, SystemClock(), SystemEntropy(), fresh=fresh)
+    return read_or_create(SystemFiles(), config, SystemClock(), SystemEntropy(), fresh=fresh)
 
 
 def test_an_empty_directory_founds_a_cluster_and_keeps_its_facts(tmp_path: Path) -> None:
@@ -128,7 +128,7 @@ def test_a_crash_while_founding_leaves_a_directory_that_can_be_founded(tmp_path:
 
 def born_on(files: SimFiles) -> IdentityRecord:
     """The same on a simulated disk with a directory ``/data``."""
-    return read_or_found(files, NodeConfig(data_directory="/data"), SystemClock(), SystemEntropy())
+    return read_or_create(files, NodeConfig(data_directory="/data"), SystemClock(), SystemEntropy())
 
 
 @pytest.mark.parametrize("unused_bytes", [0, 1, 100])

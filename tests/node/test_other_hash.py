@@ -27,12 +27,12 @@ def hashes(monkeypatch):
     """Call it with the hashes of the clusters that the test will found."""
 
     def choose(names: Iterator[str]) -> None:
-        birth, found = Nodes._birth, births.found
+        birth, found = Nodes._birth, births.new_record
 
         def founding(nodes, *arguments):
             if nodes._founder is None:
                 name = next(names)
-                monkeypatch.setattr(births, "found", lambda **facts: found(**facts, hash=name))
+                monkeypatch.setattr(births, "new_record", lambda **facts: found(**facts, hash=name))
             return birth(nodes, *arguments)
 
         monkeypatch.setattr(Nodes, "_birth", founding)

@@ -85,7 +85,7 @@ def test_clients_of_all_nodes_do_not_notice_it(harm: Callable[[Cluster], None], 
             assert one.node(SICK).about.status()["trouble"]
             await mend(one)
             await one.wait_until(one.node(SICK).readiness.ready, "it is well again")
-            await one.wait_until(lambda: not one.node("n1").health.degraded, "all know that")
+            await one.wait_until(lambda: not one.node("n1").health.demoted_nodes, "all know that")
 
     run(story())
 
@@ -114,7 +114,7 @@ def test_what_it_refuses_for_other_reasons_another_replica_does(harm: Callable[[
                 for words in ([b"SET", key, b"1"], [b"GET", key], [b"INCR", key], [b"APPEND", key, b"0"]):
                     reply = await client.call(*words)
                     assert not reply.startswith(b"-"), (words, reply)
-            assert one.node("n1").health.degraded == {SICK}
+            assert one.node("n1").health.demoted_nodes == {SICK}
 
     run(story())
 
@@ -131,7 +131,7 @@ def test_where_all_disks_are_full_nobody_is_worse_than_another() -> None:
             for number in range(50):
                 assert (await client.call(b"SET", b"key-%d" % number, b"v")).startswith(b"-OOM")
             await one.pass_s(0.5)
-            assert all(len(one.node(name).health.degraded) == 5 for name in one.names)
+            assert all(len(one.node(name).health.demoted_nodes) == 5 for name in one.names)
             assert all(one.node(name).readiness.ready() for name in one.names)
             assert await client.call(b"GET", b"key") == bulk(b"v")
 

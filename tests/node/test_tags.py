@@ -120,7 +120,7 @@ def test_node_that_starts_again_knows_tags() -> None:
                 await client.call(b"SET", key, b"v")
             one.crash("n2")
             node = await one.restart("n2")
-            assert node.buckets.tagged == b"\x010"
+            assert node.buckets.placement_rules == b"\x010"
             assert await one.connect("n2").call(b"EXISTS", *KEYS) == b":40\r\n"
 
     run(story())

@@ -23,13 +23,13 @@ def test_free_disk_space_excludes_the_reserve(free, usable):
     store = store_of(HandClock())
     store.memory.note(5, 9)
     meter = UsageMeter(store.engine, store.memory, Mock(side_effect=[free]), SEGMENT_BYTES)
-    assert meter.usage().room == ("memory", 5, 9, usable)
+    assert meter.usage().capacity == ("memory", 5, 9, usable)
 
 
 def test_a_bucket_counts_its_own_keys_and_elements():
     store = store_of(HandClock())
     add(store, b"h", typed.HASH, {b"a": bytes(5000), b"b": bytes(5000)})
     meter = UsageMeter(store.engine, store.memory, lambda: None, SEGMENT_BYTES)
-    held = meter.usage(store.bucket(BUCKET)).held
+    held = meter.usage(store.bucket(BUCKET)).data
     assert (held.records, held.size // 1000) == (3, 10)
-    assert meter.usage(store.buckets.for_write(b"empty")).held == (0, 0)
+    assert meter.usage(store.buckets.for_write(b"empty")).data == (0, 0)

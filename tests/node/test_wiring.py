@@ -35,7 +35,7 @@ async def test_a_node_runs_its_jobs_and_features_until_it_closes():
     async with core_cluster(1, node_class=WatchedNode) as one:
         node = one.node("n1")
         node.buckets.set_properties(b"b", BucketProperties(lww=True))
-        ticks = [spy(node.load, "on_tick"), spy(node.health, "look")]
+        ticks = [spy(node.load, "on_tick"), spy(node.health, "check")]
         await pass_ms(2 * TICK_MS)
         assert all(tick.called for tick in ticks)
         assert {job.name for job in node.background.statistics() if job.steps} == {
@@ -122,9 +122,9 @@ async def test_a_large_flush_ends_at_once_if_the_bucket_becomes_strongly_consist
         node = one.node("n1")
         node.store.merge_items([item_of(key, version(b"v")) for key in range(300)])
         node.buckets.truncate(BUCKET, node.hybrid.last)
-        assert node.trees.leaving
+        assert node.trees.retiring
         node.buckets.set_properties(BUCKET, BucketProperties(consistent=True))
-        assert not node.trees.leaving
+        assert not node.trees.retiring
 
 
 @in_virtual_time

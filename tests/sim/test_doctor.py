@@ -80,7 +80,7 @@ async def bucket_quota(operator):
 
 async def full_memory(operator):
     operator.nodes["n1"].node.store.memory.note(1 << 30, 1 << 29)
-    operator.nodes["n1"].node.health.look()
+    operator.nodes["n1"].node.health.check()
 
 
 @pytest.mark.parametrize(

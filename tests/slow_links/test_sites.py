@@ -76,7 +76,7 @@ def test_a_site_keeps_one_order_while_one_of_its_nodes_fails_and_returns(fault, 
         assert len(counting.errors) <= len(counting.names), counting.errors
         assert all("may have been applied" in text for text in counting.errors)
         assert counting.slowest_s < (0.2 if count == 3 else 0.6)
-        assert not node.node.batches.routes.site.choice.demoted
+        assert not node.node.batches.routes.site.inputs.demoted
 
     across(story, 2 * size)
 
@@ -107,7 +107,7 @@ def test_a_broken_link_between_two_sites_changes_no_local_coordinator():
         async with Counting(sites, sites.at("z0")) as counting:
             sites.cut(sites.at("z0"), sites.at("z1"))
             await asyncio.sleep(5)
-            assert node.batches.routes.choice.demoted
+            assert node.batches.routes.inputs.demoted
             assert [node.routing.route(b"0", key.encode()) for key in KEYS] == before
             sites.cut(sites.at("z0"), sites.at("z1"), is_cut=False)
             await asyncio.sleep(5)
@@ -556,7 +556,7 @@ def test_two_nodes_of_a_site_that_are_three_hops_apart_do_not_keep_demoting_each
         for ends in links:
             sites.cut(*ends, is_cut=False)
         await asyncio.sleep(15)
-        assert not batches.routes.site.choice.demoted
+        assert not batches.routes.site.inputs.demoted
 
     across(story, 4)
 

@@ -119,7 +119,7 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
     reported = {
         conversion.bucket: conversion for report in reports.values() for conversion in report.conversions
     }
-    for name, bucket in node.buckets.converted.items():
+    for name, bucket in node.buckets.converting.items():
         assert bucket.conversion is not None
         driver, progress = bucket.conversion.driver, reported.get(name, ConversionProgress(name))
         reason = progress.waits if driver in reports else f"{driver} cannot be reached"

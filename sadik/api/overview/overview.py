@@ -211,7 +211,7 @@ class OverviewService:
                     *oversized_findings(by_name),
                     *site_findings(sites, nodes, zones),
                 ],
-                broken_links(self._node.batches.routes.choice.topology, by_name),
+                broken_links(self._node.batches.routes.inputs.topology, by_name),
                 layout.before.names if layout.before else (),
             ),
             "layout": {

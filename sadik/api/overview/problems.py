@@ -16,7 +16,7 @@ from sadik.api.overview.links import BrokenLinks, link_findings
 from sadik.api.resp.cluster.port import machine_of
 from sadik.commands.monitoring.client_errors import CLUSTER
 from sadik.node.data.memory import FULL
-from sadik.node.health import STOPS
+from sadik.node.health import STOPPING_REASON
 from sadik.plurals import counted, plural
 from sadik.settings import Address
 
@@ -223,7 +223,7 @@ def _missing_quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, A
             "Check the disk and the node's log, then restart the node",
         )
     for name, report in reports.items():
-        if (problem := report["status"].get("trouble")) == STOPS:
+        if (problem := report["status"].get("trouble")) == STOPPING_REASON:
             yield "warning", f"Node {name} is shutting down", "It exits after in-flight requests complete"
         elif problem and name not in failed and not problem.startswith(FULL):
             yield (

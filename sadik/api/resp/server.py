@@ -117,7 +117,7 @@ class RespServer:
             node.id,
             timestamp_at(clock.wall_ms()),
             config.limits.request_timeout_ms,
-            lambda: node.health.degraded,
+            lambda: node.health.demoted_nodes,
         )
         self.pubsub = PubSub(self._connections, node.id, barrier.add, order)
         self.pubsub.may_read = self._may_read

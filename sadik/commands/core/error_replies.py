@@ -21,7 +21,7 @@ from sadik.errors import (
     Unavailable,
 )
 from sadik.features.keyspace.requests import NOTHING_DONE
-from sadik.node.health import UNREAD
+from sadik.node.health import NOTHING_WAS_READ
 
 log = logging.getLogger("sadik.resp")
 
@@ -63,7 +63,9 @@ def is_node_refusal(reply: Reply) -> bool:
     """True if a node rejected a write without applying it, for a reason that may be local to that node."""
     if not isinstance(reply, Failure):
         return False
-    return reply.code in _NODE_FAULT_CODES and UNKNOWN not in reply.value and UNREAD not in reply.value
+    return (
+        reply.code in _NODE_FAULT_CODES and UNKNOWN not in reply.value and NOTHING_WAS_READ not in reply.value
+    )
 
 
 def checked_reply(reply: Reply) -> Reply:

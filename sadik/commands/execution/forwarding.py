@@ -319,7 +319,7 @@ class Forwarding:
             return False
         pipeline.refusers += (node,)
         keys = [job.written[0] for job, _ in writes]
-        if all(services.routing.holder(pipeline.bucket, key, pipeline.refusers) == node for key in keys):
+        if all(services.routing.replica_for(pipeline.bucket, key, pipeline.refusers) == node for key in keys):
             return False
         if node not in routes.avoided and any(job.need != REPLICA for job, _ in writes):
             # Updates are rerouted once the node has demoted itself, which it does after its own updates end.

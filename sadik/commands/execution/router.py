@@ -193,7 +193,7 @@ class Router:
             need = _COORDINATOR
         node = self._route(bucket, key, need, job.options, pipeline.is_sent)
         if pipeline.refusers and need == _REPLICA and not replication.is_linearizable:
-            node = self._services.routing.holder(bucket.name, key, pipeline.refusers)
+            node = self._services.routing.replica_for(bucket.name, key, pipeline.refusers)
         return node
 
 

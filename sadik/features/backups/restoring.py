@@ -275,7 +275,7 @@ class RestoreService:
             spans = batch.buckets()
         except (ProtocolError, ValueError) as error:
             raise InvalidRequest(f"this is no packet of version sets: {error}") from None
-        hash_names(batch, self._store.buckets.tagged, self._store.buckets.hasher)
+        hash_names(batch, self._store.buckets.placement_rules, self._store.buckets.hasher)
         buckets: ByBucket = {}
         for name, first, stop, _ in spans:
             buckets.setdefault(name, []).extend(range(first, stop))

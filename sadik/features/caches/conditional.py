@@ -65,7 +65,7 @@ async def confirmed_tombstones(
 
 def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item]) -> bool:
     """Whether ``node`` was demoted, so another coordinator may have updated one of these keys."""
-    return node in core.batches.routes.of(bucket).choice.demoted and any(
+    return node in core.batches.routes.for_bucket(bucket).inputs.demoted and any(
         core.routing.route(bucket.name, name[len(bucket.prefix) + 2 :], single=True) != node
         for _, name, _ in items
     )

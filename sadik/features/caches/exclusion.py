@@ -132,6 +132,6 @@ class Exclusions:
         except SadikError as error:
             core.members.on_fault(f"the outdated copy of a cache cannot be dropped: {error}")
             raise
-        core.trees.drop_leaving(core.engine)
+        core.trees.retire_all(core.engine)
         core.store.observer.clear()
         core.store.redraw_actor()

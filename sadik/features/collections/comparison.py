@@ -102,7 +102,7 @@ class OtherReplicas:
             quorum_sizes.r,
             quorum_sizes.pr,
             local,
-            routes.of(bucket).avoided,
+            routes.for_bucket(bucket).avoided,
         )
         self._shift = 16 - view.partition_bits
         self._by_partition: list[Replicas | None] = [None] * (1 << view.partition_bits)
@@ -217,7 +217,7 @@ class CollectionComparer:
             self._routes, self._known = routes, {}
         elif self._last[0] is bucket and self._last[1] is bucket.n and self._last[2] is quorum_sizes:
             return self._last[3]  # type: ignore[no-any-return]
-        cache_key = routes.choice.rule(bucket), quorum_sizes.r, quorum_sizes.pr
+        cache_key = routes.inputs.rule(bucket), quorum_sizes.r, quorum_sizes.pr
         if cache_key not in self._known:
             self._known[cache_key] = OtherReplicas(routes, bucket, quorum_sizes)
         self._last = bucket, bucket.n, quorum_sizes, self._known[cache_key]

@@ -113,7 +113,7 @@ class Reviver(Feature):
 
     def _pages(self, digest: bytes, bucket: Bucket) -> Iterator[PackedScan]:
         """The elements of a key, without tombstones."""
-        engine, without = self._store.engine, (bucket.space, *self._store.buckets.leaving)
+        engine, without = self._store.engine, (bucket.space, *self._store.buckets.retiring)
         after, last = range_of(digest)
         while after < last:
             page = engine.scan_packed(after, last, _PAGE_KEYS, _PAGE_BYTES, without, dead=False)

@@ -109,7 +109,7 @@ class HiddenElements:
 
     def step(self, now_ms: int) -> bool:
         """Process a page of elements; False if no key is queued. A ``StorageError`` leaves keys queued."""
-        engine, flushed = self._store.engine, self._store.buckets.leaving
+        engine, flushed = self._store.engine, self._store.buckets.retiring
         hidden: dict[Copies, tuple[list[bytes], bytearray]] = defaultdict(lambda: ([], bytearray()))
         reached: list[tuple[bytes, bytes]] = []
         count, size = _STEP_ELEMENTS, _PAGE_BYTES

@@ -54,7 +54,7 @@ class WatchMarks:
         mark = known[0] if known is not None and known[1] is period else self._next()
         self._marks[token] = mark, period
         if len(self._marks) > MARKS_MAX:
-            self._feed.leave(self._marks.popitem(last=False)[0], self._on_change)
+            self._feed.unlisten(self._marks.popitem(last=False)[0], self._on_change)
         return mark
 
     def is_own(self, text: str) -> bool:
@@ -65,7 +65,7 @@ class WatchMarks:
     def forget(self, digest: bytes) -> None:
         """Invalidate a key's mark, because the key or one of its elements has changed."""
         if self._marks.pop(token := token_of(digest), None):
-            self._feed.leave(token, self._on_change)
+            self._feed.unlisten(token, self._on_change)
 
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
         if not (stored and (is_of_group(name[key_bytes(name) :]) or self._is_same(digest, name, stored))):

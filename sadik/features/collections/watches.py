@@ -195,7 +195,7 @@ class Watches(Feature):
         self._wakes_to_retry.clear()
         self._end_turns(
             lambda node, at_ns: (
-                node in self._batches.health.degraded or now_ns - at_ns > self._head_start_s() * 1e9
+                node in self._batches.health.demoted_nodes or now_ns - at_ns > self._head_start_s() * 1e9
             )
         )
         self._wake_watchers()
@@ -256,7 +256,7 @@ class Watches(Feature):
         del watches[watched]
         if not watches:
             del self._watchers[token]
-            self._store.changes.leave(token, self._on_change)
+            self._store.changes.unlisten(token, self._on_change)
 
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
         if (token := token_of(digest)) not in self._changed:

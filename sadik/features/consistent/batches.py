@@ -167,7 +167,7 @@ class StrongBatches:
             expiry.delete(term, expired)
             stored = store.read(sub_batch)
         if stored.taken < sub_batch.count:
-            refusals.leave(sub_batch, stored.taken)
+            refusals.leave_to_slow_path(sub_batch, stored.taken)
         timestamp = term.timestamp_above(0)
         gets = partial(store.run_context, None, sub_batch, now_ms)
         timestamp = replica.apply(

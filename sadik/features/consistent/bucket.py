@@ -310,7 +310,7 @@ class StrongBucket:
         if following in self._followings:
             self._followings.remove(following)
             self._set_role(following.partitions, None)
-            if self.hard_state.store.refusal is not None or self.hard_state.store.memory.is_overfull:
+            if self.hard_state.store.write_error is not None or self.hard_state.store.memory.is_overfull:
                 # The local disk or memory is the cause, so the leader is still available.
                 self._routes.route_via(following.partitions, following.leader)
             else:

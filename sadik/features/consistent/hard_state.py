@@ -405,12 +405,12 @@ def store_step(
     try:
         store.ticket_last = store.engine.write_step(batch, removed, system)
     except StorageError as error:
-        store.refusal = error
+        store.write_error = error
         raise
     if has_listeners:
-        store.changes.tell(batch)
+        store.changes.notify(batch)
     if batch is not None:
-        store.refusal = None
+        store.write_error = None
         store.observer.update(batch)
         store.deadlines.add(batch.count, batch.digests, batch.due)
     store.observer.remove(removed)

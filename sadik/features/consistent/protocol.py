@@ -28,7 +28,7 @@ class LeaderProtocol(BucketProtocol):
         self._strong, self._records, self._batches = strong, records, batches
 
     def route(self, pending: PendingBatch, span: BatchSpan, source: int, view: View) -> None:
-        if source == quorum.CLIENT and not pending.is_part:
+        if source == quorum.CLIENT and not pending.is_sub_batch:
             leave_to_handlers(pending, span)
         table = self._batches.table(span.bucket.name, view, is_forwarded=source == quorum.PEER)
         if not span.first:

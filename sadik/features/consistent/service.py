@@ -310,7 +310,7 @@ class StrongService(Feature):
     def _renew_incarnations(self) -> None:
         for bucket in self.buckets.values():
             bucket.renew_incarnation()
-        for name, converted in self._store.buckets.converted.items():
+        for name, converted in self._store.buckets.converting.items():
             if converted.staged.is_prepared and (staged := self._store.buckets.staged_form(name)).is_strong:
                 hard_state = self._hard_state_of(staged)
                 hard_state.renew_incarnation()

@@ -141,7 +141,7 @@ class Conversions(Feature):
         """The conversions that this node drives."""
         return [
             ConversionProgress(name, self._progress.get(name, _BEGUN), self.waits.get(name, ""))
-            for name in self._buckets.converted
+            for name in self._buckets.converting
             if self._conversion_of(name).driver == self._me
         ]
 
@@ -384,7 +384,7 @@ class Conversions(Feature):
             return list(all_replies(outcomes).values())
 
         await ask(Action.STAGE)
-        held = sum(reply.usage.held.records for reply in replies.values() if reply.usage)
+        held = sum(reply.usage.data.records for reply in replies.values() if reply.usage)
         await self._copy_pages(name, ask, held / self._members.view.effective_n(bucket.properties.n))
         await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
         for _ in range(_CATCH_UPS_MAX):

@@ -202,7 +202,9 @@ class RemovalAnnouncer(Feature):
 
     def is_per_site(self, bucket: Bucket) -> bool:
         """Return True if each site has its own coordinator for a key."""
-        return self._batches.routes.of(bucket) is not self._batches.routes and not bucket.properties.home
+        return (
+            self._batches.routes.for_bucket(bucket) is not self._batches.routes and not bucket.properties.home
+        )
 
     def actors_of_site(self) -> list[int]:
         """Return the known actors of the other nodes in this site."""
@@ -217,7 +219,7 @@ class RemovalAnnouncer(Feature):
         """
         view, routes = self._batches.view, self._batches.routes
         return (
-            routes.of(bucket) is not routes
+            routes.for_bucket(bucket) is not routes
             or 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
         )
 
@@ -233,7 +235,7 @@ class RemovalAnnouncer(Feature):
             # A primary behind a broken connection may have extended the TTL, and a fallback would not know.
             return True
         # A demoted node may still coordinate in its site, but its events would miss some subscribers.
-        demoted = routes.choice.demoted | routes.choice.topology.demoted
+        demoted = routes.inputs.demoted | routes.inputs.topology.demoted
         return self._batches.node in demoted and not primaries <= demoted
 
     def check(self, removal: Removal) -> None:
@@ -282,7 +284,7 @@ class RemovalAnnouncer(Feature):
         """Check the endings that no node has reported in time."""
         view, routes = self._batches.view, self._batches.routes
         if (
-            routed_by := (view, routes.choice.demoted, routes.site and routes.site.choice)
+            routed_by := (view, routes.inputs.demoted, routes.site and routes.site.inputs)
         ) != self._routed_by:
             self._routed_by, self._rerouted_ms = routed_by, self._clock.wall_ms()
         if self._returned_ns is None and not (self._waiting or self._waiting_long):

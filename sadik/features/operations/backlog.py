@@ -29,8 +29,8 @@ def backlogs(batches: BatchCoordinator, hints: HintStore, wall_ms: int) -> dict[
     ]
     unsent += [
         (request.node, len(request.index) // 4, (now_ns - request.sent_ns) // 1_000_000)
-        for request in batches.quorums.asked.values()
-        if request.what in (quorum.WRITE, quorum.HINT)
+        for request in batches.quorums.requests.values()
+        if request.kind in (quorum.WRITE, quorum.HINT)
     ]
     by_site = dict.fromkeys(sorted(view.site_names[1:]), Backlog())
     for node, writes, age_ms in unsent:

@@ -74,7 +74,7 @@ class RebalancingOverview:
     async def usages_of(self, bucket: bytes) -> dict[NodeId, Usage]:
         """Return each member's usage, counting only one bucket. Omits older versions and silent nodes."""
         return {
-            node: part.usage._replace(held=part.buckets[bucket])
+            node: part.usage._replace(data=part.buckets[bucket])
             for node, part in (await self.parts([bucket])).items()
             if part.usage and bucket in part.buckets
         }

@@ -65,7 +65,7 @@ class StatusDocuments:
 
     def _least_write_quorum(self) -> int:
         """Return the lowest W of any bucket: the fewest copies of a write that uses its bucket's W."""
-        view, kinds = self._node.members.view, {DEFAULTS, *self._node.buckets.kinds()}
+        view, kinds = self._node.members.view, {DEFAULTS, *self._node.buckets.distinct_properties()}
         return min(
             quorum_sizes_of(properties, None, view.effective_n(properties.n)).write for properties in kinds
         )
@@ -117,7 +117,7 @@ class StatusDocuments:
         for name, site in zip(view.nodes, view.sites, strict=True):
             if name in numbers and has_sites:
                 nodes[numbers[name]]["site"] = view.site_names[site]
-            if name in numbers and name in routes.of(bucket_state).avoided:
+            if name in numbers and name in routes.for_bucket(bucket_state).avoided:
                 nodes[numbers[name]]["demoted"] = True
         is_local = "local" in (properties.r, properties.w) and not (properties.home or bucket_state.is_strong)
         return {

@@ -45,7 +45,7 @@ class BucketRoutes:
     """
 
     def __init__(self, bucket: Bucket, routes: Routes) -> None:
-        view, scope, serving = routes.view, routes.of(bucket), routes.serving(bucket)
+        view, scope, serving = routes.view, routes.for_bucket(bucket), routes.serving(bucket)
         self.bucket, self.properties, self.routes = bucket, bucket.properties, routes
         self.name, self.r = bucket.name, bucket.properties.r
         self.is_alone = view.alone
@@ -58,11 +58,11 @@ class BucketRoutes:
             self.is_relayed = serving.is_relayed.tolist()
         self.shift = 16 - view.partition_bits
         self.nodes: dict[int, NodeId | None] = {}
-        choice = scope.choice
+        choice = scope.inputs
         may_wait = bool(
             scope.earlier or scope.holds_updates or choice.missing or scope.indirect or choice.lags
         )
-        self.waits: list[bool] = routes.updaters(bucket).waits.tolist() if may_wait else []
+        self.waits: list[bool] = routes.update_coordinators(bucket).waits.tolist() if may_wait else []
         self.single_need = _ONE_NODE if are_updates_anywhere(bucket.properties) else _COORDINATOR
 
 
@@ -108,7 +108,7 @@ class RouteCache:
         partition = _partition_of(cached, key)
         node = self._node_of(cached, key, partition, need)
         if is_single and cached.waits and cached.waits[partition]:
-            relay = int(cached.routes.updaters(bucket).relays[partition])
+            relay = int(cached.routes.update_coordinators(bucket).relays[partition])
             if is_sent or relay == NO_NODE:
                 raise Misrouted(_CHANGING)
             return cached.routes.view.nodes[relay]
@@ -128,7 +128,7 @@ class RouteCache:
         if number in cached.nodes:
             return cached.nodes[number]
         if need == _REPLICA:
-            node = self._routing.holder(cached.name, key)
+            node = self._routing.replica_for(cached.name, key)
         else:
             node = self._routing.route(cached.name, key, single=need == _ONE_NODE)
         cached.nodes[number] = node

@@ -335,7 +335,9 @@ class Transaction(RecordOwner):
         backdating = self._store.backdating
         if not self.asks or timestamp > backdating.fence:
             return timestamp
-        least = backdating.least(record.digest, record.stored, known, self.actor, self.bucket.evicts)
+        least = backdating.lowest_timestamp(
+            record.digest, record.stored, known, self.actor, self.bucket.evicts
+        )
         return max(timestamp, min(least, fresh))
 
     def series_earliest(self, record: Record, fresh: int) -> int:

@@ -50,7 +50,7 @@ class ConversionPhase(IntEnum):
     OVER = 5
 
 
-class Uncopied(NamedTuple):
+class MissedConversions(NamedTuple):
     """Consecutive conversions of an empty bucket that some members missed, whose records are still valid.
 
     Attributes:
@@ -65,10 +65,10 @@ class Uncopied(NamedTuple):
     flushed_at: _Number = 0
     absent: tuple[NodeId, ...] = ()
 
-    def extended(self, generation: int, flushed_at: int, absent: tuple[NodeId, ...]) -> Uncopied:
+    def extended(self, generation: int, flushed_at: int, absent: tuple[NodeId, ...]) -> MissedConversions:
         """Add a conversion from ``generation``. After a copy or a removal, the sequence starts afresh."""
-        series = self if self.last == generation else Uncopied(generation)
-        return Uncopied(
+        series = self if self.last == generation else MissedConversions(generation)
+        return MissedConversions(
             series.first,
             generation + 1,
             max(series.flushed_at, flushed_at),
@@ -104,7 +104,7 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
     generation: _Number = 0
     absent: tuple[NodeId, ...] = ()
     next_generation: _Number = 0
-    uncopied: Uncopied = Uncopied()
+    uncopied: MissedConversions = MissedConversions()
     named: tuple[str, ...] = ()
 
     @property

@@ -12,10 +12,10 @@ from sadik.kernels import quorum
 
 Quorum: TypeAlias = int | Literal["local", "each"]
 
-OF_SITES: Final[dict[Quorum, int]] = {"local": quorum.LOCAL, "each": quorum.EACH}
+SITE_QUORUMS: Final[dict[Quorum, int]] = {"local": quorum.LOCAL, "each": quorum.EACH}
 """The numbers by which the quorum kernel knows ``local`` and ``each``."""
 
 
 def name_of(need: int) -> Quorum:
     """Translate a number of the quorum kernel back into a quorum."""
-    return next((name for name, number in OF_SITES.items() if number == need), need)
+    return next((name for name, number in SITE_QUORUMS.items() if number == need), need)

@@ -76,12 +76,12 @@ class BucketRegistry:
             exception prevents the switch.
         on_switch: Called with the old and the new state of a bucket, after its generation has changed.
         retire: Retires the former space of a flushed bucket with the given N, immediately or soon.
-        leaving: The former spaces that the engine has not retired yet.
-        tagged: The encoded rules by which buckets place their keys (``KeyPlacement.rules``).
+        retiring: The former spaces that the engine has not retired yet.
+        placement_rules: The encoded rules by which buckets place their keys (``KeyPlacement.rules``).
         hasher: The cluster's hash function; None for BLAKE3.
         paused, together, with_one_coordinator: By name, the buckets that are paused, have ``together``, or
             have ``updates=one``.
-        converted: By name, the buckets with a conversion in progress.
+        converting: By name, the buckets with a conversion in progress.
         slow_path_only: By name, the buckets that the fast path must not serve: paused ones, and those with a
             resolver.
         caches: By name, the buckets with ``evict``.
@@ -102,7 +102,7 @@ class BucketRegistry:
         *,
         node: str = "",
         retire: Callable[[int, Copies], None] | None = None,
-        leaving: Collection[int] = (),
+        retiring: Collection[int] = (),
         newest: Callable[[], int] = lambda: 1 << 64,
     ) -> None:
         self.on_change: Listeners[[bytes]] = Listeners()
@@ -110,19 +110,19 @@ class BucketRegistry:
         self.before_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.on_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.retire = retire or (lambda space, n: engine.retire(space))
-        self.leaving, self.newest = leaving, newest
+        self.retiring, self.newest = retiring, newest
         self.summary = TableSummary()
         self._placement = placement or KeyPlacement()
         self.hasher = self._placement.hasher
-        self.tagged = self._placement.rules()
+        self.placement_rules = self._placement.rules()
         self._export = b""
-        # The cache of `kinds`; None when it must be computed again.
-        self._kinds: set[BucketProperties] | None = set()
+        # The cache of `distinct_properties`; None when it must be computed again.
+        self._distinct_properties: set[BucketProperties] | None = set()
         self._by_space: dict[int, Bucket] = {}
         self._engine = engine
         self.by_name: dict[bytes, Bucket] = {}
         self.paused: dict[bytes, Bucket] = {}
-        self.converted: dict[bytes, Bucket] = {}
+        self.converting: dict[bytes, Bucket] = {}
         self.together: dict[bytes, Bucket] = {}
         self.with_one_coordinator: dict[bytes, Bucket] = {}
         self.slow_path_only: dict[bytes, Bucket] = {}
@@ -366,7 +366,7 @@ class BucketRegistry:
 
     def staged_spaces(self) -> list[int]:
         """The spaces of staged copies. Their records belong to no bucket yet."""
-        copies = [bucket.staged for bucket in self.converted.values() if bucket.staged.stamp]
+        copies = [bucket.staged for bucket in self.converting.values() if bucket.staged.stamp]
         return [staged.space | part for staged in copies for part in (0, ELEMENTS)]
 
     def resize(self, name: bytes, n: Copies, mark: int) -> None:
@@ -428,7 +428,7 @@ class BucketRegistry:
         if properties.n != before.properties.n:
             self.on_resize()
         if properties != before.properties:
-            self._kinds = None
+            self._distinct_properties = None
         self.on_change(bucket.name)
         return ticket
 
@@ -502,17 +502,17 @@ class BucketRegistry:
             if not (self.by_name[name].is_removed or name.startswith(SPARE_PREFIX))
         ]
 
-    def kinds(self) -> set[BucketProperties]:
+    def distinct_properties(self) -> set[BucketProperties]:
         """The distinct sets of properties of all buckets. The result is cached."""
-        if self._kinds is None:
-            self._kinds = {bucket.properties for bucket in self.by_name.values()}
-        return self._kinds
+        if self._distinct_properties is None:
+            self._distinct_properties = {bucket.properties for bucket in self.by_name.values()}
+        return self._distinct_properties
 
     def copies(self, space: int = 0) -> set[Copies]:
         """Return the N of the bucket in a space, or without such a bucket every N in use and the default."""
         if (owner := self._by_space.get(space & ~ELEMENTS)) is not None:
             return {owner.properties.n}
-        return {properties.n for properties in self.kinds()} | {DEFAULTS.n}
+        return {properties.n for properties in self.distinct_properties()} | {DEFAULTS.n}
 
     def next_space(self) -> int:
         """Allocate an unused space."""
@@ -537,10 +537,10 @@ class BucketRegistry:
         bucket.rule = self._placement.rule(bucket.prefix, properties, bucket.generation)
         bucket.is_sealed = bucket.staged.is_prepared or (bucket.is_sealed and bool(bucket.staged.stamp))
         if self._placement.note(bucket.prefix, properties, bucket.generation):
-            self.tagged = self._placement.rules()
-        if self._kinds is not None:
-            self._kinds.add(bucket.properties)
-        _set_indexed(self.converted, bucket, belongs=bucket.is_converting)
+            self.placement_rules = self._placement.rules()
+        if self._distinct_properties is not None:
+            self._distinct_properties.add(bucket.properties)
+        _set_indexed(self.converting, bucket, belongs=bucket.is_converting)
         _set_indexed(self.together, bucket, belongs=bool(properties.together))
         _set_indexed(self.with_one_coordinator, bucket, belongs=properties.updates == "one")
         was_cache = bucket.name in self.caches

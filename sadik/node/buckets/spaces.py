@@ -19,8 +19,11 @@ class SkippedSpaces:
 
     def for_copies(self, n: Copies) -> list[int]:
         """Return the spaces to skip: other N, strongly consistent buckets, flushed data and staged copies."""
-        unused = [*self.buckets.leaving, *self.buckets.staged_spaces()]
-        if all(properties.n == n and not properties.consistent for properties in self.buckets.kinds()):
+        unused = [*self.buckets.retiring, *self.buckets.staged_spaces()]
+        if all(
+            properties.n == n and not properties.consistent
+            for properties in self.buckets.distinct_properties()
+        ):
             return unused
         digest = self.buckets.digest()
         if digest != self._digest:

@@ -259,8 +259,8 @@ class BatchCoordinator:
         count, data, starts, lengths = batch.count, batch.data, batch.name_starts, batch.name_lengths
         buckets = self._store.buckets
         digest.name_digests(count, data, starts, lengths, batch.digests, buckets.hasher)
-        if tagged := buckets.tagged:
-            digest.apply_tags(count, data, starts, lengths, batch.digests, tagged, buckets.hasher)
+        if placement_rules := buckets.placement_rules:
+            digest.apply_tags(count, data, starts, lengths, batch.digests, placement_rules, buckets.hasher)
         batch.link()
         pending = PendingBatch(
             batch,
@@ -315,10 +315,10 @@ class BatchCoordinator:
         except SadikError:
             # A new bucket cannot be persisted, for example on a full disk. On the slow path, each write gets
             # its own error, and the reads still succeed.
-            refusals.leave(batch, 0)
+            refusals.leave_to_slow_path(batch, 0)
             return False
         cold_reads = self._store.cold_reads
-        cold_reads.defers = source in (_CLIENT, _PEER) and not pending.is_part
+        cold_reads.defers = source in (_CLIENT, _PEER) and not pending.is_sub_batch
         try:
             stored = self._store.read(batch)
         except ColdRead as cold:
@@ -328,7 +328,7 @@ class BatchCoordinator:
             cold_reads.defers = False
         pending.stored = stored
         if stored.taken < batch.count:
-            refusals.leave(batch, stored.taken)
+            refusals.leave_to_slow_path(batch, stored.taken)
         return True
 
     def _read_warm(self, pending: PendingBatch, cold: ColdRead, is_forwarded: bool) -> ReadBatch:
@@ -350,9 +350,9 @@ class BatchCoordinator:
             if span.bucket.is_strong:
                 self.protocol.route(pending, span, source, self.view)
                 continue
-            last_rules = self._last_plan
-            if last_rules is not None and last_rules[0] is span.bucket.properties and options is None:
-                table, r, w, pr, pw, next_w, next_pw = last_rules[1]
+            last_plan = self._last_plan
+            if last_plan is not None and last_plan[0] is span.bucket.properties and options is None:
+                table, r, w, pr, pw, next_w, next_pw = last_plan[1]
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._plan_of(span.bucket, options)
             follows_gets = span.writes and has_contexts and 0 < table.n < table.nodes
@@ -360,7 +360,7 @@ class BatchCoordinator:
                 ranges = (
                     [*selector.tables(pending, span, table)] if selector else [(span.first, span.stop, table)]
                 )
-                if follows_gets and not pending.is_part:
+                if follows_gets and not pending.is_sub_batch:
                     ranges = context_routing.route_puts_after_gets(pending, span, self.routes, ranges)
                 for first, stop, range_table in ranges:
                     route_flags |= pending.tally.route(
@@ -402,12 +402,12 @@ class BatchCoordinator:
         targets = self.view.targets(properties.n, bucket.name)
         sizes = self.routes.widened(quorum_sizes_of(properties, options, targets.n), targets.n)
         next_sizes = quorum_sizes_of(properties, options, (targets.also or targets).n)
-        rules = (self.routes.table(bucket), *sizes, next_sizes.w, next_sizes.pw)
+        plan = (self.routes.table(bucket), *sizes, next_sizes.w, next_sizes.pw)
         # The cache is keyed by properties. That is unsafe while some bucket changes its N or its
         # coordinators, because two buckets with equal properties may then be routed differently.
         if options is None and not (self.view.layout.resized or self.has_earlier):
-            self._last_plan = properties, rules
-        return rules
+            self._last_plan = properties, plan
+        return plan
 
     def _apply(self, pending: PendingBatch, source: int) -> int:
         """Apply a batch to the local replica, and return the ticket of its write, or 0 if none."""
@@ -427,7 +427,7 @@ class BatchCoordinator:
     def _fail_writes(self, pending: PendingBatch, source: int, error: StorageError) -> None:
         """Fail the writes that the local engine has refused. Another replica may retry those of clients."""
         failed = refusals.fail_writes(pending.batch, error)
-        self.health.look()
+        self.health.check()
         if source != _PEER:
             refusals.retry_elsewhere(pending.batch, failed, self.routes, self.node)
 
@@ -445,17 +445,17 @@ class BatchCoordinator:
         """Run the operations on keys that have an update, after a quorum read of those keys."""
         index = _indices_where(pending.batch, columns.ASKING)
         reads = pending.batch.pick(index, reading=True)
-        part = self._sub_batch(pending, index)
-        part.are_updates = True
-        pending.is_cross_site |= self.updates.run(part, reads)
+        sub_batch = self._sub_batch(pending, index)
+        sub_batch.are_updates = True
+        pending.is_cross_site |= self.updates.run(sub_batch, reads)
 
     def _run_as_fallback(self, pending: PendingBatch) -> None:
         """Coordinate the operations that have no reachable primary, with this node's hints as their store."""
-        part = self._sub_batch(pending, _indices_where(pending.batch, columns.FALLBACK))
-        self._store.lay_out(part.batch)
-        part.is_fallback = True
-        self.route(part, quorum.AS_FALLBACK)
-        self.ask(part, self._fallback.apply(part, self.view))
+        sub_batch = self._sub_batch(pending, _indices_where(pending.batch, columns.FALLBACK))
+        self._store.lay_out(sub_batch.batch)
+        sub_batch.is_fallback = True
+        self.route(sub_batch, quorum.AS_FALLBACK)
+        self.ask(sub_batch, self._fallback.apply(sub_batch, self.view))
 
     def _retry_misrouted(self, now_ns: int) -> None:
         """Route misrouted operations again, as one sub-batch, so that those on one key keep their order."""
@@ -480,12 +480,12 @@ class BatchCoordinator:
                 pending, index, packets.encode_answers(answered, 0, answered.count, failures)
             )
 
-        part = PendingBatch(
+        sub_batch = PendingBatch(
             batch, [batch.count], done, monotonic_ns(self._store.clock), pending.deadline_ns, pending.options
         )
-        part.is_part = True
+        sub_batch.is_sub_batch = True
         pending.outstanding += 1
-        return part
+        return sub_batch
 
     def take_local_answers(self, pending: PendingBatch, index: bytes, answers: bytes) -> None:
         """Copy into a batch the encoded results of operations that have run separately on this node."""

@@ -32,7 +32,7 @@ from sadik.kernels import replica, versions
 from sadik.members.view import Targets, View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.pending_batch import PendingBatch
-from sadik.node.coordinator.refusals import end, leave
+from sadik.node.coordinator.refusals import end, leave_to_slow_path
 from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.items import Item
 from sadik.node.data.records import DotSource, Record, draw_actor
@@ -80,7 +80,7 @@ class FallbackCoordinator(DotSource):
         hinted_sets = self._hints.sets_for(digests, self._store.read_bytes_max)
         stored = pending.stored = read_batch_of(hinted_sets)
         if stored.taken < batch.count:
-            leave(batch, stored.taken)
+            leave_to_slow_path(batch, stored.taken)
         first, limit, now_ms = self._store.hybrid.begin(batch.count)
         self.horizon, run = self._store.horizon, partial(self._store.run_context, self, batch, now_ms)
         timestamp_last = replica.apply(
@@ -240,7 +240,7 @@ class MissedWrites:
         # The nodes whose latest hints could not be stored. Only the first failure in a row is logged.
         self._refused: set[NodeId] = set()
 
-    def keep(self, pending: PendingBatch, owner: NodeId, index: bytes) -> None:
+    def store_hints(self, pending: PendingBatch, owner: NodeId, index: bytes) -> None:
         """Store hints for the node ``owner``, which has missed the writes among the operations ``index``.
 
         A primary stores key-only hints, because it has the data. A fallback stores whole version sets.

@@ -28,7 +28,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum
 from sadik.node.coordinator.batches import BatchCoordinator
 from sadik.node.coordinator.pending_batch import PendingBatch
-from sadik.node.coordinator.refusals import encode_failures, leave
+from sadik.node.coordinator.refusals import encode_failures, leave_to_slow_path
 from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import unpack_quorums
@@ -134,7 +134,7 @@ class ForwardService:
         else:
             self._awaited[batch] = len(messages)
         if is_stale:
-            leave(batch, 0)
+            leave_to_slow_path(batch, 0)
             batches.ask(pending, 0)
         elif refusal is None:
             batches.run(pending, _PEER)

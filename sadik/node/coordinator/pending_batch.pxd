@@ -9,7 +9,7 @@ from sadik.kernels.native.quorum cimport Tally
 cdef class PendingBatch:
     cdef public Batch batch
     cdef public object stops, done, options, stored, applied_at, deferred, returned_sets
-    cdef public bint is_counted, is_fallback, is_cross_site, is_part, is_internal, are_updates
+    cdef public bint is_counted, is_fallback, is_cross_site, is_sub_batch, is_internal, are_updates
     cdef public Py_ssize_t outstanding, size
     cdef public dict fetched, merged, remote_sets
     cdef public list answered, reasons, held_runs
@@ -21,7 +21,7 @@ cdef class PendingBatch:
 @cython.final
 cdef class ReplicaRequest:
     cdef readonly PendingBatch pending
-    cdef readonly int what
+    cdef readonly int kind
     cdef readonly object node, owner, relay
     cdef readonly bytes index
     cdef readonly int64_t sent_ns

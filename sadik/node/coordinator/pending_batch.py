@@ -57,7 +57,7 @@ class PendingBatch:
         applied_at: The timestamp at which the local replica applied the batch; 0 if it takes no part.
         is_fallback: This node is not a primary of the keys, so it stores the writes as hints.
         is_cross_site: Some quorum needs a replica in another site.
-        is_part: This is a sub-batch. Its results are copied into its parent, and only the parent retries
+        is_sub_batch: This is a sub-batch. Its results are copied into its parent, and only the parent retries
             misrouted operations.
         is_internal: No client receives the results of the reads, so they are not recomputed after a merge.
         outstanding: The number of outstanding requests to other nodes and to the local disk, plus unfinished
@@ -99,7 +99,9 @@ class PendingBatch:
         self.tally = quorum.Tally(batch, stops)
         self.stored: ReadBatch | None = None
         self.applied_at = 0
-        self.is_fallback = self.is_cross_site = self.is_part = self.is_internal = self.are_updates = False
+        self.is_fallback = self.is_cross_site = self.is_sub_batch = self.is_internal = self.are_updates = (
+            False
+        )
         self.outstanding = self.size = 0
         self.deferred: DeferredReads | None = None
         self.fetched: dict[int, bytes] | None = None
@@ -148,7 +150,7 @@ class ReplicaRequest:
     """An outstanding request: a share of a batch that has been sent, and has no reply yet.
 
     Attributes:
-        what: The kind of share, such as ``quorum.WRITE`` or ``quorum.READ``.
+        kind: The kind of share, such as ``quorum.WRITE`` or ``quorum.READ``.
         node: The node that must reply. For an fsync of the local disk it is this node.
         owner: The primary that ``node`` replaces as a fallback; None if ``node`` is a primary.
         sets: A bit mask of the replica sets in whose quorums the reply counts (``quorum_rule.py``).
@@ -160,7 +162,7 @@ class ReplicaRequest:
     def __init__(
         self,
         pending: PendingBatch,
-        what: int,
+        kind: int,
         node: NodeId,
         owner: NodeId | None,
         sets: int,
@@ -169,7 +171,7 @@ class ReplicaRequest:
         relay: NodeId | None = None,
     ) -> None:
         self.pending = pending
-        self.what = what
+        self.kind = kind
         self.node = node
         self.owner = owner
         self.sets = sets

@@ -33,7 +33,7 @@ class PolicySelector:
     """Calls a policy, validates its results, and lets them affect only the route and timing of reads.
 
     Args:
-        asked: The node's outstanding requests by request number, oldest first.
+        requests: The node's outstanding requests by request number, oldest first.
         hedge_forwarded_reads: Hedges a forwarded read, by coordinating it on this node.
         send_deferred_reads: Hedges a batch's reads, by sending them to its spare replicas.
     Attributes:
@@ -44,14 +44,14 @@ class PolicySelector:
         self,
         policy: ReplicaSelection,
         clock: Clock,
-        asked: dict[int, ReplicaRequest],
+        requests: dict[int, ReplicaRequest],
         routes: Callable[[], Routes],
         hedge_forwarded_reads: Callable[[ReplicaRequest], None],
         send_deferred_reads: Callable[[PendingBatch], object],
     ) -> None:
         self.hedges: dict[int, int] = {}
         self._guard = PolicyGuard(policy)
-        self._asked, self._routes = asked, routes
+        self._requests, self._routes = requests, routes
         self._read_here, self._send_deferred_reads = hedge_forwarded_reads, send_deferred_reads
         self._clock = clock
         self._ranking: tuple[NodeId, ...] = ()
@@ -60,9 +60,9 @@ class PolicySelector:
         self._timer_due_ns = _NEVER_NS
 
     def on_response(self, request: ReplicaRequest) -> None:
-        if request.what != quorum.DISK:
+        if request.kind != quorum.DISK:
             time_ms = (self._clock.monotonic_ns() - request.sent_ns) / 1e6
-            self._guard.call("on_response", request.node, time_ms, request.what == quorum.FORWARD)
+            self._guard.call("on_response", request.node, time_ms, request.kind == quorum.FORWARD)
 
     # Ranking.
 
@@ -90,7 +90,7 @@ class PolicySelector:
         now_ns, view = self._clock.monotonic_ns(), self._routes().view
         if now_ns >= self._rank_due_ns and not self._guard.has_failed:
             self._rank_due_ns = now_ns + RANK_INTERVAL_NS
-            counts = Counter(request.node for request in self._asked.values())
+            counts = Counter(request.node for request in self._requests.values())
             me = view.nodes[view.me] if view.me >= 0 else None
             outstanding = {node: counts[node] for node in compress(view.nodes, view.up) if node != me}
             self._ranking = tuple(
@@ -102,7 +102,7 @@ class PolicySelector:
 
     def on_forward(self, number: int, usual_ns: int) -> None:
         """Schedule the hedge of a forwarded request, unless the policy keeps the default ``usual_ns``."""
-        request = self._asked[number]
+        request = self._requests[number]
         if request.pending.batch.writes < request.pending.batch.count:
             delay_ns = self._delay_ns(request.node, usual_ns)
             if delay_ns != usual_ns:
@@ -121,15 +121,15 @@ class PolicySelector:
             # A fallback lacks older writes, so a quorum with it may miss acknowledged ones.
             delay_ns = max(delay_ns, usual_ns)
         if delay_ns != usual_ns:
-            asked = self._asked
-            for number in takewhile(lambda number: asked[number].pending is pending, reversed(asked)):
-                if asked[number].what == quorum.READ:
+            requests = self._requests
+            for number in takewhile(lambda number: requests[number].pending is pending, reversed(requests)):
+                if requests[number].kind == quorum.READ:
                     self._schedule(number, pending.started_ns + delay_ns)
         return delay_ns
 
     def drop_answered(self) -> None:
-        asked = self._asked
-        self.hedges = {number: due_ns for number, due_ns in self.hedges.items() if number in asked}
+        requests = self._requests
+        self.hedges = {number: due_ns for number, due_ns in self.hedges.items() if number in requests}
 
     def cancel_timer(self) -> None:
         if self._timer is not None:
@@ -158,10 +158,10 @@ class PolicySelector:
         self.drop_answered()
         for number in [number for number, due_ns in self.hedges.items() if due_ns <= now_ns]:
             del self.hedges[number]
-            request = self._asked.get(number)
+            request = self._requests.get(number)
             if request is None:
                 continue
-            if request.what != quorum.FORWARD:
+            if request.kind != quorum.FORWARD:
                 self._send_deferred_reads(request.pending)
             elif self._has_all_primaries(request):
                 # With a primary down, a fallback might count, so the tick hedges after the default delay.

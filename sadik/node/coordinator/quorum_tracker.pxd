@@ -18,7 +18,7 @@ cpdef encode_share(PendingBatch pending, int share_kind, index, owner, int64_t n
 
 @cython.final
 cdef class QuorumTracker:
-    cdef readonly dict in_flight, asked
+    cdef readonly dict in_flight, requests
     cdef readonly object view, routes, differences, unanswered, selector
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
@@ -31,7 +31,7 @@ cdef class QuorumTracker:
     cdef bint _has_sites
     cdef int64_t _due_ns
     cdef Peers _peers
-    cdef readonly HedgeDelays hedge, near_hedge
+    cdef readonly HedgeDelays forward_hedge, near_hedge
 
     @cython.locals(batch=Batch, stored_bytes=Py_ssize_t)
     cpdef ask(self, PendingBatch pending, ticket)

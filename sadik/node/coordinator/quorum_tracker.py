@@ -25,7 +25,8 @@ reply or is abandoned (``unanswered.py``). Read repair runs at that point.
 
 Invariants:
 
-- Each request is counted exactly once, because it is removed from ``asked`` first. Later replies are ignored.
+- Each request is counted exactly once, because it is removed from ``requests`` first. Later replies are
+  ignored.
 - A batch is not released while ``PendingBatch.outstanding`` is above 0. Code that may complete a request
   synchronously increments it temporarily, to keep the batch alive.
 - A primary that is down, or does not acknowledge a version set, gets a hint.
@@ -118,11 +119,11 @@ class QuorumTracker:
         view, routes: The current layout and live nodes, and the coordinator of each partition.
         in_flight: The batches in flight, oldest first, each with the number of the view that routed it.
         bytes_held: The estimated memory of these batches.
-        asked: The outstanding requests by request number, oldest first.
+        requests: The outstanding requests by request number, oldest first.
         misrouted: (batch, packed indices) of operations that their coordinator rejected during a layout
             change. Each entry counts as an outstanding request of its batch until it is routed again.
-        hedge, near_hedge: Latency estimates that give the hedge delays: for the coordinators to which this
-            node forwards, and for near replicas.
+        forward_hedge, near_hedge: Latency estimates that give the hedge delays: for the coordinators to which
+            this node forwards, and for near replicas.
         selector: Applies the replica selection policy; None without one.
         failover_buckets: The buckets whose next write may bypass a site, because a fallback site serves its
             keys. That write is reported to ``on_failover_write``, so that the bypassed replicas are marked as
@@ -145,11 +146,11 @@ class QuorumTracker:
     ) -> None:
         self.in_flight: dict[PendingBatch, int] = {}
         self.bytes_held = 0
-        self.asked: dict[int, ReplicaRequest] = {}
+        self.requests: dict[int, ReplicaRequest] = {}
         self.misrouted: list[tuple[PendingBatch, bytes]] = []
         self.failover_buckets: Collection[bytes] = ()
         self.on_failover_write: Callable[[bytes], None] | None = None
-        self.hedge = HedgeDelays()
+        self.forward_hedge = HedgeDelays()
         self.near_hedge = HedgeDelays()
         self.differences = differences
         self.unanswered = UnansweredRequests(self, peers, missed, instruments.hedged)
@@ -158,7 +159,7 @@ class QuorumTracker:
             self.selector = PolicySelector(
                 policy,
                 health.clock,
-                self.asked,
+                self.requests,
                 lambda: self.routes,
                 self.unanswered.hedge_forwarded_reads,
                 self.send_deferred_reads,
@@ -254,7 +255,7 @@ class QuorumTracker:
                     self.note_write(span.bucket.name)
         for position, (share_kind, number, replaced, sets, index) in enumerate(shares):
             if share_kind == _MISSING:
-                self._missed.keep(pending, nodes[number], index)
+                self._missed.store_hints(pending, nodes[number], index)
                 continue
             if share_kind == _SPARE:
                 has_spares = True
@@ -272,7 +273,7 @@ class QuorumTracker:
             request = peers.next_request()
             pending.outstanding += 1
             if share_kind == _DISK:
-                self.asked[request] = ReplicaRequest(
+                self.requests[request] = ReplicaRequest(
                     pending, share_kind, self._node, None, sets, index, now_ns
                 )
                 sync = self._hint_sync if pending.is_fallback else self._sync
@@ -285,16 +286,16 @@ class QuorumTracker:
                     pending, share_kind, index, owner, monotonic_ns(self._clock), self._layout
                 )
                 last_kind, last_index = share_kind, index
-            self.asked[request] = ReplicaRequest(pending, share_kind, node, owner, sets, index, now_ns)
+            self.requests[request] = ReplicaRequest(pending, share_kind, node, owner, sets, index, now_ns)
             if share_kind == _FORWARD:
                 self._forwarded.value += len(index) // 4
                 if self.selector is not None:
-                    self.selector.on_forward(request, self.hedge.timeout_ns(node))
+                    self.selector.on_forward(request, self.forward_hedge.timeout_ns(node))
             elif share_kind == _HINT:
                 self._instruments.sloppy.value += len(index) // 4
             if relayed and position in relayed:
                 packet, relayed_requests = encode_relay_request(
-                    pending, node, nodes, payload, relayed[position], self.asked, peers
+                    pending, node, nodes, payload, relayed[position], self.requests, peers
                 )
                 if not peers.send(node, Kind.SPREAD, request, (packet,)):
                     self.unanswered.abandon_unsent([request, *relayed_requests])
@@ -312,7 +313,7 @@ class QuorumTracker:
 
     def _defer_spare_reads(self, pending: PendingBatch, nodes: Sequence[NodeId], shares: list[Share]) -> None:
         """Hold back the reads for spare replicas for as long as the near replicas usually take to reply."""
-        near = [nodes[number] for what, number, *_ in shares if what == quorum.READ]
+        near = [nodes[number] for kind, number, *_ in shares if kind == quorum.READ]
         timeout_ns = max(map(self.near_hedge.timeout_ns, near), default=0)
         deferred = [(quorum.READ, *share[1:]) for share in shares if share[0] == quorum.SPARE]
         if self.selector is not None:
@@ -341,13 +342,13 @@ class QuorumTracker:
 
     def _pop_request(self, node: NodeId, number: int) -> ReplicaRequest | None:
         """Remove and return the request that a node or the local disk has answered; None if it is unknown."""
-        request = self.asked.get(number)
+        request = self.requests.get(number)
         if request is None or request.node != node:
             return None
-        del self.asked[number]
+        del self.requests[number]
         if self.selector is not None:
             self.selector.on_response(request)
-        seconds = self._replica_seconds.get(request.what)
+        seconds = self._replica_seconds.get(request.kind)
         if seconds is not None:
             seconds.observe((monotonic_ns(self._clock) - request.sent_ns) / 1e9, len(request.index) // 4)
         return request
@@ -383,7 +384,7 @@ class QuorumTracker:
         if not is_stored.all():
             pending.reasons.append(refusals.refusal_reason(node, max(payload), self._health))
             rejected = np.frombuffer(request.index, np.int32)[~is_stored].tobytes()
-            self._missed.keep(pending, request.owner or node, rejected)
+            self._missed.store_hints(pending, request.owner or node, rejected)
         return is_stored.tobytes()
 
     def _on_reads(self, replies: Replies) -> None:
@@ -410,7 +411,7 @@ class QuorumTracker:
         for node, frame in replies:
             if (request := self._pop_request(node, frame.request)) is None:
                 continue
-            self.hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
+            self.forward_hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
             try:
                 self.take_answers(request.pending, node, request.index, frame.payload)
             except ProtocolError as error:
@@ -435,7 +436,7 @@ class QuorumTracker:
         misrouted = refusals.set_forwarded_errors(pending.batch, index, wanted, failures, node)
         if node != self._node:
             refusals.retry_elsewhere(pending.batch, index, self.routes, node)
-        if not misrouted or pending.is_part:
+        if not misrouted or pending.is_sub_batch:
             return index
         self.misrouted.append((pending, array("i", misrouted).tobytes()))
         pending.outstanding += 1

@@ -26,7 +26,7 @@ class Readiness:
         The default quorums must be reachable for every key, or else the quorums of some bucket that uses
         ``local`` for R and W. A degraded node is not ready while a healthy one is up.
         """
-        degraded, view = self._batches.health.self_reported, self._batches.view
+        degraded, view = self._batches.health.degraded_nodes, self._batches.view
         is_worse = bool(self.write_error) and any(
             is_up and node != self._batches.node and node not in degraded
             for node, is_up in zip(view.nodes, view.up, strict=True)
@@ -41,11 +41,11 @@ class Readiness:
         # A local quorum may be reachable without any link. So a starting node counts as unfit, and not ready,
         # until it has heard from the other sites.
         site = self._batches.routes.site
-        if site is None or self._batches.node in site.choice.unfit:
+        if site is None or self._batches.node in site.inputs.unfit:
             return False
         return any(
             self.serves(properties)
-            for properties in self._buckets.kinds()
+            for properties in self._buckets.distinct_properties()
             if properties.r == properties.w == "local"
         )
 

@@ -66,7 +66,7 @@ def refusal_reason(node: NodeId, status: int, health: NodeHealth) -> tuple[str, 
     If the replica rejected the timestamp, and this node's own clock is wrong, this node is blamed.
     """
     if status == replica.CLOCK:
-        health.look()
+        health.check()
         if isinstance(health.write_error, ClockError):
             return "this node", str(health.write_error).partition(";")[0]
     return node, _REFUSAL_REASONS.get(status, "refused the write")
@@ -98,7 +98,7 @@ def end(batch: columns.Batch, index: int, error: SadikError | None) -> None:
         batch.errors[index] = error
 
 
-def leave(batch: columns.Batch, first: int) -> None:
+def leave_to_slow_path(batch: columns.Batch, first: int) -> None:
     """Leave the operations from ``first`` on to the slow path, for example if the batch is too large."""
     count = batch.count - first
     batch.routing[first:] = bytes((columns.END,)) * count
@@ -151,7 +151,7 @@ def leave_slow_path_buckets(batch: columns.Batch, is_from_clients: bool) -> None
             batch.routing[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
         if span.bucket.is_paused if is_from_clients else span.bucket.is_sealed:
-            leave(batch, span.first)
+            leave_to_slow_path(batch, span.first)
             return
 
 

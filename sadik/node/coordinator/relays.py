@@ -67,14 +67,14 @@ def encode_relay_request(
     nodes: Sequence[NodeId],
     packet: bytes,
     others: Sequence[Relayed],
-    asked: dict[int, ReplicaRequest],
+    requests: dict[int, ReplicaRequest],
     peers: Peers,
 ) -> tuple[bytes, list[int]]:
     """Build a SPREAD message for the relay ``node``, and register a request for each replica behind it.
 
     Args:
         packet: The encoded version sets for the relay itself, which include those of ``others``.
-        asked: The coordinator's outstanding requests, to which this adds.
+        requests: The coordinator's outstanding requests, to which this adds.
     Returns:
         The payload, and the numbers of the new requests.
     """
@@ -82,7 +82,7 @@ def encode_relay_request(
     for (share_kind, number, _, sets, index), positions in others:
         request = peers.next_request()
         pending.outstanding += 1
-        asked[request] = ReplicaRequest(
+        requests[request] = ReplicaRequest(
             pending, share_kind, nodes[number], None, sets, index, pending.started_ns, node
         )
         relayed.append(RelayedSets(nodes[number], request, positions))

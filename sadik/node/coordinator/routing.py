@@ -4,7 +4,7 @@
 the demoted nodes. It has three kinds of readers:
 
 - ``batches.py`` passes ``Routes.table`` to the quorum kernel, which routes the operations of the fast path.
-- The command router (``features/transactions/routes.py``) reads ``updaters`` and ``serving``.
+- The command router (``features/transactions/routes.py``) reads ``update_coordinators`` and ``serving``.
 - ``Routing``, at the end of this file, looks up single keys.
 
 ``routing_inputs.py`` chooses the coordinator of *updates* (read-modify-writes), and ``quorums/selection.py``
@@ -41,7 +41,7 @@ from sadik.members.view import NO_NODE, Targets, View
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.coordinator.routing_inputs import (
-    Lag,
+    FailbackState,
     RoutingInputs,
     RoutingRule,
 )
@@ -110,7 +110,7 @@ class Routes:
             nodes last changed.
     """
 
-    choice: RoutingInputs
+    inputs: RoutingInputs
     earlier: tuple[RoutingInputs, ...] = ()
     avoided: frozenset[NodeId] = frozenset()
     holds_updates: bool = False
@@ -123,7 +123,7 @@ class Routes:
     responsive: frozenset[NodeId] = frozenset()
     has_run_anti_entropy: bool = False
     _serving: dict[object, ServingSites] = field(default_factory=dict, compare=False)
-    _updaters: dict[object, UpdateCoordinators] = field(default_factory=dict, compare=False)
+    _update_coordinators: dict[object, UpdateCoordinators] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
     _for_clients: dict[RoutingRule, list[list[int]]] = field(default_factory=dict, init=False, compare=False)
     _direct: dict[tuple[object, ...], bytes] = field(
@@ -132,27 +132,27 @@ class Routes:
 
     @property
     def view(self) -> View:
-        return self.choice.view
+        return self.inputs.view
 
     @property
     def indirect(self) -> frozenset[NodeId]:
-        return self.choice.topology.indirect
+        return self.inputs.topology.indirect
 
     @property
     def has_earlier(self) -> bool:
         """Whether some keys may be changing their coordinator."""
-        return bool(self.earlier or (self.site and (self.site.earlier or self.site.choice.lags)))
+        return bool(self.earlier or (self.site and (self.site.earlier or self.site.inputs.lags)))
 
-    def of(self, bucket: Bucket) -> Routes:
+    def for_bucket(self, bucket: Bucket) -> Routes:
         """Return the routes that apply to a bucket: ``site`` if it has ``w=local``, or else ``self``."""
-        if self.site is None or (mode := self.choice.modes.get(bucket.name)) is None:
+        if self.site is None or (mode := self.inputs.modes.get(bucket.name)) is None:
             return self
         return self.site if mode.is_local else self
 
     def lagging(self, bucket: Bucket) -> frozenset[NodeId]:
         """Return the demoted or stale nodes, which serve whole partitions only as a last resort."""
-        routes = self.of(bucket)
-        return routes.avoided | routes.choice.lags.get(bucket.name, Lag()).bypassed
+        routes = self.for_bucket(bucket)
+        return routes.avoided | routes.inputs.lags.get(bucket.name, FailbackState()).bypassed
 
     def relay_sites(self) -> list[int]:
         """Return each node's site for ``selection.by_relay``. Demoted nodes get 0, so they relay nothing."""
@@ -167,32 +167,34 @@ class Routes:
         return sizes._replace(r=max(r, min(r + len({*map(node_of, self.refilling)}), n - self.unreached)))
 
     def _rules(self, bucket: Bucket) -> tuple[RoutingRule, ...]:
-        return tuple([inputs.rule(bucket) for inputs in (self.choice, *self.earlier)])
+        return tuple([inputs.rule(bucket) for inputs in (self.inputs, *self.earlier)])
 
     def serving(self, bucket: Bucket) -> ServingSites | None:
         """The sites that serve a bucket; None in a cluster with one site."""
         if len(self.view.site_names) < 2:
             return None
-        if (routes := self.of(bucket)) is not self:
+        if (routes := self.for_bucket(bucket)) is not self:
             return routes.serving(bucket)
-        key = self.choice.rule(bucket), bucket.properties.r is None
+        key = self.inputs.rule(bucket), bucket.properties.r is None
         if key not in self._serving:
             self._serving[key] = self._serving_by(*key)
         return self._serving[key]
 
     def _serving_by(self, rule: RoutingRule, reads_majority: bool) -> ServingSites:
-        choice, targets, quorums, sites = self.choice, rule.targets, [], []
-        ranks = (self.site or self).choice.ranks()
+        inputs, targets, quorums, sites = self.inputs, rule.targets, [], []
+        ranks = (self.site or self).inputs.ranks()
         is_relayed = self._lacks_majority(targets) & (reads_majority and not rule.is_local)
         for side in filter(None, (targets, targets.also)):
             if rule.ranks:
-                chosen = choice.coordinators(rule._replace(targets=side))
+                chosen = inputs.coordinators(rule._replace(targets=side))
             else:
                 chosen = selection.coordinators(side, self.avoided)
             sites.append(selection.sites_of(side, chosen))
             local = selection.local_quorums(side, sites[-1], ranks, self.refilling)
-            if rule.lag.stale and side.n:
-                local = selection.joint_quorums(side, local, rule.ranks, rule.lag.stale, rule.lag.voters)
+            if rule.failback.stale and side.n:
+                local = selection.joint_quorums(
+                    side, local, rule.ranks, rule.failback.stale, rule.failback.voters
+                )
             quorums.append(local)
             if rule.is_local:
                 # A sloppy quorum would miss the writes that such a primary takes for other nodes.
@@ -219,7 +221,7 @@ class Routes:
     ) -> Numbers:
         """Return the coordinators of reads and blind writes; ``NO_NODE`` where they must be relayed."""
         targets, serving = self.view.targets(bucket.properties.n, bucket.name), self.serving(bucket)
-        avoided = self.of(bucket).avoided.union(refusers)
+        avoided = self.for_bucket(bucket).avoided.union(refusers)
         if serving is None:
             return selection.coordinators(targets, avoided, ranking)
         chosen = selection.coordinators(targets, avoided, ranking, serving.sites)
@@ -227,9 +229,9 @@ class Routes:
 
     def client_replicas(self, bucket: Bucket) -> list[list[int]]:
         """Return the nodes that this site's clients should contact, numbered as in the layout for reads."""
-        view, routes = self.view, self.of(bucket)
-        if (rule := routes.choice.rule(bucket)) not in routes._for_clients:
-            first, serving = self.updaters(bucket).chosen, self.serving(bucket)
+        view, routes = self.view, self.for_bucket(bucket)
+        if (rule := routes.inputs.rule(bucket)) not in routes._for_clients:
+            first, serving = self.update_coordinators(bucket).chosen, self.serving(bucket)
             rows = selection.client_replicas(
                 rule.targets, first, self.lagging(bucket), serving.sites if serving else None
             )
@@ -237,20 +239,20 @@ class Routes:
             routes._for_clients[rule] = [[numbers[view.nodes[at]] for at in row] for row in rows]
         return routes._for_clients[rule]
 
-    def updaters(self, bucket: Bucket) -> UpdateCoordinators:
+    def update_coordinators(self, bucket: Bucket) -> UpdateCoordinators:
         """Return a bucket's update coordinators. With ``updates=anywhere``, only pops use them."""
-        if (routes := self.of(bucket)) is not self:
-            return routes.updaters(bucket)
+        if (routes := self.for_bucket(bucket)) is not self:
+            return routes.update_coordinators(bucket)
         rules = self._rules(bucket)
-        if rules not in self._updaters:
+        if rules not in self._update_coordinators:
             view, rule = self.view, rules[0]
-            chosen = self.choice.coordinators(rule)
-            is_stable = np.full(len(chosen), not (self.holds_updates or rule.lag.is_contested))
-            for inputs, old_rule in zip(self.earlier, rules[1:], strict=True):
+            chosen = self.inputs.coordinators(rule)
+            is_stable = np.full(len(chosen), not (self.holds_updates or rule.failback.is_contested))
+            for old_inputs, old_rule in zip(self.earlier, rules[1:], strict=True):
                 is_alike = old_rule.is_anywhere <= rule.is_anywhere and old_rule.is_local == rule.is_local
-                is_stable &= (inputs.coordinators(old_rule) == inputs.view.me) & is_alike
+                is_stable &= (old_inputs.coordinators(old_rule) == old_inputs.view.me) & is_alike
             waits = (chosen == view.me) & ~is_stable
-            relays, missing, indirect = np.full_like(chosen, NO_NODE), self.choice.missing, self.indirect
+            relays, missing, indirect = np.full_like(chosen, NO_NODE), self.inputs.missing, self.indirect
             if missing or indirect:
                 serving = self.serving(bucket) if rule.is_local else None
                 waits |= (chosen == view.me) & (
@@ -259,16 +261,16 @@ class Routes:
                 # A node of another site would choose its own coordinator.
                 within_site = rule.is_local and not rule.has_home
                 for number in np.flatnonzero(mask_of(view.nodes, indirect - missing)).tolist():
-                    links = self.choice.topology.links(view)
+                    links = self.inputs.topology.links(view)
                     relays[chosen == number] = selection.update_relay(
                         rule.targets, links, number, self.avoided, within_site=within_site
                     )
                 is_unlinked = np.isin(chosen, np.flatnonzero(mask_of(view.nodes, missing | indirect)))
                 waits |= is_unlinked
-                linked = self.choice.linked()
+                linked = self.inputs.linked()
                 chosen = np.where(is_unlinked, linked.coordinators(linked.rule(bucket)), chosen)
-            self._updaters[rules] = UpdateCoordinators(chosen, waits, relays)
-        return self._updaters[rules]
+            self._update_coordinators[rules] = UpdateCoordinators(chosen, waits, relays)
+        return self._update_coordinators[rules]
 
     def _lacks_majority(self, targets: Targets) -> Mask:
         """Return the partitions that have an indirect primary, whose writes a sloppy quorum could miss."""
@@ -314,7 +316,7 @@ class Routes:
         Args:
             ranking: A policy's preferred nodes. The table then suits only requests that need no ordering.
         """
-        if (routes := self.of(bucket)) is not self:
+        if (routes := self.for_bucket(bucket)) is not self:
             return routes.table(bucket, ranking=ranking)
         rules = self._rules(bucket)
         key = rules, bucket.properties.r, bucket.properties.w, ranking
@@ -328,7 +330,7 @@ class Routes:
                 # Use the slow path: only handlers write back, and give every update its own read quorum.
                 updaters = np.full(len(targets.primaries), NO_NODE, dtype=np.uint16).tobytes()
             elif not (rules[0].is_anywhere or view.alone):
-                chosen, waits, _ = self.updaters(bucket)
+                chosen, waits, _ = self.update_coordinators(bucket)
                 updaters = np.where(waits, np.uint16(NO_NODE), chosen).tobytes()
             self._tables[key] = quorum.Table(
                 targets.n,
@@ -354,17 +356,17 @@ class Routing:
     """Looks up the node for a single key in the current routes, for requests outside the fast path.
 
     Args:
-        owner: Returns the leader of a strongly consistent key (``BucketProtocol.leader``).
+        leader: Returns the leader of a strongly consistent key (``BucketProtocol.leader``).
     """
 
     def __init__(
         self,
         routes: Callable[[], Routes],
         buckets: BucketRegistry,
-        owner: Callable[[bytes, bytes], NodeId | None],
+        leader: Callable[[bytes, bytes], NodeId | None],
     ) -> None:
         self._routes = routes
-        self._owner = owner
+        self._leader = leader
         self._buckets = buckets
 
     def route(self, bucket: bytes, key: bytes, *, single: bool = False) -> NodeId | None:
@@ -373,42 +375,42 @@ class Routing:
         Args:
             single: Return the one coordinator that all nodes agree on, even with ``updates=anywhere``.
         """
-        routes, resolved = self._routes(), self._buckets.get(bucket)
+        routes, metadata = self._routes(), self._buckets.get(bucket)
         if (
-            resolved.is_strong
+            metadata.is_strong
             or routes.view.alone
-            or (not single and are_updates_anywhere(resolved.properties))
+            or (not single and are_updates_anywhere(metadata.properties))
         ):
-            return self.holder(bucket, key)
-        return _node_in(routes.view, routes.updaters(resolved).chosen, resolved, key)
+            return self.replica_for(bucket, key)
+        return _node_in(routes.view, routes.update_coordinators(metadata).chosen, metadata, key)
 
     def earlier_coordinator(self, bucket: bytes, key: bytes) -> NodeId | None:
         """Return a key's coordinator as if ``updates=one`` were off; None for this node or other buckets."""
-        choice, resolved = self._routes().choice, self._buckets.get(bucket)
-        if (rule := choice.rule(resolved)).leader is None:
+        inputs, metadata = self._routes().inputs, self._buckets.get(bucket)
+        if (rule := inputs.rule(metadata)).leader is None:
             return None
-        return _node_in(choice.view, choice.coordinators(rule._replace(leader=None)), resolved, key)
+        return _node_in(inputs.view, inputs.coordinators(rule._replace(leader=None)), metadata, key)
 
-    def holder(self, bucket: bytes, key: bytes, refusers: Collection[NodeId] = ()) -> NodeId | None:
+    def replica_for(self, bucket: bytes, key: bytes, refusers: Collection[NodeId] = ()) -> NodeId | None:
         """Return a replica to coordinate a key's reads and blind writes; None for this node or no node.
 
         Args:
             refusers: Nodes that have already refused the write. They are chosen last.
         """
-        routes, resolved = self._routes(), self._buckets.get(bucket)
+        routes, metadata = self._routes(), self._buckets.get(bucket)
         view = routes.view
-        if resolved.is_strong:
-            return self._owner(bucket, key)
+        if metadata.is_strong:
+            return self._leader(bucket, key)
         if view.alone:
             return None
-        partition = view.partition_of(HashedKey.of(resolved, key).digest)
-        targets = view.targets(resolved.properties.n, bucket)
-        serving = routes.serving(resolved)
+        partition = view.partition_of(HashedKey.of(metadata, key).digest)
+        targets = view.targets(metadata.properties.n, bucket)
+        serving = routes.serving(metadata)
         number = selection.command_replica(
             targets,
             partition,
             refusers,
-            routes.of(resolved).avoided,
+            routes.for_bucket(metadata).avoided,
             None if serving is None or serving.sites is None else int(serving.sites[partition]),
         )
         return None if number in (view.me, NO_NODE) else view.nodes[number]

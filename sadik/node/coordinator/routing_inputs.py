@@ -57,7 +57,7 @@ def mode_of(bucket: Bucket) -> RoutingMode | None:
     return RoutingMode("one" if updates == "one" else "spread", is_local, home)
 
 
-class Lag(NamedTuple):
+class FailbackState(NamedTuple):
     """The failback state of a ``w=local`` bucket while a site catches up (``node/takeover``).
 
     Attributes:
@@ -90,7 +90,7 @@ class RoutingRule(NamedTuple):
     ranks: tuple[int, ...] = ()
     is_local: bool = False
     has_home: bool = False
-    lag: Lag = Lag()
+    failback: FailbackState = FailbackState()
 
 
 class Topology(NamedTuple):
@@ -136,7 +136,7 @@ class RoutingInputs(NamedTuple):
     topology: Topology = Topology()
     nearest: tuple[str, ...] = ()
     unfit: frozenset[NodeId] = frozenset()
-    lags: Mapping[bytes, Lag] = {}
+    lags: Mapping[bytes, FailbackState] = {}
 
     def rule(self, bucket: Bucket) -> RoutingRule:
         """Resolve a bucket's mode. With ``updates=one``, its name picks the node, which spreads the load."""
@@ -146,8 +146,10 @@ class RoutingInputs(NamedTuple):
             return RoutingRule(targets)
         rule = RoutingRule(targets, is_anywhere=mode.updates == "anywhere")
         if len(view.site_names) > 1 and (mode.is_local or mode.home):
-            ranks, lag = self.ranks(mode.home), self.lags.get(bucket.name, rule.lag)
-            rule = RoutingRule(targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), lag)
+            ranks, failback = self.ranks(mode.home), self.lags.get(bucket.name, rule.failback)
+            rule = RoutingRule(
+                targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), failback
+            )
         if mode.updates != "one" or not targets.everywhere:
             return rule
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
@@ -196,7 +198,7 @@ class RoutingInputs(NamedTuple):
         is_demoted = mask_of(nodes, self.demoted | topology.demoted)
         is_eligible = np.ones(candidates.shape, dtype=np.bool_)
         if rule.is_local:
-            handicaps = np.where(mask_of(nodes, self.unfit), 2, mask_of(nodes, rule.lag.bypassed))
+            handicaps = np.where(mask_of(nodes, self.unfit), 2, mask_of(nodes, rule.failback.bypassed))
             is_eligible = selection.serving_primaries(candidates, ranks, is_running, handicaps)
         elif rule.ranks:
             candidates = np.take_along_axis(candidates, ranks[candidates].argsort(kind="stable"), axis=1)

@@ -43,23 +43,23 @@ class UnansweredRequests:
         hedged: CounterChild,
     ) -> None:
         self._quorums = quorums
-        self._asked = quorums.asked
+        self._requests = quorums.requests
         self._missed = missed
         self._hedged = hedged
         peers.on_batch(Kind.SPREAD | REPLY, self._on_relay_failed)
 
     def on_link_down(self, node: NodeId, reason: str) -> None:
         """Abandon the requests sent to, or relayed by, a disconnected node. They may have arrived."""
-        for number, request in list(self._asked.items()):
-            if node in (request.node, request.relay) and request.what != quorum.DISK:
-                if request.what == quorum.FORWARD:
+        for number, request in list(self._requests.items()):
+            if node in (request.node, request.relay) and request.kind != quorum.DISK:
+                if request.kind == quorum.FORWARD:
                     self.hedge_forwarded_reads(request)
                 self._abandon(number, f"its link broke: {reason}")
 
     def _on_relay_failed(self, replies: Replies) -> None:
         """Abandon the requests that a relay could not forward (``relays.py``)."""
         for node, frame in replies:
-            if frame.request in self._asked and self._asked[frame.request].relay == node:
+            if frame.request in self._requests and self._requests[frame.request].relay == node:
                 self._abandon(frame.request, f"node {node} does not reach it")
 
     def abandon_unsent(self, numbers: list[int]) -> None:
@@ -69,8 +69,8 @@ class UnansweredRequests:
 
     def abandon_overdue(self, now_ns: int) -> None:
         """Abandon the requests of the batches that have reached their deadline."""
-        for number, request in list(self._asked.items()):
-            if request.pending.deadline_ns <= now_ns and number in self._asked:
+        for number, request in list(self._requests.items()):
+            if request.pending.deadline_ns <= now_ns and number in self._requests:
                 self._abandon(number, "it did not answer in time")
 
     def abandon_unneeded(self, nodes: Collection[NodeId], before_ns: int) -> None:
@@ -78,20 +78,20 @@ class UnansweredRequests:
 
         Otherwise these requests would pile up until the link closes, and then all become hints in one turn.
         """
-        old = takewhile(lambda pair: pair[1].sent_ns < before_ns, self._asked.items())
+        old = takewhile(lambda pair: pair[1].sent_ns < before_ns, self._requests.items())
         for number, request in list(old):
-            is_needless = request.what != quorum.FORWARD and not request.pending.tally.waiting
-            if is_needless and request.node in nodes and number in self._asked:
+            is_needless = request.kind != quorum.FORWARD and not request.pending.tally.waiting
+            if is_needless and request.node in nodes and number in self._requests:
                 self._abandon(number, "it did not answer in time")
 
     def _abandon(self, number: int, reason: str, *, sent: bool = True) -> None:
-        request = self._asked.pop(number)
-        if request.what == quorum.FORWARD:
+        request = self._requests.pop(number)
+        if request.kind == quorum.FORWARD:
             self.give_up(request, reason, sent=sent)
             return
-        request.pending.reasons.append(("this node" if request.what == quorum.DISK else request.node, reason))
-        if request.what in (quorum.WRITE, quorum.HINT):
-            self._missed.keep(request.pending, request.owner or request.node, request.index)
+        request.pending.reasons.append(("this node" if request.kind == quorum.DISK else request.node, reason))
+        if request.kind in (quorum.WRITE, quorum.HINT):
+            self._missed.store_hints(request.pending, request.owner or request.node, request.index)
         self._quorums.settle(request, bytes(len(request.index) // 4))
 
     # Operations that another node coordinates.
@@ -107,8 +107,8 @@ class UnansweredRequests:
 
     def hedge_slow_reads(self, now_ns: int, scheduled: Collection[int]) -> None:
         """Hedge the forwarded reads that take longer than usual, except those that a policy has scheduled."""
-        timeout_ns = self._quorums.hedge.timeout_ns
-        for number, request in [pair for pair in self._asked.items() if pair[1].what == quorum.FORWARD]:
+        timeout_ns = self._quorums.forward_hedge.timeout_ns
+        for number, request in [pair for pair in self._requests.items() if pair[1].kind == quorum.FORWARD]:
             if number not in scheduled and now_ns - request.sent_ns > timeout_ns(request.node):
                 self.hedge_forwarded_reads(request)
 

@@ -42,7 +42,7 @@ from sadik.node.coordinator.routing import Routes
 from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
-from sadik.node.health import UNREAD
+from sadik.node.health import NOTHING_WAS_READ
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.hints.store import HintStore
 from sadik.storage.engine import ERROR
@@ -141,7 +141,7 @@ class Updates:
             self._fallback.read_with_hints(batch) if uses_hints else self._store.read(batch)
         )
         if stored.taken < batch.count:
-            refusals.leave(batch, stored.taken)
+            refusals.leave_to_slow_path(batch, stored.taken)
         replica.look(batch, stored)
         batches.ask(pending, 0)
         return pending.is_cross_site
@@ -195,12 +195,12 @@ class Updates:
         now_ns = monotonic_ns(self._store.clock)
         if now_ns >= part.deadline_ns and not quorum_read.batch.errors:
             batches.refuse(
-                part, Unavailable(f"reading the old value took all of the request's time; {UNREAD}")
+                part, Unavailable(f"reading the old value took all of the request's time; {NOTHING_WAS_READ}")
             )
         elif batches.routes is not routes or now_ns > batches.awake_until_ns:
             # Another node may coordinate these keys by now. After a pause of this process, the message that
             # says so may still be unread in a socket.
-            refusals.leave(batch, 0)
+            refusals.leave_to_slow_path(batch, 0)
         elif blocked := self._blocked_keys(batch, quorum_read, newer_sets):
             for index in range(batch.count):
                 if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in blocked:
@@ -228,7 +228,7 @@ class Updates:
                 known = max(versions.timestamp_max(stored), bucket.flushed_at)
                 if any(value.kind for value in versions.decode(stored)[1]):
                     known = max(known, typed.look(stored, bucket.flushed_at, now_ms).cleared_at)
-                if backdating.least(digest, stored, known, store.actor, bucket.evicts) > max(
+                if backdating.lowest_timestamp(digest, stored, known, store.actor, bucket.evicts) > max(
                     known + 1, earliest
                 ):
                     blocked.setdefault(digest[:KEY_DIGEST_BYTES], None)
@@ -253,7 +253,7 @@ class Updates:
                 statuses = self._store.merge_items(list(items.values()))
                 failed += [i for i, status in zip(items, statuses, strict=True) if status > replica.KNOWN]
             except StorageError:
-                self._batches.health.look()
+                self._batches.health.check()
                 failed += items
         errors: dict[int, SadikError | None] = {**dict.fromkeys(failed), **reads.errors}
         return {reads.digest(i)[:KEY_DIGEST_BYTES]: error for i, error in errors.items()}
@@ -313,7 +313,7 @@ class Updates:
                 batch = self._store.batch_of(part)
             except SadikError as error:
                 # The engine may have refused to store a new bucket.
-                batches.health.look()
+                batches.health.check()
                 return by_key(records, error)
             pending = PendingBatch(
                 batch, [batch.count], partial(commit.on_answered, part), now_ns, deadline_ns, options
@@ -330,7 +330,7 @@ class Updates:
             try:
                 ticket = self._write(pending, part)
             except (StorageError, LimitReached) as error:
-                batches.health.look()
+                batches.health.check()
                 if not number and not getattr(error, "maybe_applied", False):
                     return by_key(records, error)
                 # Earlier batches stay written, and a command may have records in both, so the outcome is

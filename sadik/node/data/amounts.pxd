@@ -3,4 +3,4 @@ from sadik.kernels.native cimport typed
 cpdef units_of(bytes text)
 cpdef bytes text_of(units)
 cpdef add_up(int kind, bytes payload, total)
-cpdef shown(view, int kind=*)
+cpdef visible_value(view, int kind=*)

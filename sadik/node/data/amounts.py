@@ -66,7 +66,7 @@ def add_up(kind: int, payload: bytes | None, total: int) -> bytes:
     return payload if units is None and payload is not None else text_of((units or 0) + total)
 
 
-def shown(view: typed.View, kind: int = 0) -> bytes | None:
+def visible_value(view: typed.View, kind: int = 0) -> bytes | None:
     """Return the value that clients see in a view, or None if it has none. ``kind`` is as for ``add_up``."""
     payload = None if view.value is None else view.value.payload
     return payload if view.total is None else add_up(kind, payload, view.total)

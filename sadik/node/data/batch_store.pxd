@@ -28,7 +28,7 @@ cdef class BatchSpan:
 cdef class BatchStore(RecordOwner):
     cdef public object engine, cold_reads, buckets, hybrid, deadlines, run_context
     cdef readonly WriteObserver observer
-    cdef public object applied_at, ticket_last, refusal, _entropy, _value_bytes_max
+    cdef public object applied_at, ticket_last, write_error, _entropy, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max
     cdef public MemoryLimit memory
     cdef dict _by_name

@@ -69,7 +69,7 @@ class BatchStore(RecordOwner):
         bound: A persistent upper bound of every timestamp on this disk, including those of earlier runs.
         applied_at: The wall clock at the latest ``apply``, as a timestamp.
         ticket_last: The ticket of the latest write.
-        refusal: The error with which the engine rejected the latest write; None if it succeeded.
+        write_error: The error with which the engine rejected the latest write; None if it succeeded.
         memory: Tracks whether the node has memory for more data.
         deadlines: The expiry index: stored records that have a value which will expire.
         observer: Updates derived state after every change.
@@ -97,7 +97,7 @@ class BatchStore(RecordOwner):
         self._offset_max_ms = min(clock_offset_max_ms, WALL_MS_MAX)
         self.applied_at = 0
         self.ticket_last = 0
-        self.refusal: StorageError | None = None
+        self.write_error: StorageError | None = None
         self.memory = MemoryLimit()
         self.trees: Trees | None = None
         self.read_bytes_max = read_bytes_max
@@ -149,7 +149,7 @@ class BatchStore(RecordOwner):
         try:
             return find(name)
         except StorageError as error:
-            self.refusal = error
+            self.write_error = error
             raise
 
     # Reading.
@@ -364,7 +364,7 @@ class BatchStore(RecordOwner):
     def _skip_misplaced_sets(self, batch: columns.Batch) -> None:
         """Blank out version sets hashed for another generation of their bucket, as a late hint's may be."""
         received = bytes(batch.digests)
-        hash_names(batch, self.buckets.tagged, self.buckets.hasher)
+        hash_names(batch, self.buckets.placement_rules, self.buckets.hasher)
         if batch.digests != received:
             for index in range(batch.count):
                 if not received.startswith(batch.digest(index), DIGEST_BYTES * index):
@@ -455,12 +455,12 @@ class BatchStore(RecordOwner):
                 batch.flags,
             )
         except StorageError as error:
-            self.refusal = error
+            self.write_error = error
             raise
-        self.refusal = None
+        self.write_error = None
         self.ticket_last = ticket
         if has_listeners:
-            self.changes.tell(batch)
+            self.changes.notify(batch)
         self.observer.update(batch)
         if batch.has_due(0, _NEVER_MS):
             self.deadlines.add(batch.count, batch.digests, batch.due)

@@ -6,9 +6,9 @@ from sadik.kernels.native.batch cimport Batch
 @cython.final
 cdef class ChangeFeed:
     cdef public bint has_listeners, is_evicting
-    cdef readonly dict _of_keys, _of_buckets, _tracked
+    cdef readonly dict _key_listeners, _bucket_listeners, _tracked
     cdef readonly bytearray _filter
-    cdef object _engine, _of_ends
+    cdef object _engine, _end_listener
     cdef list _ends, _removed
 
 

@@ -1,8 +1,8 @@
 """The change feed: it reports every record that the local replica stores or removes.
 
 Clients, repair, expiry and eviction all write through the store, so a listener misses none of them. The store
-calls ``prepare`` before a write and ``tell`` after it. Without listeners, it only checks one flag per batch.
-A record *ends* when it expires, is evicted or is removed.
+calls ``prepare`` before a write and ``notify`` after it. Without listeners, it only checks one flag per
+batch. A record *ends* when it expires, is evicted or is removed.
 
 | listener | listens to |
 |---|---|
@@ -48,9 +48,9 @@ class ChangeFeed:
     def __init__(self, engine: Engine) -> None:
         self.has_listeners = self.is_evicting = False
         self._engine = engine
-        self._of_keys: dict[int, tuple[KeyListener, ...]] = {}
-        self._of_buckets: dict[bytes, BucketListener] = {}
-        self._of_ends: EndListener | None = None
+        self._key_listeners: dict[int, tuple[KeyListener, ...]] = {}
+        self._bucket_listeners: dict[bytes, BucketListener] = {}
+        self._end_listener: EndListener | None = None
         self._tracked: dict[bytes, dict[bytes, bytes]] = {}
         # A counting filter: by two bytes of a digest, the number of such keys with listeners. It saves most
         # writes a dict lookup. A counter that reaches ``_COUNT_MAX`` stays there.
@@ -63,30 +63,30 @@ class ChangeFeed:
 
     def listen(self, token: int, listener: KeyListener) -> None:
         """Report each change of a key and of its elements. ``token`` identifies the key (``token_of``)."""
-        listeners = self._of_keys.get(token, ())
+        listeners = self._key_listeners.get(token, ())
         if not listeners and self._filter[token >> _FILTER_SHIFT] < _COUNT_MAX:
             self._filter[token >> _FILTER_SHIFT] += 1
         if listener not in listeners:
-            self._of_keys[token] = (*listeners, listener)
+            self._key_listeners[token] = (*listeners, listener)
         self.has_listeners = True
 
-    def leave(self, token: int, listener: KeyListener) -> None:
+    def unlisten(self, token: int, listener: KeyListener) -> None:
         """Undo ``listen``."""
-        listeners = self._of_keys.pop(token)
+        listeners = self._key_listeners.pop(token)
         if len(listeners) > 1:
-            self._of_keys[token] = tuple([other for other in listeners if other != listener])
+            self._key_listeners[token] = tuple([other for other in listeners if other != listener])
         elif self._filter[token >> _FILTER_SHIFT] < _COUNT_MAX:
             self._filter[token >> _FILTER_SHIFT] -= 1
         self._note_listeners()
 
     def listen_to_buckets(self, listeners: dict[bytes, BucketListener]) -> None:
         """Report all changes of these buckets from now on, and of no others."""
-        self._of_buckets = listeners
+        self._bucket_listeners = listeners
         self._note_listeners()
 
     def listen_to_ends(self, listener: EndListener | None) -> None:
         """Report each record before it expires or is evicted. This adds a read to each write."""
-        self._of_ends = listener
+        self._end_listener = listener
         self._note_listeners()
 
     def track(self, bucket: bytes, changed: dict[bytes, bytes] | None) -> None:
@@ -102,7 +102,8 @@ class ChangeFeed:
 
     def _note_listeners(self) -> None:
         self.has_listeners = (
-            bool(self._of_keys or self._of_buckets or self._tracked) or self._of_ends is not None
+            bool(self._key_listeners or self._bucket_listeners or self._tracked)
+            or self._end_listener is not None
         )
 
     # For the store.
@@ -114,13 +115,17 @@ class ChangeFeed:
                 self._tracked[bucket][entry.digest] = entry.name
 
     def prepare(self, batch: columns.Batch | None, removed: Sequence[bytes] = ()) -> None:
-        """Read the records that a write will end or remove. Call ``tell`` if the engine accepts the write."""
+        """Read the records that a write will end or remove. Call ``notify`` once the write is stored."""
         self._ends, self._removed = [], []
         self.track_removal(removed)
         for digest in removed:
-            if self._of_buckets or self._of_ends is not None or token_of(digest) in self._of_keys:
+            if (
+                self._bucket_listeners
+                or self._end_listener is not None
+                or token_of(digest) in self._key_listeners
+            ):
                 self._read(digest, b"")
-        if batch is not None and self._of_ends is not None:
+        if batch is not None and self._end_listener is not None:
             written = {digest: stored for digest, _, stored in _written(batch, 0, batch.count)}
             for digest in written if self.is_evicting else self._expiring(list(written)):
                 self._read(digest, written[digest])
@@ -139,41 +144,41 @@ class ChangeFeed:
         for entry in self._engine.entries(digest):
             if not entry.value or versions.is_dead(entry.value):
                 continue
-            if self._of_ends is not None and (end := self._of_ends(entry, new_set)) is not None:
+            if self._end_listener is not None and (end := self._end_listener(entry, new_set)) is not None:
                 self._ends.append(end)
             # Do not report an element without an expiry. It is only removed once its key has hidden it.
             is_key = key_bytes(entry.name) == len(entry.name)
             if not new_set and (is_key or versions.next_expiry(entry.value, -1) >= 0):
                 self._removed.append((digest, entry.name, b""))
 
-    def tell(self, batch: columns.Batch | None) -> None:
+    def notify(self, batch: columns.Batch | None) -> None:
         """Notify the listeners of a write that the engine has accepted."""
         by_bucket: dict[bytes, list[Item]] = {}
         for digest, name, stored in self._removed:
             self._notify_key(digest, name, stored)
             by_bucket.setdefault(name[1 : 1 + name[0]], []).append((digest, name, stored))
         if batch is not None:
-            for i in _with_listeners(batch, self._filter, self._of_keys):
+            for i in _with_listeners(batch, self._filter, self._key_listeners):
                 if stored := batch.set(i):
                     self._notify_key(batch.digest(i), batch.name(i), stored)
-            for bucket, first, stop, _ in batch.buckets() if self._of_buckets or self._tracked else ():
+            for bucket, first, stop, _ in batch.buckets() if self._bucket_listeners or self._tracked else ():
                 if bucket in self._tracked:
                     self._tracked[bucket].update([item[:2] for item in _written(batch, first, stop)])
-                if bucket in self._of_buckets:
+                if bucket in self._bucket_listeners:
                     by_bucket.setdefault(bucket, []).extend(_written(batch, first, stop))
         for bucket, items in by_bucket.items():
-            if items and bucket in self._of_buckets:
-                self._of_buckets[bucket](bucket, items)
+            if items and bucket in self._bucket_listeners:
+                self._bucket_listeners[bucket](bucket, items)
         for end in self._ends:
             end()
 
     def notify_expired(self, digest: bytes) -> None:
         """Report a record that has expired, but stays in the store unchanged."""
         self.prepare(None, [digest])
-        self.tell(None)
+        self.notify(None)
 
     def _notify_key(self, digest: bytes, name: bytes, stored: bytes) -> None:
-        for listener in self._of_keys.get(token_of(digest), ()):
+        for listener in self._key_listeners.get(token_of(digest), ()):
             listener(digest, name, stored)
 
 

@@ -98,7 +98,7 @@ class FencedBackdating(Backdating):
         """
         return max(fresh - SERIES_REACH, self.fence, self._partition_ended, self.evicted if is_cache else 0)
 
-    def least(self, digest: bytes, stored: bytes, known: int, actor: int, is_cache: bool) -> int:
+    def lowest_timestamp(self, digest: bytes, stored: bytes, known: int, actor: int, is_cache: bool) -> int:
         """Return the lowest timestamp at which an update outranks those of earlier coordinators.
 
         Args:

@@ -62,12 +62,12 @@ def digest_in_bucket(bucket: Bucket, key: bytes) -> bytes:
     return digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)
 
 
-def hash_names(batch: columns.Batch, tagged: bytes, hasher: Hasher | None = None) -> None:
-    """Fill in a batch's digests from its names. ``tagged`` and ``hasher`` come from ``BucketRegistry``."""
+def hash_names(batch: columns.Batch, placement_rules: bytes, hasher: Hasher | None = None) -> None:
+    """Fill in a batch's digests from its names, with the rules and the hasher of ``BucketRegistry``."""
     names = batch.count, batch.data, batch.name_starts, batch.name_lengths, batch.digests
     digest.name_digests(*names, hasher)
-    if tagged:
-        digest.apply_tags(*names, tagged, hasher)
+    if placement_rules:
+        digest.apply_tags(*names, placement_rules, hasher)
 
 
 def key_bytes(name: bytes) -> int:

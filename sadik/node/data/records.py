@@ -284,7 +284,7 @@ class Record:
                 raise WrongType
             return None
         if self._has_total:
-            return amounts.shown(self._whole_view(), self.element_kind)
+            return amounts.visible_value(self._whole_view(), self.element_kind)
         return self._string_payload()
 
     @property

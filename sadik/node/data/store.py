@@ -156,20 +156,20 @@ class Store(BatchStore):
                 hashed_keys[address] = HashedKey.of(bucket, *key_parts)
         if not hashed_keys:
             return {}
-        stored = self._read(len(hashed_keys), b"".join(named.digest for named in hashed_keys.values()))
+        stored = self._read(len(hashed_keys), b"".join(hashed.digest for hashed in hashed_keys.values()))
         if stored.taken < len(hashed_keys):
             raise self.read_limit_error()
         offsets = memoryview(stored.offsets).cast("q")
         records: dict[Address, Record] = {}
-        for index, (address, named) in enumerate(hashed_keys.items()):
+        for index, (address, hashed) in enumerate(hashed_keys.items()):
             base = (
                 bytes(stored.data[offsets[index] : offsets[index + 1]])
                 if stored.status[index] == STORED
                 else b""
             )
-            visible = versions.keep_newest(base) if named.bucket.properties.lww else base
+            visible = versions.keep_newest(base) if hashed.bucket.properties.lww else base
             readable = stored.status[index] != ERROR
-            record = records[address] = self.record_of(named, visible, base=base, readable=readable)
+            record = records[address] = self.record_of(hashed, visible, base=base, readable=readable)
             if len(address) > 2:
                 record.element_kind = address[2][0]
         for address, record in records.items():
@@ -181,17 +181,17 @@ class Store(BatchStore):
                 raise self.read_limit_error()
         return records
 
-    def record_of(self, named: HashedKey, stored: bytes, *, base: bytes, readable: bool = True) -> Record:
+    def record_of(self, hashed: HashedKey, stored: bytes, *, base: bytes, readable: bool = True) -> Record:
         """Build a record from a known version set. ``base`` is the version set that the engine holds."""
         record = Record(
-            bucket=named.bucket.name,
-            key=named.key,
-            name=named.name,
-            digest=named.digest,
+            bucket=hashed.bucket.name,
+            key=hashed.key,
+            name=hashed.name,
+            digest=hashed.digest,
             stored=stored,
             base=base,
             readable=readable,
-            flushed_at=named.bucket.flushed_at,
+            flushed_at=hashed.bucket.flushed_at,
             now_ms=self.clock.wall_ms(),
             dot_source=self,
         )
@@ -234,7 +234,7 @@ class Store(BatchStore):
             self.changes.prepare(None, digests)
         self.engine.remove_many(digests)
         if has_listeners:
-            self.changes.tell(None)
+            self.changes.notify(None)
         self.observer.remove(digests)
         self.on_removed(digests)
         for entry in entries:

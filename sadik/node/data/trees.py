@@ -94,8 +94,8 @@ class Trees:
         unreadable: The digests of unreadable records that await repair, oldest first. True marks a record
             that is permanently lost.
         on_unreadable: Called with the digest of each unreadable record when it is found.
-        leaving: The spaces of flushed buckets whose keys are still being subtracted, each with the bucket's N
-            and the digest reached so far. No partition can be compared until this is empty.
+        retiring: The spaces of flushed buckets whose keys are still being subtracted, each with the bucket's
+            N and the digest reached so far. No partition can be compared until this is empty.
     """
 
     def __init__(self, partition_bits: int, *, page_keys: int = 0) -> None:
@@ -111,7 +111,7 @@ class Trees:
         self._unreadable = 0
         self.unreadable: dict[bytes, bool] = {}
         self.on_unreadable: Listeners[[bytes]] = Listeners()
-        self.leaving: dict[int, tuple[Copies, bytes]] = {}
+        self.retiring: dict[int, tuple[Copies, bytes]] = {}
 
     def update(self, n: Copies, count: int, digests: Buffer, before: Buffer, after: Buffer) -> None:
         """Apply a batch of writes to the trees for ``n``. Call this in the turn that stores the batch.
@@ -176,7 +176,7 @@ class Trees:
             StorageError: The engine refused.
         """
         if (page := self._whole_space(engine, space)) is None:
-            self.leaving[space] = n, b""
+            self.retiring[space] = n, b""
             return
         subtract = page and self.prepare_removal(n, *fingerprints_of(page))
         engine.retire(space)
@@ -187,16 +187,16 @@ class Trees:
         """Add the records of a converted bucket that has switched to its staged copy, or rebuild if many."""
         spaces = () if bucket.is_strong else (bucket.space, bucket.space | ELEMENTS)
         pages = [self._whole_space(engine, space) for space in spaces]
-        if self.leaving or None in pages:
+        if self.retiring or None in pages:
             # A rebuild is also faster than the subtraction of the old records.
-            self.drop_leaving(engine)
+            self.retire_all(engine)
             return
         self._add(bucket, [entry for page in pages for entry in page or ()])
 
-    def drop_leaving(self, engine: Engine) -> None:
+    def retire_all(self, engine: Engine) -> None:
         """Retire the spaces of all flushed buckets at once, and rebuild the trees instead of subtracting."""
-        while self.leaving:
-            engine.retire(self.leaving.popitem()[0])
+        while self.retiring:
+            engine.retire(self.retiring.popitem()[0])
         self.rebuild()
 
     def _whole_space(self, engine: Engine, space: int) -> list[Entry] | None:
@@ -221,7 +221,7 @@ class Trees:
     @property
     def are_built(self) -> bool:
         """True if the trees may be compared."""
-        return self.is_complete and not self.leaving
+        return self.is_complete and not self.retiring
 
     def roots(self, n: Copies, partitions: Buffer) -> bytes:
         """Return the 16-byte roots of some partitions (packed uint32); zeros until a scan has completed."""
@@ -237,13 +237,13 @@ class Trees:
         tree = self.tree(n, partition)
         return memoryview(tree.level(tree.depth)).cast("Q")
 
-    def correct(self, n: Copies, leaf: int, held: int, total: int) -> None:
-        """Correct a leaf, numbered across all partitions, from its sum ``held`` to the scanned ``total``.
+    def correct(self, n: Copies, leaf: int, old_sum: int, new_sum: int) -> None:
+        """Correct a leaf, numbered across all partitions, from ``old_sum`` to the scanned ``new_sum``.
 
         A leaf is wrong after a change that the trees have missed, such as a record that is readable again.
         """
         _, digest = digest_range(leaf, self.partition_bits + self.leaf_bits)
-        self.update(n, 1, digest, array("Q", [held]), array("Q", [total]))
+        self.update(n, 1, digest, array("Q", [old_sum]), array("Q", [new_sum]))
         self._corrected += 1
 
     def subtract_step(self, engine: Engine, cold_reads: ColdReads) -> bool:
@@ -252,9 +252,9 @@ class Trees:
         Raises:
             ColdRead, StorageError: The next step continues from the same digest.
         """
-        if not self.leaving:
+        if not self.retiring:
             return False
-        space, (n, after) = next(iter(self.leaving.items()))
+        space, (n, after) = next(iter(self.retiring.items()))
         try:
             page = cold_reads.in_step(
                 partial(engine.scan, after, LAST_DIGEST, self._page_keys, _PAGE_BYTES, space)
@@ -263,16 +263,16 @@ class Trees:
             if engine.count(space) * BLOCK_BYTES < sum(map(engine.count_bytes, engine.spaces())):
                 raise
             # A rebuild reads less from the disk than fetching one block per flushed key would.
-            self.drop_leaving(engine)
+            self.retire_all(engine)
             return True
         if page:
             subtract = self.prepare_removal(n, *fingerprints_of(page))
             engine.retire_keys(space, [entry.digest for entry in page])
             subtract()
-            self.leaving[space] = n, page[-1].digest
+            self.retiring[space] = n, page[-1].digest
         else:
             engine.retire(space)
-            del self.leaving[space]
+            del self.retiring[space]
         return True
 
     def part_built(self) -> float:

@@ -101,24 +101,24 @@ def _assign_fallbacks(table: Order, order: Order, live: Mask, site_of: Integers,
     """
     n = table.shape[1]
     rows = np.flatnonzero((table == NO_NODE).any(axis=1))
-    asked, primaries, fallbacks = table[rows], order[rows, :n], order[rows, n:]
+    contacted, primaries, fallbacks = table[rows], order[rows, :n], order[rows, n:]
     is_free = live[fallbacks]
-    has_primary = (asked != NO_NODE).any(axis=1)
-    for rule in ("there", "here", "anywhere") if site_of.any() else ("anywhere",):
+    has_primary = (contacted != NO_NODE).any(axis=1)
+    for rule in ("site of primary", "own site", "any site") if site_of.any() else ("any site",):
         for column in range(fallbacks.shape[1]):
-            is_missing = asked == NO_NODE
+            is_missing = contacted == NO_NODE
             if not is_missing.any():
                 break
             fallback = fallbacks[:, column]
             for position in range(n):
                 eligible = is_missing[:, position] & is_free[:, column]
-                if rule == "there":
+                if rule == "site of primary":
                     eligible &= site_of[primaries[:, position]] == site_of[fallback]
-                elif rule == "here":
+                elif rule == "own site":
                     eligible &= has_primary & (site_of[fallback] == (site_of[me] if me >= 0 else -1))
-                asked[eligible, position] = fallback[eligible]
+                contacted[eligible, position] = fallback[eligible]
                 is_free[eligible, column] = False
-    table[rows] = asked
+    table[rows] = contacted
 
 
 # Reads and blind writes.
@@ -152,12 +152,12 @@ def coordinators(
 
 
 def _default_coordinators(targets: Targets) -> Numbers:
-    asked = reachable(targets)
-    chosen = np.full(len(asked), NO_NODE, dtype=np.uint16)
+    contacted = reachable(targets)
+    chosen = np.full(len(contacted), NO_NODE, dtype=np.uint16)
     if targets.n:
-        chosen = _best(asked, asked != NO_NODE, chosen)
+        chosen = _best(contacted, contacted != NO_NODE, chosen)
         if targets.me >= 0:
-            chosen[(asked == targets.me).any(axis=1)] = targets.me
+            chosen[(contacted == targets.me).any(axis=1)] = targets.me
         chosen = _nearest(targets, (), (), chosen, None)
     chosen.flags.writeable = False
     return chosen
@@ -277,9 +277,9 @@ def local_quorums(
             same witness. By default ``Targets.sites``.
         refilling: Nodes that have lost their data. They vote only if the site needs them.
     """
-    primaries, asked = targets.primaries, reachable(targets)
+    primaries, contacted = targets.primaries, reachable(targets)
     is_in_site = sites_of(targets, primaries) == sites[:, None]
-    copies, is_primary = is_in_site.sum(axis=1), asked == primaries
+    copies, is_primary = is_in_site.sum(axis=1), contacted == primaries
     needs = copies // 2 + 1
     if not targets.n:
         return LocalQuorums(is_in_site, is_in_site, needs, needs > 0)
@@ -288,17 +288,17 @@ def local_quorums(
     group = is_in_site | (is_nearest & ((sites == 0) & (copies % 2 == 0) & (copies > 0))[:, None])
     is_complete = is_in_site & is_primary & ~mask_of(targets.nodes, refilling)[primaries]
     is_spared = is_in_site & ~is_complete & (is_complete.sum(axis=1) >= needs)[:, None]
-    answering = sites_of(targets, asked)
+    answering = sites_of(targets, contacted)
     # Rank the possible voters: 0 for a live member of the group, 1 if it is refilling and not needed, 2 for a
     # fallback in the site, then remote primaries by distance, then other fallbacks. All nodes that cost no
     # more than the ``needs``-th cheapest one vote.
     costs = np.select(
-        [asked == NO_NODE, group & is_primary, is_primary, is_in_site & (answering == sites[:, None])],
+        [contacted == NO_NODE, group & is_primary, is_primary, is_in_site & (answering == sites[:, None])],
         [2 * _LAST, is_spared.astype(np.int64), 3 + answering, 2],
         _LAST + answering,
     )
     limits = np.take_along_axis(np.sort(costs, axis=1), needs[:, None] - 1, axis=1)
-    return LocalQuorums(group, (costs <= limits) & (asked != NO_NODE), needs, limits[:, 0] > 1)
+    return LocalQuorums(group, (costs <= limits) & (contacted != NO_NODE), needs, limits[:, 0] > 1)
 
 
 def joint_quorums(
@@ -361,11 +361,11 @@ def sites_with_quorum(responding: Sequence[_Site], primaries: Sequence[_Site]) -
 
 def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) -> Mask:
     """Return a mask of the partitions in which too few nodes are up for a quorum of this node's clients."""
-    asked = reachable(targets)
-    is_counted = asked != NO_NODE if with_fallbacks else asked == targets.primaries
+    contacted = reachable(targets)
+    is_counted = contacted != NO_NODE if with_fallbacks else contacted == targets.primaries
     lacking: Mask
     if need == quorum.EACH:
-        primary_sites, answering = sites_of(targets, targets.primaries), sites_of(targets, asked)
+        primary_sites, answering = sites_of(targets, targets.primaries), sites_of(targets, contacted)
         lacking = np.zeros(len(primary_sites), dtype=np.bool_)
         for site in {*targets.sites}:
             copies = (primary_sites == site).sum(axis=1)
@@ -386,10 +386,10 @@ def read_quorum(
     Args:
         local: None in a cluster with one site.
     """
-    asked = reachable(targets)[partition]
+    contacted = reachable(targets)[partition]
     if r == quorum.LOCAL and local is not None:
-        return int(local.needs[partition]), asked[local.voters[partition]].tolist()
-    live = [number for number in asked.tolist() if number != NO_NODE]
+        return int(local.needs[partition]), contacted[local.voters[partition]].tolist()
+    live = [number for number in contacted.tolist() if number != NO_NODE]
     if r >= 0:
         return r, live
     copies = Counter(targets.sites[number] for number in targets.primaries[partition].tolist())

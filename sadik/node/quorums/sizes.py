@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from sadik.kernels import quorum
 from sadik.members.copies import count_of
-from sadik.node.buckets.quorum_names import OF_SITES, Quorum
+from sadik.node.buckets.quorum_names import SITE_QUORUMS, Quorum
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 
@@ -55,8 +55,8 @@ def quorum_sizes_of(properties: BucketProperties, options: RequestOptions | None
     r: Quorum = requested.r or properties.r or majority
     w: Quorum = requested.w or properties.w or majority
     return QuorumSizes(
-        min(r, n) if isinstance(r, int) else OF_SITES[r],
-        min(w, n) if isinstance(w, int) else OF_SITES[w],
+        min(r, n) if isinstance(r, int) else SITE_QUORUMS[r],
+        min(w, n) if isinstance(w, int) else SITE_QUORUMS[w],
         min(pr or 0, n),
         min(pw or 0, n),
     )

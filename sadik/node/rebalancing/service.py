@@ -178,7 +178,7 @@ class RebalancingService(BackgroundWorker):
         if self._oldest_view() < self._first_view:
             self.waits = f"node {self._members.me} still has earlier requests in flight"
             return _POLL_S
-        if any(bucket.staged.is_prepared for bucket in self._buckets.converted.values()):
+        if any(bucket.staged.is_prepared for bucket in self._buckets.converting.values()):
             # The conversion's staged copy is on the old replicas, and may still replace the bucket.
             self.waits = "a bucket conversion is still undecided; see `sadik doctor`"
             return _POLL_S
@@ -269,7 +269,9 @@ class RebalancingService(BackgroundWorker):
             unknown: The old replicas that ``receiver`` has not synced with.
             old, new: All replicas of the partition before and after the change.
         """
-        kinds = [kind for kind in self._buckets.kinds() if kind.n == change.copies] or [BucketProperties()]
+        kinds = [kind for kind in self._buckets.distinct_properties() if kind.n == change.copies] or [
+            BucketProperties()
+        ]
         zones = layout.zones
         unknown_sites = [zones[node] for node in unknown]
         old_sites, new_sites = [zones[node] for node in old], [zones[node] for node in new]

@@ -100,7 +100,7 @@ class EarlierUpdates:
         view, current, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
         for i in _updates_of(pending.batch):
             bucket, partition = pending.bucket(i), view.partition_of(pending.batch.digest(i))
-            scope = routes.of(bucket)
+            scope = routes.for_bucket(bucket)
             epochs = (current if scope is routes else current.site or current).epochs
             for node in () if bucket.is_strong else view.owners(partition, bucket.properties.n, bucket.name):
                 if scope is not routes and view.sites[view.nodes.index(node)]:
@@ -153,7 +153,7 @@ def needs_validation(
     """
     if (routes := pending.routes) is None or routes is current:
         return False
-    used = [routes.of(span.bucket) for span in pending.batch.spans] if routes.site else [routes]
+    used = [routes.for_bucket(span.bucket) for span in pending.batch.spans] if routes.site else [routes]
     own_epochs = [scope.epochs.get(me, 0) for scope in used if (scope is not routes) == in_site]
     return any(own_epoch % 2 == 1 or own_epoch != epoch for own_epoch in own_epochs)
 

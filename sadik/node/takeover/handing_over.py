@@ -52,7 +52,7 @@ class HandOver:
         self._batches, self._takeover, self._features = batches, takeover, features
         self._members = members
         self._peers = peers
-        self._asked = batches.quorums.asked
+        self._asked = batches.quorums.requests
         self._request_ms = config.limits.request_timeout_ms
         self._finish_ms = min(config.drain_timeout_ms, self._request_ms)
         # Requests wait during all three steps, and must have time left for the next coordinator.
@@ -70,7 +70,7 @@ class HandOver:
             return
         for feature in self._features:
             await feature.drain(self._step_ms)
-        self._batches.health.note_stop()
+        self._batches.health.mark_stopping()
         await until(lambda: self._takeover.is_demoted or self._batches.is_alone, self._step_ms)
 
     async def finish(self) -> None:

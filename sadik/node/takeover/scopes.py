@@ -27,7 +27,7 @@ import msgspec
 from sadik.ids import NodeId, is_node_majority, node_of
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.routing_inputs import Lag, RoutingInputs, RoutingMode
+from sadik.node.coordinator.routing_inputs import FailbackState, RoutingInputs, RoutingMode
 from sadik.node.quorums.selection import mask_of
 from sadik.node.takeover.agreement import Agreement, UpdateAction, demoting, merged
 from sadik.node.takeover.backoff import STARTS, DemotionBackoff
@@ -273,7 +273,7 @@ class SiteScope(Scope):
     """
 
     order: SiteOrder = 0, ()
-    lags: Mapping[bytes, Lag] = {}
+    lags: Mapping[bytes, FailbackState] = {}
 
     @property
     def is_starting(self) -> bool:

@@ -505,9 +505,9 @@ class Takeover:
         health, demoted, degraded = self._health, self._agreement.inputs.demoted, self._degraded()
         site = self._routes_of(self._site, now, degraded, None) if self._site in self._scopes else None
         routes = self._routes_of(self._cluster, now, degraded, site)
-        health.self_reported = degraded
-        if demoted != health.degraded:
-            health.degraded = demoted
+        health.degraded_nodes = degraded
+        if demoted != health.demoted_nodes:
+            health.demoted_nodes = demoted
         if routes != self._batches.routes:
             self._batches.on_routes(routes)
             if any(scope.is_demoted for scope in self._scopes):
@@ -555,4 +555,4 @@ class Takeover:
                 trusted = trusted.intersection((node, *view.reached))
         suspected = demoted - trusted.difference(self._overdue)
         newly, self._suspected = suspected - self._suspected, suspected
-        self.on_health(self._health.degraded | self._health.self_reported, newly)
+        self.on_health(self._health.demoted_nodes | self._health.degraded_nodes, newly)

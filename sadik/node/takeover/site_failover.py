@@ -26,7 +26,7 @@ from sadik.errors import InvalidRequest, StorageError
 from sadik.ids import NodeId
 from sadik.members.persistence import reading
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.coordinator.routing_inputs import Lag, RoutingInputs
+from sadik.node.coordinator.routing_inputs import FailbackState, RoutingInputs
 from sadik.node.takeover.messages import Marks, ReportedView
 from sadik.node.takeover.scopes import NodeSituation
 
@@ -122,8 +122,10 @@ class SiteFailover:
             if nodes := skipped[rule].difference(self.marks.get(name, ())):
                 self.unmarked[name] = nodes
 
-    def step(self, now: NodeSituation, cluster: RoutingInputs, *, is_starting: bool) -> dict[bytes, Lag]:
-        """Update ``bypassed``, and return a ``Lag`` for each bucket whose stale replicas may be running.
+    def step(
+        self, now: NodeSituation, cluster: RoutingInputs, *, is_starting: bool
+    ) -> dict[bytes, FailbackState]:
+        """Update ``bypassed``, and return the state of each bucket whose stale replicas may be running.
 
         Args:
             cluster: The routing inputs of the cluster's scope.
@@ -157,7 +159,9 @@ class SiteFailover:
                 ]
                 have_yielded = all(name in view.yielded and view.is_drained for view in rivals)
                 voters = frozenset([self._me, *now.reached]) - now.degraded
-                lags[name] = Lag(stale, bypassed, voters, bool(mode.home) and is_meshed and not have_yielded)
+                lags[name] = FailbackState(
+                    stale, bypassed, voters, bool(mode.home) and is_meshed and not have_yielded
+                )
         return lags
 
     def _stale(

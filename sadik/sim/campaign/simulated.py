@@ -206,7 +206,7 @@ class SimulatedMachines:
     def fill_memory(self, name: str, share: float) -> None:
         def measure(node: SimNode) -> None:
             node.node.store.memory.note(int(share * _MEMORY_BYTES), _MEMORY_BYTES)
-            node.node.health.look()
+            node.node.health.check()
 
         for node in self._processes[name]:
             self._post(node, measure)

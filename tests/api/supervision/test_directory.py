@@ -35,7 +35,7 @@ def opened(root: Path, **options: Any) -> DataDirectory:
 
 def make(root: Path, count: int) -> None:
     """The birth records and the list of a node n1 with some processes."""
-    first = identity.found(
+    first = identity.new_record(
         cluster=None,
         node_id="n1",
         partitions=None,

@@ -22,7 +22,7 @@ async def reply_after(refusal: Failure | SadikError, *replicas: str, n: int = 3)
         client, (key,) = (await served(one))["n1"], one.keys_of(["n2", *replicas])
         forwarded = Forwarded(one, "n1")
         forwarded.instead["n2"] = refusal
-        one.loop.call_later(0.02, one.node("n2").health.note_stop)
+        one.loop.call_later(0.02, one.node("n2").health.mark_stopping)
         return await client.call(b"SETRANGE", key, b"0", b"x"), [sent.node for sent in forwarded.sent]
 
 

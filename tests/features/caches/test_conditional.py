@@ -183,7 +183,7 @@ def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
             if change == "policy":
                 node.buckets.set_properties(BUCKET, node.buckets.initial_properties(BUCKET))
             elif change == "demotion":
-                node.health.note_stop()
+                node.health.mark_stopping()
             else:
                 one.cut(first)
             assert not await eviction

@@ -150,6 +150,6 @@ def test_a_site_keeps_its_other_buckets_while_its_only_node_refills_a_cache(home
                 assert (await one.get(name, b"k", bucket=b"local")).value == b"v"
             node.evictor.exclusions.drop_copies([b"local"])
             await one.pass_s(0.2)
-            assert [life.node.batches.routes.site.choice.unfit for life in one.lives.values()] == [{"n2"}] * 3
+            assert [life.node.batches.routes.site.inputs.unfit for life in one.lives.values()] == [{"n2"}] * 3
 
     run(story())

@@ -36,7 +36,7 @@ def shown(left: bytes, right: bytes, ms: int, floor_ms: int = 0) -> tuple[bytes 
     """The value and the expiry of a merge. They are the same if any of the three sets was reduced."""
     merges = [versions.merge(a, b) for a in (left, reduced(left, ms)) for b in (right, reduced(right, ms))]
     views = [typed.look(one, floor_ms << 16, ms, True) for it in merges for one in (it, reduced(it, ms))]
-    (found,) = {(amounts.shown(view), view.expires_at_ms) for view in views}
+    (found,) = {(amounts.visible_value(view), view.expires_at_ms) for view in views}
     return found
 
 

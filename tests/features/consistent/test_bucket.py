@@ -49,7 +49,7 @@ def test_a_plain_bucket_does_not_notice_an_exact_one_without_a_majority():
             for name in one.lives:
                 assert (await call(one, name, "SET", "k", "v")).startswith(b"-")
                 assert (await one.set(name, b"k", b"v", bucket=b"plain")).ok
-                assert not one.node(name).health.degraded
+                assert not one.node(name).health.demoted_nodes
 
     run(story())
 

@@ -25,7 +25,7 @@ from tests.node.cluster import BUCKET, run
 
 def is_at_rest(nodes):
     spares = [nodes.node(name).buckets.get(spare_of(BUCKET)) for name in nodes.lives]
-    is_paused = any(nodes.node(name).buckets.converted for name in nodes.lives)
+    is_paused = any(nodes.node(name).buckets.converting for name in nodes.lives)
     return not is_paused and all(one.is_removed or not one.stored for one in spares)
 
 

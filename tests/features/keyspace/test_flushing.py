@@ -150,7 +150,7 @@ def test_flushed_keys_stay_gone_when_the_bucket_becomes_strongly_consistent():
             for name in nodes.names:
                 nodes.node(name).trees.subtract_step = lambda engine, cold_reads: False
             assert await caller("FLUSHDB") == OK
-            assert nodes.node("n1").trees.leaving
+            assert nodes.node("n1").trees.retiring
             assert (await set_properties(caller, consistent=True, slots=slots))["consistent"]
             assert await caller("EXISTS", *keys[:20]) == 0
 

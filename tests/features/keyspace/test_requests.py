@@ -55,7 +55,7 @@ def test_trees_lose_a_flushed_bucket_while_it_is_written_to(engine: str) -> None
             before = [node.trees.statistics().rebuilds for node in nodes]
             client = one.connect("n2")
             assert await client.call(b"FLUSHDB") == OK
-            leaving = [space for node in nodes for space in node.trees.leaving]
+            leaving = [space for node in nodes for space in node.trees.retiring]
             assert len(leaving) == 3
             for key in keys[::7]:
                 assert (await one.set("n3", key, b"new")).ok

@@ -51,7 +51,7 @@ def test_resizing_resets_only_the_quorums_and_the_home_that_do_not_fit(buckets):
     buckets.resize(BUCKET, 1, 1)
     assert buckets.properties(BUCKET) == BucketProperties(n="a=1,b=1", r=2, home="a")
     buckets.resize(BUCKET, "b=1,c=1", 2)
-    assert buckets.kinds() == {BucketProperties(n="b=1,c=1", r=2)}
+    assert buckets.distinct_properties() == {BucketProperties(n="b=1,c=1", r=2)}
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_only_a_whole_copy_of_the_next_generation_replaces_a_bucket(
     assert (bucket.is_sealed, list(buckets.paused)) == (is_prepared, [BUCKET])
     buckets.update(bucket, conversion=replace(COPY, phase=ConversionPhase.OVER), generation=generation)
     assert (count(engine, old), count(engine, new)) == left
-    assert (bucket.is_sealed, buckets.slow_path_only, buckets.converted) == (False, {}, {})
+    assert (bucket.is_sealed, buckets.slow_path_only, buckets.converting) == (False, {}, {})
     assert on_switch.called == bool(generation)
     other = BucketRegistry(MemoryEngine())
     assert [other.merge(buckets.export()) for _ in range(2)] == [True, False]
@@ -93,7 +93,7 @@ def test_each_change_of_consistency_begins_without_records(engine, buckets):
         ("caches", BucketProperties(evict=True, eviction="volatile-lru")),
         ("together", BucketProperties(together=True, partition=0)),
         ("with_one_coordinator", BucketProperties(updates="one")),
-        ("unbatched", BucketProperties(resolver="union")),
+        ("slow_path_only", BucketProperties(resolver="union")),
     ],
 )
 def test_indexes_follow_the_properties(engine, buckets, index, properties):
@@ -102,7 +102,7 @@ def test_indexes_follow_the_properties(engine, buckets, index, properties):
     buckets.set_properties(BUCKET, properties)
     for registry in (buckets, BucketRegistry(engine)):
         assert getattr(registry, index)[BUCKET].properties == properties
-    assert buckets.get(BUCKET).is_undecided == (index in ("caches", "unbatched"))
+    assert buckets.get(BUCKET).is_undecided == (index in ("caches", "slow_path_only"))
     buckets.set_properties(BUCKET, BucketProperties(together=False, eviction="allkeys-lru"))
     assert (getattr(buckets, index), buckets.properties(BUCKET)) == ({}, BucketProperties())
     assert on_caches.call_count == (2 if index == "caches" else 0)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.node.buckets.quorum_names import OF_SITES, name_of
+from sadik.node.buckets.quorum_names import SITE_QUORUMS, name_of
 
 
 @pytest.mark.parametrize("name", ["local", "each"])
 def test_quorum_of_sites_keeps_its_name(name) -> None:
-    assert name_of(OF_SITES[name]) == name
+    assert name_of(SITE_QUORUMS[name]) == name
 
 
 def test_no_number_of_replies_is_taken_for_a_name() -> None:

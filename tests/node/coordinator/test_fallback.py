@@ -162,9 +162,9 @@ def test_hint_names_the_key_or_has_the_set_where_that_is_nowhere_else(stands_in:
     pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
     pending.is_fallback = stands_in
     writes = MissedWrites(store, lost)
-    writes.keep(pending, OWNER, b"")
+    writes.store_hints(pending, OWNER, b"")
     assert kept(store) == []
-    writes.keep(pending, OWNER, INDEX)
+    writes.store_hints(pending, OWNER, INDEX)
     wanted = {pending.batch.digest(index): pending.batch.set(index) if stands_in else b"" for index in (0, 2)}
     assert {hint.digest: hint.set for hint in kept(store)} == wanted
     assert lost.value == 0
@@ -176,7 +176,7 @@ def test_full_store_does_not_fail_the_batch(stands_in: bool, caplog: pytest.LogC
     store, lost = HintStore(MemoryEngine(), HandClock(), bytes_max=1, age_ms=1 << 30), CounterChild()
     pending = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
     pending.is_fallback = stands_in
-    MissedWrites(store, lost).keep(pending, OWNER, INDEX)
+    MissedWrites(store, lost).store_hints(pending, OWNER, INDEX)
     assert lost.value == 2
     assert "hints for n3 are not kept" in caplog.text
 

@@ -108,7 +108,7 @@ def test_reads_follow_the_ranking_unless_their_pipeline_writes(rig_of):
     for policy.ranking in permutations(PEERS):
         rig.advance(1)
         rig.submit([get], [get, put, get], [get], [get])
-        requests = rig.batches.quorums.asked.values()
+        requests = rig.batches.quorums.requests.values()
         nodes = {i: request.node for request in requests for i in memoryview(request.index).cast("i")}
         best, default = min(rig.primaries(key), key=policy.ranking.index), min(rig.primaries(key))
         assert [nodes[i] for i in range(6)] == [best, default, default, default, best, best]

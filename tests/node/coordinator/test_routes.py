@@ -10,7 +10,7 @@ from sadik.members.view import NO_NODE, View
 from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import Routes, Routing
-from sadik.node.coordinator.routing_inputs import Lag, RoutingInputs, Topology, mode_of
+from sadik.node.coordinator.routing_inputs import FailbackState, RoutingInputs, Topology, mode_of
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes
 from tests.node.coordinator.scripted_peers import LAYOUT, ME, THREE_SITES, Scripted
@@ -100,16 +100,16 @@ def test_no_fallback_replaces_an_unlinked_primary_that_serves_its_own_site(layou
 def test_updates_wait_only_where_their_coordinator_is_missing_or_changing():
     bucket, lost = bucket_with(), frozenset(LAYOUT.names[1:3])
     before = choice_of(bucket)
-    usual = Routes(before).updaters(bucket).chosen
+    usual = Routes(before).update_coordinators(bucket).chosen
     is_affected = (usual == 1) | (usual == 2)
-    missing = Routes(choice_of(bucket, down=lost, missing=lost)).updaters(bucket)
+    missing = Routes(choice_of(bucket, down=lost, missing=lost)).update_coordinators(bucket)
     assert list(missing.waits) == list(is_affected)
-    changing = Routes(choice_of(bucket, demoted=lost), (before,)).updaters(bucket)
+    changing = Routes(choice_of(bucket, demoted=lost), (before,)).update_coordinators(bucket)
     assert list(changing.waits) == list(is_affected & (changing.chosen == 0))
     assert list(missing.chosen) == list(changing.chosen)
     anywhere = choice_of(bucket_with(updates="anywhere"))
     for routes in (Routes(before, holds_updates=True), Routes(before, (anywhere,))):
-        assert list(routes.updaters(bucket).waits) == list(usual == 0)
+        assert list(routes.update_coordinators(bucket).waits) == list(usual == 0)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_the_number_of_nodes_that_coordinate_the_updates_of_a_bucket(updates, co
     [
         ({"down": ["n002"]}, 2, set()),
         ({"down": ["n002"], "unfit": frozenset(["n005"])}, 0, {"n002", "n005"}),
-        ({"lags": {b"0": Lag(bypassed=frozenset(["n002", "n005"]))}}, 0, set()),
+        ({"lags": {b"0": FailbackState(bypassed=frozenset(["n002", "n005"]))}}, 0, set()),
         ({"down": ["n002", "n005", "n003"], "unfit": frozenset([ME])}, 1, {"n002", "n005", "n003", ME}),
     ],
 )
@@ -143,9 +143,15 @@ def test_the_next_site_by_name_stands_in_for_a_home(facts, site, skipped):
 
 
 def test_only_buckets_with_local_writes_follow_the_routes_of_the_site():
-    local, lag = bucket_with(n=TWO_EACH, w="local"), Lag(bypassed=frozenset(["n004"]), is_contested=True)
+    local, lag = (
+        bucket_with(n=TWO_EACH, w="local"),
+        FailbackState(bypassed=frozenset(["n004"]), is_contested=True),
+    )
     site = Routes(choice_of(local, THREE_SITES, lags={b"0": lag}), avoided=frozenset(["n001"]))
     for bucket, lagging in ((local, {"n001", "n004"}), (bucket_with(n=TWO_EACH, home="z0"), {"n002"})):
         routes = Routes(choice_of(bucket, THREE_SITES), avoided=frozenset(["n002"]), site=site)
-        assert (routes.lagging(bucket), routes.updaters(bucket).waits.any()) == (lagging, bucket is local)
+        assert (routes.lagging(bucket), routes.update_coordinators(bucket).waits.any()) == (
+            lagging,
+            bucket is local,
+        )
     assert (routes.has_earlier, routes.relay_sites()) == (True, [0, 0, 0, 0, 1, 2])

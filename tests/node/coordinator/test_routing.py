@@ -19,7 +19,7 @@ def test_updates_of_a_key_meet_at_one_primary_that_is_fit() -> None:
                 return {name: one.node(name).routing.route(bucket, key) for name in one.names}
 
             def holders() -> dict[str, str | None]:
-                return {name: one.node(name).routing.holder(b"0", key) for name in one.names}
+                return {name: one.node(name).routing.replica_for(b"0", key) for name in one.names}
 
             assert routes() == dict.fromkeys(one.names, first) | {first: None}
             assert holders() == dict.fromkeys((first, second, third)) | dict.fromkeys(others, first)

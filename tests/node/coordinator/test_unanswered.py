@@ -42,7 +42,7 @@ def test_full_send_queues_fail_a_write_at_once_also_behind_relays():
 def test_only_the_relay_can_report_that_it_does_not_reach_a_replica():
     node = three_sites()
     node.submit([(SET, 1)])
-    (number, first), (_, second) = [pair for pair in node.batches.quorums.asked.items() if pair[1].relay]
+    (number, first), (_, second) = [pair for pair in node.batches.quorums.requests.items() if pair[1].relay]
     for sender, hinted in ((second.relay, set()), (first.relay, {first.node}), (first.relay, {first.node})):
         node.peers.handlers[Kind.SPREAD | REPLY]([(sender, Frame(Kind.SPREAD | REPLY, number, b""))])
         assert node.hints.waiting == hinted

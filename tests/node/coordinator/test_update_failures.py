@@ -47,7 +47,7 @@ def test_an_update_writes_only_if_its_read_is_still_fresh(waited_ms, is_rerouted
     request = node.submit(*[[(columns.CLAIM, key)] for key in range(20)], timeout_ms=100)
     node.store.clock.pass_ms(waited_ms)
     if is_rerouted:
-        node.batches.on_routes(Routes(node.batches.routes.choice))
+        node.batches.on_routes(Routes(node.batches.routes.inputs))
     node.peers.sent = [sent for sent in node.peers.sent if sent[1] != Kind.FORWARD]
     node.answer_all()
     assert {(reply.status, reply.unknown) for reply in request.replies if reply} == {(status, False)}

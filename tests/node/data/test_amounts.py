@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sadik.kernels import typed
-from sadik.node.data.amounts import LIMIT, UNIT, add_up, shown, text_of, units_of
+from sadik.node.data.amounts import LIMIT, UNIT, add_up, text_of, units_of, visible_value
 
 AMOUNTS = st.integers(-LIMIT, LIMIT - 1)
 
@@ -62,5 +62,5 @@ def test_scores_stay_numbers_of_eight_bytes() -> None:
 
 
 def test_view_without_value_and_total_shows_nothing() -> None:
-    assert shown(typed.View(0, -1, 0, None, None)) is None
-    assert shown(typed.View(0, -1, 0, None, 0)) == b"0"
+    assert visible_value(typed.View(0, -1, 0, None, None)) is None
+    assert visible_value(typed.View(0, -1, 0, None, 0)) == b"0"

@@ -36,11 +36,11 @@ def test_each_listener_of_a_key_hears_until_it_leaves(store):
     put(store, b"k", b"1")
     put(store, b"other", b"1")
     written = item_of(store, b"k")
-    store.changes.leave(token, first)
+    store.changes.unlisten(token, first)
     remove_all(store)
     assert first.mock_calls == [call(*written)]
     assert second.mock_calls == [call(*written), call(*item_of(store, b"k"))]
-    store.changes.leave(token, second)
+    store.changes.unlisten(token, second)
     assert not store.changes.has_listeners
 
 
@@ -48,7 +48,7 @@ def test_each_listener_of_a_key_hears_until_it_leaves(store):
 def test_listeners_of_similar_digests_do_not_silence_a_key(store, count):
     listener, token = Mock(), token_of(record_of(store, b"k").digest)
     store.changes.listen(token, listener)
-    for change in (store.changes.listen, store.changes.leave):
+    for change in (store.changes.listen, store.changes.unlisten):
         for number in range(1, count + 1):
             change(token ^ number, listener)
     put(store, b"k", b"1")

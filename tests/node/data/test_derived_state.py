@@ -103,7 +103,7 @@ def test_flushed_spaces_can_be_dropped_before_they_are_subtracted():
         side.merge([(address(key, bucket), name_of(key, bucket), one(1, 1)) for key in range(300)])
         side.buckets.truncate(bucket, STAMP + 1)
     assert side.trees.part_built() == 0
-    side.trees.drop_leaving(side.engine)
+    side.trees.retire_all(side.engine)
     assert (side.get(1), side.get(1, b"other")) == (b"", b"")
     side.build()
     assert (side.trees.part_built(), side.roots()) == (1, empty_roots)

@@ -24,7 +24,7 @@ def after_a_change(*clocks_ms: int) -> tuple[FencedBackdating, HandClock, Hybrid
 
 
 def least(backdating: FencedBackdating, known: int, writer: int = OTHER, *, is_cache: bool = False) -> int:
-    return backdating.least(b"key", versions.encode([(writer, known)], []), known, ACTOR, is_cache)
+    return backdating.lowest_timestamp(b"key", versions.encode([(writer, known)], []), known, ACTOR, is_cache)
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ def test_one_key_has_one_digest_whoever_computes_it(bucket: bytes) -> None:
     batch = columns.Batch()
     for key in keys:
         assert batch.append(columns.GET, digest.address_name(bucket, key), b"")
-    hash_names(batch, known.tagged)
+    hash_names(batch, known.placement_rules)
     named = [HashedKey.of(known.get(bucket), key) for key in keys]
     assert [batch.digest(index) for index in range(batch.count)] == [one.digest for one in named]
     assert [one.digest for one in named] == [digest_in(known.get(bucket), one.name) for one in named]

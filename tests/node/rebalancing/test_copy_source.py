@@ -51,7 +51,7 @@ def test_what_a_flush_hides_is_not_copied() -> None:
             await fill(made, range(KEYS))
             node = made.node("n1")
             await node.bucket_changes.flush([TWO])
-            assert node.buckets.leaving
+            assert node.buckets.retiring
             assert (await made.set("n1", b"new", b"new", w=2, bucket=TWO)).ok
             pages = [
                 made.node(name).copies.page(CopyRequest(2, pack(range(16), 2), b"")) for name in made.names

@@ -108,7 +108,7 @@ async def test_a_round_waits_until_flushed_keys_have_left_the_trees(flushing):
     cluster = ExchangeCluster(2)
     sides, service = list(cluster.sides.values()), cluster.services["n000"]
     sides[1].fill([1])
-    sides[flushing].trees.leaving[99] = 3, b""
+    sides[flushing].trees.retiring[99] = 3, b""
     asyncio.get_running_loop().call_later(1, sides[flushing].build)
     service.start()
     assert await service.compare_with_live(30_000)

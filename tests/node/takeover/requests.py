@@ -42,5 +42,5 @@ async def coordinator_and_peer(bed, *, is_consistent: bool = False):
     name = bed.nodes[0].node.routing.route(b"0", b"{k}") or bed.nodes[0].name
     others = [node for node in bed.nodes if node.name != name]
     return bed.cluster.nodes[name], max(
-        others, key=lambda node: node.node.routing.holder(b"0", b"{k}") == name
+        others, key=lambda node: node.node.routing.replica_for(b"0", b"{k}") == name
     )

@@ -30,7 +30,7 @@ class Coordinator:
         batch.digest, batch.set, batch.errors = digests.__getitem__, sets.__getitem__, self.errors
         view = view_of("abc", mark=5)
         view.partition_of, view.owners = lambda digest: 0, lambda *_: "abc"
-        routes = SimpleNamespace(view=view, epochs={"c": epochs[0]}, of=lambda bucket: routes)
+        routes = SimpleNamespace(view=view, epochs={"c": epochs[0]}, for_bucket=lambda bucket: routes)
         self.pending = FakeFlight(routes, batch, is_strong=is_strong)
         batches = SimpleNamespace(
             node="a",

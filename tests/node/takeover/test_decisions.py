@@ -38,7 +38,9 @@ class Scripted:
         self.node, self.nodes, self.down, self.now_ns = "a", nodes, set(down), now_ns
         self.view = view_of(nodes, down)
         self.routes, self.touched, self.peers = Routes(RoutingInputs(self.view)), TouchedKeys(), FakePeers()
-        self.health = SimpleNamespace(reason="", write_error=None, is_stopping=False, degraded=frozenset())
+        self.health = SimpleNamespace(
+            reason="", write_error=None, is_stopping=False, demoted_nodes=frozenset()
+        )
         self.health.on_change = Listeners()
         self.health.clocks_ms, self.fence, self.changes = list, 7, 8
         self.quorums = self.unanswered = self
@@ -155,7 +157,7 @@ async def test_only_a_member_with_a_majority_of_nodes_demotes_overdue_peers(
     assert ("abandon_unneeded", node.overdue, now_ns() - 400 * MS) in node.events
     await node.tick()
     assert node.demoted == "".join(sorted(node.suspected)) == "".join(overdue) * is_demoted
-    assert node.unfit == node.routes.avoided == node.health.degraded == set(node.suspected)
+    assert node.unfit == node.routes.avoided == node.health.demoted_nodes == set(node.suspected)
     assert not {*overdue} & {*node.told.reached}
     node.overdue = []
     await node.tick()
@@ -172,7 +174,7 @@ async def test_a_lost_link_demotes_its_peer_at_once_unless_this_node_may_be_at_f
     if own_fault == "demoted":
         node.merge_view("c", {"a": 3})
     node.see(down="b")
-    assert ("b" in node.demoted) == (own_fault == "none") == (not node.routes.choice.missing)
+    assert ("b" in node.demoted) == (own_fault == "none") == (not node.routes.inputs.missing)
     assert node.routes.indirect == {"b"}
     await node.tick(2050)
     assert ("b" in node.demoted) == (own_fault == "none")
@@ -191,15 +193,15 @@ async def test_a_node_that_nobody_reaches_is_demoted_at_once_and_that_is_stored(
 @in_virtual_time
 async def test_a_minority_waits_for_missing_nodes_only_shortly_after_its_first_link():
     node = Scripted("abcde", down="bcde")
-    assert not node.routes.choice.missing
+    assert not node.routes.inputs.missing
     await node.tick(1000)
     assert node.demoted == "a"
     node.see(down="cde")
     await node.agree().tick(2050)
     node.see(down="cde")
-    assert node.routes.choice.missing == {*"cde"}
+    assert node.routes.inputs.missing == {*"cde"}
     await node.tick()
-    assert not (node.routes.choice.missing)
+    assert not (node.routes.inputs.missing)
     assert not (node.demoted)
 
 
@@ -277,7 +279,7 @@ async def test_a_node_ends_its_updates_before_it_steps_aside(cause):
         cause != "overload",
     )
     assert node.takeover.reasons() == {"a": health.reason or OVERLOADED}
-    assert health.self_reported == {*"a" * (cause != "overload")}
+    assert health.degraded_nodes == {*"a" * (cause != "overload")}
     health.reason = "another text"
     health.on_change()
     assert node.told.reason == (health.reason if node.is_overloaded else cause)
@@ -448,7 +450,7 @@ async def test_the_terms_follow_the_buckets_that_have_a_mode():
         node.takeover.on_bucket(b"0")
         digests.append(node.told.state.buckets)
     assert [*map(digests.index, digests)] == [0, 0, 2, 2, 4, 5, 0]
-    assert node.routes.choice.modes == {b"kept": RoutingMode("one")}
+    assert node.routes.inputs.modes == {b"kept": RoutingMode("one")}
 
 
 @pytest.mark.parametrize("event", ["deadline", "answer", "routes", "overdue", "stop"])

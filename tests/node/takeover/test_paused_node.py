@@ -128,7 +128,7 @@ async def slow_cluster(bed):
     for node in bed.nodes:
         bed.slow(node, link_ms=200)
     await bed.sleep(10)
-    assert not coordinator.node.health.degraded
+    assert not coordinator.node.health.demoted_nodes
     return coordinator
 
 

@@ -121,8 +121,8 @@ class ClusterPort:
         """The present map of a bucket, for a client that has reached this node at ``host``."""
         self.look()
         view, me = self._batches.view, self._batches.node
-        routes = self._batches.routes.of(known := self._buckets.get(bucket))
-        properties, rule = known.properties, routes.choice.rule(known)
+        routes = self._batches.routes.for_bucket(known := self._buckets.get(bucket))
+        properties, rule = known.properties, routes.inputs.rule(known)
         targets, ranks = rule.targets, np.array(rule.ranks)
         partition = (properties.partition or 0) if properties.together else None
         strong_bucket = self._strong.buckets.get(bucket)
@@ -149,7 +149,7 @@ class ClusterPort:
                 masters = {node: master for node, master in masters.items() if node in here}
             if len(self._maps) >= _MAPS_MAX:
                 self._maps.clear()
-            slot_map = SlotMap(view, targets, me, masters, routes.choice.demoted, partition, order)
+            slot_map = SlotMap(view, targets, me, masters, routes.inputs.demoted, partition, order)
             self._maps[cache_key] = slot_map
         return slot_map
 
@@ -172,7 +172,7 @@ class ClusterPort:
     def look(self) -> None:
         """Drop the cached maps if the view or the set of demoted nodes has changed."""
         routes = self._batches.routes
-        degraded = routes.choice.demoted, (routes.site or routes).choice.demoted
+        degraded = routes.inputs.demoted, (routes.site or routes).inputs.demoted
         if routes.view is not self._view or degraded != self._degraded:
             self._view, self._degraded = routes.view, degraded
             self._on_change()

@@ -233,14 +233,14 @@ class Sentinel:
 
     def candidates(self, name: str) -> dict[NodeId, Candidate]:
         """The nodes of the layout that serve this master name and accept clients, as far as known here."""
-        view, degraded = self._batches.view, self._batches.health.degraded
+        view, degraded = self._batches.view, self._batches.health.demoted_nodes
         processes = dict(zip(view.nodes, view.up, strict=True))
         unhealthy = {
             node_of(process) for process, is_up in processes.items() if not is_up or process in degraded
         }
         since_ns = self._clock.monotonic_ns() - self._timeout_ns
         failed = {
-            *self._batches.health.self_reported,
+            *self._batches.health.degraded_nodes,
             *(process for process, is_up in processes.items() if not is_up),
         }
         failed.update(process for process, at_ns in self._impaired_since_ns.items() if at_ns <= since_ns)
@@ -298,7 +298,7 @@ class Sentinel:
         self._impaired_since_ns = {
             node: self._impaired_since_ns.get(node, now_ns) for node in self._impaired()
         }
-        unheard = self._linked - self._states.keys() - self._batches.health.degraded
+        unheard = self._linked - self._states.keys() - self._batches.health.demoted_nodes
         may_decide = has_quorum and not unheard
         self._is_informed |= may_decide
         for name, election in self._elections.items():

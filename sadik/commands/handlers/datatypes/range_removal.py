@@ -89,7 +89,7 @@ def _is_only_writer(call: Call, collection: kernel.CollectionIndex) -> bool:
         return True
     services, properties = call.server.node, call.transaction.bucket.properties
     return collection.kind != typed.SORTED and not (
-        has_several_coordinators(properties) or services.health.self_reported
+        has_several_coordinators(properties) or services.health.degraded_nodes
     )
 
 

@@ -207,7 +207,7 @@ def _node_at_remote_home(call: Call, key: bytes, destination: bytes) -> NodeId |
     home = services.buckets.properties(bucket).home
     if call.session.from_node or not home or home != services.buckets.properties(destination).home:
         return None
-    node, view = services.routing.holder(bucket, key), services.batches.view
+    node, view = services.routing.replica_for(bucket, key), services.batches.view
     is_remote = node in view.nodes and view.sites[view.nodes.index(node)]
     return node if node and is_remote and not services.peers.is_silent(node) else None
 

@@ -84,7 +84,7 @@ def _begin(call: Call, step: ImportStep, kind: int, has_items: bool) -> int:
     """Check that the import can finish, delete the old key if necessary, and return ``cleared_at``."""
     owner = call.record
     if step.records and (
-        shortage := shortage_of(call.server.node.meter.usage().room, step.records, step.size)
+        shortage := shortage_of(call.server.node.meter.usage().capacity, step.records, step.size)
     ):
         raise LimitReached(
             f"cannot import this key: node {call.server.node.health.node} {shortage}; nothing was done"
@@ -118,11 +118,11 @@ def _check_replicas(call: Call) -> None:
     A replica at its memory limit would accept the delete, and reject the new elements.
     """
     node = call.server.node
-    if node.health.self_reported:
+    if node.health.degraded_nodes:
         view = node.batches.view
         copies = call.transaction.bucket.properties.n
         replicas = view.preference(view.partition_of(call.record.digest), view.effective_n(copies), copies)
-        degraded = [replica for replica in replicas if replica in node.health.self_reported]
+        degraded = [replica for replica in replicas if replica in node.health.degraded_nodes]
         # A coordinator whose own memory is full refuses the write with OOM.
         if 2 * len(degraded) >= len(replicas) and not node.store.memory.is_full:
             raise Unavailable(

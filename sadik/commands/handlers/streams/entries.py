@@ -136,7 +136,7 @@ def _own_id(call: Call, name: bytes) -> bytes:
     """
     services = call.server.node
     view, properties = services.batches.view, call.transaction.bucket.properties
-    if all(view.up) and not (services.health.self_reported or has_several_coordinators(properties)):
+    if all(view.up) and not (services.health.degraded_nodes or has_several_coordinators(properties)):
         return name
     # Ranges are assigned round-robin. The first is reserved for a coordinator that sees a healthy cluster.
     number = int.from_bytes(name[8:ID_BYTES]) // _SEQUENCES_OF_NODE

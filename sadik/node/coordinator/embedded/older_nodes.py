@@ -68,7 +68,7 @@ class OlderNodes:
         if batch.kinds[index] != columns.CONTEXT_PUT or bucket.is_paused or batches.may_forward_contexts():
             return False
         key = batch.name(index)[len(bucket.prefix) + 2 :]
-        if (replica := self._routing.holder(bucket.name, key)) is None:
+        if (replica := self._routing.replica_for(bucket.name, key)) is None:
             return False
         context, value, _ = contexts.decode_put(batch.payload(index))
         w, left_ms = options.w if options else None, max((deadline_ns - batches.now_ns()) // 1_000_000, 1)

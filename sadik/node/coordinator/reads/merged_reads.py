@@ -134,7 +134,7 @@ class _Read:
         elif view.kind:
             # Only a handler can tell whether a collection has any element. After a DELETE it has none.
             return self._write_kind == columns.DELETE
-        payload = amounts.shown(view)
+        payload = amounts.visible_value(view)
         if payload is None or (self._write_kind == columns.SET and self._is_first_write()):
             batch.answer(self._i, columns.NOTHING)
             if self._write_kind == columns.DELETE and self._was_already_gone():
@@ -152,7 +152,7 @@ class _Read:
         """Return True if this read's increment is part of the merged sum, so that it must not be repeated."""
         if self._write_kind != columns.ADD or self._view.kind:
             return False
-        is_number = amounts.units_of(amounts.shown(self._view) or b"") is not None
+        is_number = amounts.units_of(amounts.visible_value(self._view) or b"") is not None
         return is_number and _series_begins(self._batch.set(self.write)) > self._view.cleared_at
 
     def _is_first_write(self) -> bool:

@@ -419,8 +419,8 @@ async def wait_for_flushes(trees: Trees) -> None:
 
     Otherwise frequent bucket flushes would leave every round incomplete.
     """
-    if trees.leaving:
-        await until(lambda: not trees.leaving, _FLUSH_WAIT_MS)
+    if trees.retiring:
+        await until(lambda: not trees.retiring, _FLUSH_WAIT_MS)
 
 
 def _parts(numbers: Sequence[int], size: int) -> Iterator[Sequence[int]]:

@@ -93,7 +93,7 @@ async def sentinels(
         own = {"resp": (resp or {}).get(name, config.resp), "advertise": (advertised or {}).get(name)}
         one.configs[name] = replace(config, insecure=True, **own)
     async with one:
-        await one.wait_until(lambda: not any(life.node.health.degraded for life in one.lives.values()))
+        await one.wait_until(lambda: not any(life.node.health.demoted_nodes for life in one.lives.values()))
         yield one
 
 
