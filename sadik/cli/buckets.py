@@ -37,7 +37,9 @@ class _CopiesParameter(click.ParamType[int | dict[str, int]]):
             return int(value)
         pairs = [part.partition("=") for part in value.split(",")]
         if not all(site and number.isdecimal() for site, _, number in pairs):
-            self.fail(f"must be a number, or those of sites as in ams=2,fra=1, not {value!r}", param, ctx)
+            self.fail(
+                f"must be a number, or one number per site as in ams=2,fra=1, not {value!r}", param, ctx
+            )
         return {site: int(number) for site, _, number in pairs}
 
 
@@ -207,7 +209,7 @@ def _as_option(ctx: click.Context, word: str) -> str:
     options = {option.name: option for option in _PROPERTIES}
     if not has_value or (option := options.get(name.replace("-", "_"))) is None:
         raise click.UsageError(
-            f"{word!r} is no PROPERTY=VALUE; there are {', '.join(map(str, options))}", ctx
+            f"{word!r} is not PROPERTY=VALUE; the properties are {', '.join(map(str, options))}", ctx
         )
     if not value:
         raise click.UsageError(f"{name}= needs a value", ctx)
@@ -226,7 +228,7 @@ def _change(session: CliSession, /, name: str, **given: Any) -> None:
         if value == 0 and value is not False and field != "partition"
     }
     if not changes:
-        raise click.UsageError("say what is to change")
+        raise click.UsageError("specify at least one property to change")
     converts = not _CONVERTING.isdisjoint(changes)
     document = session.remote.patch(_path(name), changes, timeout_s=CONVERSION_S if converts else None)
     session.show(document, *tables.status(document))
@@ -252,7 +254,7 @@ bucket.add_command(
 def cancel(session: CliSession, name: str) -> None:
     """Cancel the conversion of bucket NAME."""
     session.remote.ask("DELETE", _path(name).replace("/buckets/", "/conversions/", 1))
-    session.show({"cancelled": name}, Text(f"{quoted(name)} stays as it was"))
+    session.show({"cancelled": name}, Text(f"{quoted(name)} is unchanged"))
 
 
 @bucket.command(cls=RemoteCommand)
@@ -266,5 +268,5 @@ def remove(session: CliSession, name: str) -> None:
 
 def _path(name: str) -> str:
     if not name:
-        raise click.UsageError("a bucket's name needs at least one byte")
+        raise click.UsageError("the bucket name must not be empty")
     return bucket_path(os.fsencode(name))

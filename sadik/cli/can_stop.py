@@ -50,7 +50,7 @@ def can_stop(
     three nodes or with a single node.
     """
     if timeout_ms and not wait:
-        raise click.UsageError("--timeout-ms goes only with --wait")
+        raise click.UsageError("--timeout-ms requires --wait")
     path = "/v1/can-stop?" + urlencode({"node": node} | ({"terminating": "1"} if terminating else {}))
     try:
         if wait:

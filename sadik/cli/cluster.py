@@ -88,7 +88,7 @@ def doctor(session: CliSession, url: str | None, without_data: bool) -> int:
 
         return check_redis(url, as_json=session.as_json, reads_data=not without_data)
     if without_data:
-        raise click.UsageError("--without-data goes only with --redis")
+        raise click.UsageError("--without-data requires --redis")
     document = session.remote.get("/v1/overview")
     problems = document["troubles"]
     session.show({"troubles": problems}, *tables.troubles(problems, len(document["nodes"])))
@@ -153,11 +153,11 @@ def plan(session: CliSession, revert: bool, force: bool, placement: str | None, 
     of some key.
     """
     if force and not revert:
-        raise click.UsageError("--force goes only with --revert")
+        raise click.UsageError("--force requires --revert")
     wanted = {name: it for name, it in (("placement", placement), ("vnodes", vnodes)) if it is not None}
     if wanted:
         if revert:
-            raise click.UsageError("--revert does not go with --placement or --vnodes")
+            raise click.UsageError("--revert cannot be used with --placement or --vnodes")
         _stage(session, {"action": "placement", **wanted})
         return
     remote, path = session.remote, "/v1/layout/stage" + "?force=1" * force
@@ -174,7 +174,9 @@ class PlanName(click.ParamType[tuple[int, str]]):
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[int, str]:
         if not re.fullmatch(r"[1-9][0-9]{0,17}(-[0-9a-f]+)?", value):
-            self.fail(f"{value!r} is no plan: `sadik plan` shows its name, such as 3-5f2c1a", param, ctx)
+            self.fail(
+                f"{value!r} is not a plan name: `sadik plan` shows the name, such as 3-5f2c1a", param, ctx
+            )
         version, _, mark = value.partition("-")
         return int(version), value if mark else ""
 
@@ -225,7 +227,7 @@ def join(session: CliSession, nodes: Sequence[str], capacity: int | None, replac
     """Plan to add each NODE to the layout."""
     if replaces is not None:
         if capacity is not None:
-            raise click.UsageError("--capacity does not go with --replaces: NODE gets the capacity of OLD")
+            raise click.UsageError("--capacity cannot be used with --replaces: NODE gets the capacity of OLD")
         if len(nodes) > 1:
             raise click.UsageError("--replaces takes only one NODE")
         _replace(session, replaces, nodes[0])
@@ -272,7 +274,7 @@ def leave(session: CliSession, nodes: Sequence[str], final: bool) -> None:
         _stage(session, *({"action": "leave", "node": node} for node in nodes))
         return
     if session.remote.others:
-        raise click.UsageError("--final is for one node: name it alone with --node")
+        raise click.UsageError("--final applies to one node: give exactly one address in --node")
     document = session.remote.post("/v1/leave", {})
     session.show(document, *tables.members(document, SystemClock().wall_ms()))
 
@@ -358,7 +360,7 @@ def hints(session: CliSession, wait: bool, timeout_ms: int, everywhere: bool) ->
     _show_each(session, everywhere, ask, lambda document: tables.hints(document, now_ms))
     if lost:
         session.note(
-            f"{counted(lost, 'hint')} dropped: run `sadik repair{' --all' * everywhere}`, which brings "
+            f"{counted(lost, 'hint')} dropped: run `sadik repair{' --all' * everywhere}`, which replicates "
             f"{plural(lost, 'its write', 'their writes')}",
             "yellow",
         )
@@ -387,7 +389,8 @@ def repair(session: CliSession, partition: int | None, everywhere: bool) -> int:
     documents = _show_each(session, everywhere, ask, tables.repair)
     if partition is not None and not any(document["partitions_total"] for document in documents):
         session.note(
-            f"this node has nothing to compare in partition {partition}; --all asks every node", "yellow"
+            f"this node has nothing to compare in partition {partition}; use --all to repair on every node",
+            "yellow",
         )
         return 1
     return (
@@ -439,7 +442,7 @@ async def _repair(
             break
         elif not unbuilt_min or unbuilt < unbuilt_min:
             if not unbuilt_min:
-                session.note(f"waiting until the trees of {counted(unbuilt, 'partition')} are built")
+                session.note(f"waiting until the Merkle trees of {counted(unbuilt, 'partition')} are built")
             changed_ns, unbuilt_min = clock.monotonic_ns(), unbuilt
         elif clock.monotonic_ns() - changed_ns > _BUILD_TIMEOUT_S * 1e9:
             break

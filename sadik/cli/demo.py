@@ -156,7 +156,7 @@ class Demo:
         if own := [name for name in _PER_NODE_OPTIONS if name in given]:
             raise InvalidRequest(f"{flag_of(own[0])} differs for each node, so the demo sets it itself")
         if self.sites > 1 and (clash := sorted(given.keys() & {"zone", "slow_links", "processes"})):
-            raise InvalidRequest(f"{flag_of(clash[0])} does not go with --sites")
+            raise InvalidRequest(f"{flag_of(clash[0])} cannot be used with --sites")
         self._links = os.path.abspath(os.path.join(self.data, "links.json"))
         config = configure(given, {})
         self._secret, self._secret_file = config.secret, str(given.get("secret_file", ""))
@@ -193,7 +193,7 @@ class Demo:
             else:
                 await self._wait_until(lambda: self._stop_signals > 0 or not self._running())
                 if not self._stop_signals:
-                    self._say(f"{PROGRAM}: no node is left", style="red")
+                    self._say(f"{PROGRAM}: all nodes have exited", style="red")
                     code = 1
             finally:
                 await self._stop()
@@ -222,12 +222,12 @@ class Demo:
                 try:
                     socket.create_server((address.host, address.port)).close()
                 except (OSError, OverflowError) as error:
-                    reason = error.strerror if isinstance(error, OSError) else "there is no such port"
-                    text = f"{address} for node {node.name}: {reason}; --base-port chooses other ports"
+                    reason = error.strerror if isinstance(error, OSError) else "the port is out of range"
+                    text = f"{address} for node {node.name}: {reason}; choose other ports with --base-port"
                     if offset != _CLUSTER:
                         raise DemoError(text) from error
                     node.has_cluster_port = False
-                    self._say(f"{PROGRAM}: no port for clients of Redis Cluster at {text}", style="yellow")
+                    self._say(f"{PROGRAM}: cannot open the Redis Cluster port {text}", style="yellow")
 
     def _start(self, node: DemoNode) -> None:
         try:
@@ -260,8 +260,8 @@ class Demo:
         node.code = process.wait()
         if node.ready and not self._stop_signals and not self._stopping:
             self._say(
-                f"{PROGRAM}: node {node.name} has died ({_exit_text(node.code)}); the others go on. "
-                f"Start it again:\n"
+                f"{PROGRAM}: node {node.name} has died ({_exit_text(node.code)}); "
+                "the other nodes keep serving. Start it again:\n"
                 f"  {shlex.join(self.command(node))}",
                 style="yellow",
             )
@@ -333,7 +333,7 @@ class Demo:
             if known.issuperset(names):
                 return
             await asyncio.sleep(_POLL_S)
-        raise DemoError(f"not all nodes have met within {FORM_TIMEOUT_S:.0f} s")
+        raise DemoError(f"the nodes did not all discover each other within {FORM_TIMEOUT_S:.0f} s")
 
     def _addressed(self, note: str) -> str:
         """Add connection options to the commands in a note, so that they ignore SADIK_NODE."""
@@ -369,7 +369,7 @@ class Demo:
         for note in notes:
             self._say(note, style="yellow")
         if ports := [str(node.address(_CLUSTER)) for node in self.nodes if node.has_cluster_port]:
-            self._out.print(f"Clients of Redis Cluster: {', '.join(ports[:QUORUM_NODES])}")
+            self._out.print(f"Redis Cluster clients: {', '.join(ports[:QUORUM_NODES])}")
         if self.sites > 1:
             placement = ", ".join(f"{node.name} at {self._site_of(node)}" for node in self.nodes)
             self._out.print(
@@ -397,7 +397,7 @@ class Demo:
         return [
             *lines,
             f"kill -9 {last.process.pid}    # {last.name} dies",
-            f"{client} -p {self.nodes[1].address(0).port} get greeting    # the others go on",
+            f"{client} -p {self.nodes[1].address(0).port} get greeting    # the others keep serving",
         ]
 
     async def _stop(self) -> None:
@@ -414,7 +414,7 @@ class Demo:
         )
         for node in self._running():
             assert node.process is not None
-            self._say(f"{PROGRAM}: node {node.name} is killed", style="yellow")
+            self._say(f"{PROGRAM}: node {node.name} was killed", style="yellow")
             node.process.kill()
 
     async def _wait_until(self, done: Callable[[], bool], timeout_s: float | None = None) -> bool:
@@ -540,7 +540,7 @@ def demo(
     """
     nodes = nodes or max(QUORUM_NODES, 2 * sites)
     if sites > nodes:
-        raise click.UsageError(f"{sites} sites need {sites} nodes, not {nodes}")
+        raise click.UsageError(f"{sites} sites need at least {sites} nodes, not {nodes}")
     if far_ms is not None and sites == 1:
         raise click.UsageError("--far-ms has no effect with one site; add --sites 3")
     if base_port + STRIDE * (nodes - 1) + 2 > 65_535:
@@ -569,5 +569,5 @@ def demo(
             nodes, data, base_port, sync, node_options, sites=sites, far_ms=80 if far_ms is None else far_ms
         )
     except InvalidRequest as error:
-        raise click.UsageError(f"options of the nodes: {error}") from None
+        raise click.UsageError(f"invalid node options: {error}") from None
     return asyncio.run(cluster.run())

@@ -148,7 +148,7 @@ def _run(arguments: Sequence[str] | None) -> int:
         # Usually standard output goes to a full disk.
         drop_output()
         code = EXIT_UNKNOWN if Remote.wrote else EXIT_FAILED
-        return _fail(f"the answer cannot be written: {error.strerror or error}", code)
+        return _fail(f"cannot write the output: {error.strerror or error}", code)
 
 
 def _fail(text: str, code: int) -> int:

@@ -190,7 +190,7 @@ def _describe(error: BaseException) -> str:
     elif isinstance(error, SadikError):
         text = str(error)
     elif isinstance(error, socket.gaierror):
-        text = f"an address to listen on cannot be resolved: {error.strerror}"
+        text = f"cannot resolve a listen address: {error.strerror}"
     elif isinstance(error, OSError) and (bind_failure := _BIND_MESSAGE.fullmatch(error.strerror or "")):
         address = Address(bind_failure[1], int(bind_failure[2]))
         text = f"cannot listen on {address}: {bind_failure[3]} (see --resp, --http and --peer)"
@@ -220,7 +220,7 @@ def main(
         sys.stdout.flush()
     except OSError as error:
         drop_output()
-        return _fail(f"standard output cannot be written: {error.strerror}", EXIT_BUG)
+        return _fail(f"cannot write to standard output: {error.strerror}", EXIT_BUG)
     except click.NoSuchOption as error:
         meant = nearest(error.option_name, map(flag_of, SETTINGS))
         return _fail(f"No such option '{error.option_name}'{meant} (see {PROGRAM} --help)", EXIT_USAGE)

@@ -129,12 +129,13 @@ def _check_shared(
     """Refuse variables of the `sadik` command that a node would take for its own."""
     if environment.get("SADIK_USER") and environment.get("SADIK_SECRET_FILE") and "secret_file" not in flags:
         raise InvalidRequest(
-            "SADIK_SECRET_FILE has the password of SADIK_USER, and a node needs the secret of the nodes: "
+            "SADIK_SECRET_FILE holds the password of SADIK_USER, but a node needs the cluster secret: "
             "give --secret-file, or unset SADIK_USER"
         )
     if environment.get("SADIK_TLS_CA") and "tls_ca" not in flags and not values.get("tls_cert"):
         raise InvalidRequest(
-            "SADIK_TLS_CA is set, as `sadik` needs it, and this node has no certificate: give --tls-cert, or "
+            "SADIK_TLS_CA is set, perhaps for the `sadik` command, but this node has no certificate: "
+            "give --tls-cert, or "
             "unset SADIK_TLS_CA for a node without TLS"
         )
 
@@ -183,7 +184,7 @@ def from_toml(path: str) -> dict[str, object]:
         if name not in known:
             raise InvalidRequest(f"unknown key {key!r} in {location}{nearest(name, known)}")
         if known[name].name in values:
-            raise InvalidRequest(f"key {key!r} stands twice in {path}")
+            raise InvalidRequest(f"key {key!r} appears twice in {path}")
         values[known[name].name] = _value(known[name], raw, f"{key} in {location}")
     return values
 
@@ -192,7 +193,9 @@ def _missing_quotes(error: Exception, data: bytes) -> str:
     """A hint about missing quotes, for a TOML line such as ``data = /var/lib/sadik``; or empty."""
     line_match = re.search(r"at line (\d+)", str(error))
     line = text_of(data).split("\n")[int(line_match[1]) - 1] if line_match else ""
-    return "; a value that is no number needs quotes" if re.match(r"\s*[\w-]+\s*=\s*[\w./:~$]", line) else ""
+    return (
+        "; a value that is not a number needs quotes" if re.match(r"\s*[\w-]+\s*=\s*[\w./:~$]", line) else ""
+    )
 
 
 def _entries(document: Mapping[str, Any]) -> Iterator[tuple[str, str, Any]]:

@@ -92,7 +92,7 @@ def record(session: CliSession, file: str, time_text: str, bytes_text: str, proc
             {member["node"] for member in members if member["state"] in ("suspect", "dead")} - {*nodes}
         ):
             session.note(
-                f"the trace has no requests of {', '.join(missing)}, which cannot be reached", "yellow"
+                f"the trace omits the requests of {', '.join(missing)}, which cannot be reached", "yellow"
             )
         with ExitStack() as running:
             sources = {}
@@ -117,9 +117,9 @@ def record(session: CliSession, file: str, time_text: str, bytes_text: str, proc
             "ended": ended,
             "processor_ms": spent_ms,
         },
-        f"{file} has {counted(len(lines), 'request')} of {seconds:.1f} s.",
+        f"{file} has {counted(len(lines), 'request')} recorded over {seconds:.1f} s.",
         f"The trace was ended by {ended}.",
-        f"It took a node {max(spent_ms.values(), default=0):,.0f} ms of processor time at most.",
+        f"Tracing used at most {max(spent_ms.values(), default=0):,.0f} ms of CPU time per node.",
     )
 
 
@@ -184,7 +184,7 @@ def _follow(sources: Mapping[str, _ProcessTrace], bytes_max: int, interrupted: S
             except RemoteError as error:
                 ended = ended or f"the loss of {name} ({error})"
             if (limit := source.state["ended"]) == "error":
-                ended = ended or f"an error at {name}, which its log tells"
+                ended = ended or f"an error on node {name}; see its log"
             elif limit:
                 ended = ended or f"its limit of {limit}"
         # After the trace has ended, one more round fetches the remaining lines of every process.

@@ -49,7 +49,7 @@ CONTEXT_HEADER: Final = "X-Sadik-Context"
 
 _READS: Final = ("GET", "HEAD")
 _REFUSES_CONNECTIONS: Final = (
-    ". Does the node run? One that waits for others at its start names them in its log"
+    ". Is the node running? If it is waiting for other nodes at startup, its log names them"
 )
 _ADDRESS_ADVICE: Final = "is it the HTTP address of a node (--node, SADIK_NODE)?"
 _FAILOVER_CODES: Final = ("UNREACHABLE", "LOADING", "TIMEOUT", "LOST")
@@ -289,7 +289,9 @@ class Remote:
             if connection.sock is None:
                 connection.connect()
         except ssl.SSLError as error:
-            raise self._failure("UNREACHABLE", f"is not asked: {reason_of(error)}", None) from None
+            raise self._failure(
+                "UNREACHABLE", f"failed the TLS handshake: {reason_of(error)}", None
+            ) from None
         except OSError as error:
             raise self._failure("UNREACHABLE", "cannot be reached", error) from None
         connection.sock.settimeout(self._timeout_s if request.timeout_s is None else request.timeout_s)
@@ -305,12 +307,16 @@ class Remote:
                 what = "closed the connection without an answer"
                 raise self._failure("LOST", what, None, outcome) from None
             # The server is no HTTP server, so it has not applied the request.
-            what = "does not speak HTTP there (--node is its HTTP address)"
+            what = "does not speak HTTP (--node must be a node's HTTP address)"
             raise self._failure("ERR", what, None) from None
         except http.client.IncompleteRead:
-            raise self._failure("LOST", "closed the connection within its answer", None, outcome) from None
+            raise self._failure(
+                "LOST", "closed the connection in the middle of its response", None, outcome
+            ) from None
         except (OSError, http.client.HTTPException) as error:
-            raise self._failure("LOST", "was lost before its answer came", error, outcome) from None
+            raise self._failure(
+                "LOST", "was disconnected before its response arrived", error, outcome
+            ) from None
         if len(reply.body) > self._answer_bytes_max:
             raise self._failure("LIMIT", f"sent more than {self._answer_bytes_max} bytes", None, outcome)
         return reply
@@ -361,7 +367,7 @@ class Remote:
         except (ValueError, RecursionError):
             document = None
         if not isinstance(document, dict):
-            raise self._failure("ERR", f"does not answer as a Sadik node does; {_ADDRESS_ADVICE}", None)
+            raise self._failure("ERR", f"does not respond like a Sadik node; {_ADDRESS_ADVICE}", None)
         return document
 
     def context_of(self, answer: HttpReply) -> str | None:
@@ -371,7 +377,7 @@ class Remote:
             RemoteError: The answer does not come from a Sadik node.
         """
         if answer.status != http.client.NO_CONTENT:
-            what = f"answers {answer.status}, not as a Sadik node does; {_ADDRESS_ADVICE}"
+            what = f"answers {answer.status}, unlike a Sadik node; {_ADDRESS_ADVICE}"
             raise self._failure("ERR", what, None, "unknown")
         return answer.headers.get(CONTEXT_HEADER.lower())
 
@@ -385,7 +391,7 @@ class Remote:
             # A proxy or another server has answered. A node may or may not have seen the request.
             maybe_applied = status >= 500 and status not in _NOT_UNDERSTOOD and method not in _READS
             outcome = "unknown" if maybe_applied else "refused"
-            advice = f", not as a Sadik node does; {_ADDRESS_ADVICE}"
+            advice = f", unlike a Sadik node; {_ADDRESS_ADVICE}"
             if status in _PROXY_ADVICE:
                 advice = f": {_PROXY_ADVICE[status]}"
             detail = f"{self.address} answers {status} {reason}{advice}"
@@ -393,13 +399,15 @@ class Remote:
         document.setdefault("code", "ERR")
         document.setdefault("outcome", "refused")
         if document["code"] == "NOROUTE":
-            document["detail"] = f"{self.address} does not know this; is it an older version?"
+            document["detail"] = (
+                f"{self.address} does not support this request; is it running an older version?"
+            )
         if status == 401:
             secret_problem = weakness_of_secret(self._secret or b"")
             secret = f"user {self._user!r} with this password" if self._user else "this secret"
-            what = f"does not take {secret}" + (f", which {secret_problem}" if secret_problem else "")
+            what = f"rejects {secret}" + (f", which {secret_problem}" if secret_problem else "")
             if self._secret is None:
-                what = "wants its secret; give --secret-file"
+                what = "requires authentication; give --secret-file"
             document["detail"] = f"{self.address} {what}"
         return RemoteError(document, status)
 
@@ -414,7 +422,7 @@ class Remote:
         if isinstance(error, ConnectionRefusedError):
             suffix += _REFUSES_CONNECTIONS
         if outcome == "unknown":
-            suffix += "; what was asked may have been done"
+            suffix += "; the request may have been applied"
         return RemoteError({"code": code, "detail": f"{self.address} {what}{suffix}", "outcome": outcome})
 
 

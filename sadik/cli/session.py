@@ -67,7 +67,7 @@ class CliSession:
         except InvalidRequest as error:
             raise click.UsageError(f"--node {error}") from None
         if not addresses or any(address.port == 0 for address in addresses):
-            raise click.UsageError("--node needs a port that is not 0")
+            raise click.UsageError("the port in --node must not be 0")
         if given["tls_name"] and not re.fullmatch(
             r"[\w:-]{1,63}(\.[\w-]{1,63})*", given["tls_name"], re.ASCII
         ):
@@ -108,7 +108,10 @@ class CliSession:
             if member["state"] not in ("alive", "suspect"):
                 continue
             if not member["http"]:
-                detail = f"nobody knows an HTTP address of {member['node']}: ask node after node, with --node"
+                detail = (
+                    f"the HTTP address of {member['node']} is unknown: "
+                    "contact each node separately with --node"
+                )
                 raise RemoteError({"code": "ERR", "detail": detail, "outcome": "refused"})
             remote = self.remote.at(Address.parse(member["http"]))
             if other := next(
@@ -117,7 +120,7 @@ class CliSession:
                 # One node would answer for both, as on two machines with the default address.
                 detail = (
                     f"{other} and {member['node']} have the same HTTP address, {remote.address}: "
-                    "start each with an --http that this machine reaches"
+                    "start each with an --http address that is reachable from this machine"
                 )
                 raise RemoteError({"code": "ERR", "detail": detail, "outcome": "refused"})
             if member["state"] == "suspect":

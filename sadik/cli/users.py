@@ -134,10 +134,10 @@ def change(
     **permissions: Any,
 ) -> None:
     if new_password and password_file:
-        raise click.UsageError("--new-password does not go with --password-file")
+        raise click.UsageError("--new-password cannot be used with --password-file")
     given = {name: value for name, value in permissions.items() if value not in ((), None)}
     if not (given or password_file or new_token or new_password):
-        raise click.UsageError("say what is to change")
+        raise click.UsageError("specify at least one setting to change")
     _post_user(
         session, "set", name, password_file, {"new_token": new_token, "new_password": new_password}, given
     )
@@ -174,7 +174,7 @@ def _post_user(
         except InvalidRequest as error:
             raise click.UsageError(f"--password-file {error}") from None
         except UnicodeDecodeError:
-            raise click.UsageError("the file of --password-file is not UTF-8 text") from None
+            raise click.UsageError("--password-file is not UTF-8 text") from None
     for what, given in permissions.items():
         if what in _LEVELS:
             request[what] = [quote(os.fsencode(pattern), safe="*") for pattern in given if pattern]
@@ -184,7 +184,7 @@ def _post_user(
     new = [f"{what}: {document[what]}" for what in ("password", "token") if what in document]
     session.show(document, _table([document]), *map(Text, new))
     if new:
-        session.note("keep it: it is shown this once")
+        session.note("store it now: it will not be shown again")
 
 
 def _table(users: list[Document]) -> Any:

@@ -268,7 +268,7 @@ def _write(
     if context:
         if not (context.isascii() and context.isprintable()):
             raise click.UsageError(
-                "--context must be a context that an earlier answer has printed: one word of ASCII text"
+                "--context must be a context printed by an earlier read or write: one word of ASCII text"
             )
         fields[CONTEXT_HEADER] = context
     answer = session.remote.ask(
@@ -299,7 +299,7 @@ def _refusal(detail: str) -> RemoteError:
 
 def _path(bucket: str, key: str) -> str:
     if not bucket or not key:
-        raise click.UsageError("a bucket and a key need at least one byte")
+        raise click.UsageError("the bucket name and the key must not be empty")
     return value_path(os.fsencode(bucket), os.fsencode(key))
 
 

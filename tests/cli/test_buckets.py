@@ -43,21 +43,24 @@ def test_buckets_are_listed_and_shown(sadik, scripted):
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["set", "carts"], "say what is to change"),
+        (["set", "carts"], "specify at least one property to change"),
         (
             ["set", "carts", "-n", "three"],
-            "must be a number, or those of sites",
+            "must be a number, or one number per site",
         ),
         (["set", "carts", "-n", "0"], "as in ams=2,fra=1, not '0'"),
         (["set", "carts", "-w", "most"], "must be 1 to 16, not 'most', or default"),
         (["set", "carts", "-r", "0"], "must be 1 to 16"),
         (["set", "carts", "--ttl-ms", "soon"], "or none"),
-        (["set", "carts", "tgether=true"], "'tgether=true' is no PROPERTY=VALUE; there are n, r, w"),
-        (["set", "carts", "together"], "'together' is no PROPERTY=VALUE"),
+        (
+            ["set", "carts", "tgether=true"],
+            "'tgether=true' is not PROPERTY=VALUE; the properties are n, r, w",
+        ),
+        (["set", "carts", "together"], "'together' is not PROPERTY=VALUE"),
         (["set", "carts", "together=maybe"], "'maybe' is not a valid boolean"),
         (["set", "carts", "together="], "together= needs a value"),
-        (["set", "together=true"], "say what is to change"),
-        (["show", ""], "a bucket's name needs at least one byte"),
+        (["set", "together=true"], "specify at least one property to change"),
+        (["show", ""], "the bucket name must not be empty"),
     ],
 )
 def test_slip_is_not_sent(sadik, scripted, arguments, message):

@@ -109,7 +109,7 @@ def test_plan_shows_before_after_bytes_and_what_is_not_met(sadik, scripted):
     words = rows(ran.out)
     assert ["n1", "3", "2", "-1", "0", "0", "B"] in words
     assert ["n4", "0", "4", "+4", "4", "3.0", "MiB"] in words
-    assert "not met: 2 replicas of a partition may be on only 1 zones, of 2 there are" in lines
+    assert "constraint not met: 2 replicas of a partition may be on only 1 zones, of 2 there are" in lines
     assert lines[-1] == "4 replicas to move, 3.0 MiB. Commit it: sadik commit 3"
 
 
@@ -278,7 +278,7 @@ def test_hints_that_were_given_up_are_not_delivered(sadik, scripted):
     )
     ran = sadik("hints", "--wait")
     assert ran.code == 1
-    assert ran.err == "3 hints dropped: run `sadik repair`, which brings their writes\n"
+    assert ran.err == "3 hints dropped: run `sadik repair`, which replicates their writes\n"
 
 
 @pytest.fixture
@@ -304,7 +304,7 @@ def test_every_live_node_keeps_hints(sadik, scripted, other):
     members[1]["http"] = ""
     ran = sadik("hints", "--all")
     assert (ran.code, ran.out) == (1, "")
-    assert "nobody knows an HTTP address of n2" in ran.err
+    assert "the HTTP address of n2 is unknown" in ran.err
 
 
 def test_one_node_does_not_answer_for_two_machines_with_the_default_address(sadik, scripted):
@@ -327,7 +327,7 @@ def test_repair_follows_to_the_end(sadik, scripted):
         ("GET", b""),
         ("GET", b""),
     ]
-    told = "1,024 of 1,024 comparisons done: 1,000,000 keys looked at, 17 repaired, 63.5 KiB sent\n"
+    told = "1,024 of 1,024 comparisons done: 1,000,000 keys compared, 17 repaired, 63.5 KiB sent\n"
     assert ran == (0, told, "")
 
 
@@ -339,7 +339,7 @@ def test_repair_of_one_partition_with_errors_is_code_1(sadik, scripted):
     assert scripted.asked[0].json() == {"partition": 7}
     assert (ran.code, json.loads(ran.out)) == (1, failed)
     assert sadik("repair").out.splitlines()[1:] == [
-        "3 partitions not compared: their trees are not built yet",
+        "3 partitions not compared: their Merkle trees are not built yet",
         "error: n2: the link broke",
     ]
 
@@ -353,8 +353,8 @@ def test_repair_waits_for_trees_that_are_being_built(sadik, scripted, monkeypatc
     scripted.on("POST", "/v1/repair", early, {**early, "partitions_unbuilt": 7}, REPAIRED)
     ran = sadik("repair")
     assert ran.code == 0
-    assert ran.out.startswith("1,024 of 1,024 comparisons done: 1,000,000 keys looked at, 19 repaired")
-    assert ran.err == "waiting until the trees of 1,024 partitions are built\n"
+    assert ran.out.startswith("1,024 of 1,024 comparisons done: 1,000,000 keys compared, 19 repaired")
+    assert ran.err == "waiting until the Merkle trees of 1,024 partitions are built\n"
     monkeypatch.setattr(cluster, "_BUILD_TIMEOUT_S", 0.0)
     scripted.on("POST", "/v1/repair", early)
     ran = sadik("repair")
@@ -368,7 +368,7 @@ def test_a_partition_that_the_node_does_not_hold_is_not_called_repaired(sadik, s
     ran = sadik("repair", "--partition", "7")
     assert (ran.code, ran.err) == (
         1,
-        "this node has nothing to compare in partition 7; --all asks every node\n",
+        "this node has nothing to compare in partition 7; use --all to repair on every node\n",
     )
     members = [{**MEMBERS["members"][0], "http": node.address} for node in (scripted, other)]
     members[1]["node"] = "n2"

@@ -215,7 +215,9 @@ def test_death_of_one_is_told_and_changes_nothing(demo):
     running = demo()
     pids = running.pids()
     os.kill(pids[1], signal.SIGKILL)
-    told = running.until("err", r"node n2 has died \(SIGKILL\); the others go on. Start it again:\n  (.*)\n")
+    told = running.until(
+        "err", r"node n2 has died \(SIGKILL\); the other nodes keep serving. Start it again:\n  (.*)\n"
+    )
     assert "--node-id n2" in told[1]
     for number in (0, 2):
         address = Address("127.0.0.1", running.base_port + 10 * number + 1)
@@ -224,7 +226,7 @@ def test_death_of_one_is_told_and_changes_nothing(demo):
     for pid in (pids[0], pids[2]):
         os.kill(pid, signal.SIGKILL)
     assert running.end() == 1
-    assert "no node is left" in running.text["err"]
+    assert "all nodes have exited" in running.text["err"]
 
 
 def test_nodes_die_with_the_demo(demo):
@@ -244,7 +246,7 @@ def test_stopped_node_ends_at_the_first_signal(demo):
     os.kill(pids[0], signal.SIGSTOP)
     running.process.send_signal(signal.SIGHUP)
     assert running.end() == 0
-    assert "is killed" not in running.text["err"]
+    assert "was killed" not in running.text["err"]
     wait_gone(pids)
 
 
@@ -257,7 +259,7 @@ def test_second_signal_does_not_wait(demo, tmp_path):
     wait_gone([pids[0], pids[2]])
     running.process.send_signal(signal.SIGINT)
     assert running.end() == 0
-    assert "node n2 is killed" in running.text["err"]
+    assert "node n2 was killed" in running.text["err"]
     wait_gone(pids)
 
 
@@ -348,4 +350,4 @@ def test_node_does_without_a_cluster_port_that_is_taken(tmp_path, capsys):
     with socket.create_server(("127.0.0.1", base + 13)):
         demo._check_ports()
     assert ["--resp-cluster" in demo.command(node) for node in demo.nodes] == [True, False]
-    assert "no port for clients of Redis Cluster" in capsys.readouterr().err
+    assert "cannot open the Redis Cluster port" in capsys.readouterr().err

@@ -64,10 +64,12 @@ def fails_in_one_line(ran, message):
 def test_missing_node_and_other_services_are_named(sadik, scripted, stranger, name):
     """One line with the cause and what to do, and code 1: nothing was changed."""
     command = [name, *ARGUMENTS.get(name, [])]
-    fails_in_one_line(sadik(*command, "--node", "127.0.0.1:1"), "Connection refused. Does the node run?")
-    fails_in_one_line(sadik(*command, "--node", stranger), "does not speak HTTP there (--node is its HTTP")
+    fails_in_one_line(sadik(*command, "--node", "127.0.0.1:1"), "Connection refused. Is the node running?")
+    fails_in_one_line(
+        sadik(*command, "--node", stranger), "does not speak HTTP (--node must be a node's HTTP"
+    )
     scripted.answer = lambda asked: Answer(404 if asked.method == "GET" else 501, body=b"<html>")
-    fails_in_one_line(sadik(*command), "not as a Sadik node does; is it the HTTP address of a node")
+    fails_in_one_line(sadik(*command), "unlike a Sadik node; is it the HTTP address of a node")
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -75,10 +77,10 @@ def test_refusal_of_a_node_is_told_in_its_words(sadik, scripted, tmp_path, name)
     """It wants a secret, or another one; or it is starting."""
     command = [name, *ARGUMENTS.get(name, [])]
     scripted.answer = lambda asked: problem(401, "NOAUTH", "this node wants its secret")
-    fails_in_one_line(sadik(*command), "wants its secret; give --secret-file")
+    fails_in_one_line(sadik(*command), "requires authentication; give --secret-file")
     file = tmp_path / "secret"
     file.write_text('"correct horse battery"')
-    message = "does not take this secret, which has quotes around it"
+    message = "rejects this secret, which has quotes around it"
     fails_in_one_line(sadik(*command, "--secret-file", str(file)), message)
     scripted.answer = lambda asked: problem(503, "LOADING", "the node cannot serve data", outcome="refused")
     fails_in_one_line(sadik(*command), "sadik: the node cannot serve data")

@@ -21,7 +21,7 @@ from tests.cli.scripted_node import MEMBERS, Answer, is_one_line
         (["statsu"], "No such command 'statsu'"),
         (["status", "--nod", "x"], "No such option '--nod'"),
         (["status", "--node", "7380"], "--node must be HOST:PORT, not '7380'"),
-        (["status", "--node", "127.0.0.1:0"], "--node needs a port that is not 0"),
+        (["status", "--node", "127.0.0.1:0"], "the port in --node must not be 0"),
         (["status", "--secret-file", "/nowhere"], "--secret-file names a file that cannot be read: /nowhere"),
         (["commit"], "Missing argument 'PLAN'"),
         (["commit", "two"], "Invalid value for 'PLAN'"),
@@ -29,13 +29,16 @@ from tests.cli.scripted_node import MEMBERS, Answer, is_one_line
         (["repair", "--partition", "-1"], "Invalid value for '--partition'"),
         (["leave"], "give either NODE or --final"),
         (["leave", "n1", "--final"], "give either NODE or --final"),
-        (["join", "n4", "--replaces", "n3", "--capacity", "5"], "--capacity does not go with --replaces"),
+        (["join", "n4", "--replaces", "n3", "--capacity", "5"], "--capacity cannot be used with --replaces"),
         (["put", "key"], "give either a VALUE or --file"),
         (["put", "key", "value", "--file", "x"], "give either a VALUE or --file"),
         (["put", "key", "--file", "/nowhere"], "--file: cannot read /nowhere: No such file"),
         (["put", "key", "value", "-w", "0"], "Invalid value for '-w'"),
-        (["put", "key", "value", "-c", "gr\u00fcn"], "--context must be a context that an earlier answer"),
-        (["get", ""], "a bucket and a key need at least one byte"),
+        (
+            ["put", "key", "value", "-c", "gr\u00fcn"],
+            "--context must be a context printed by an earlier read",
+        ),
+        (["get", ""], "the bucket name and the key must not be empty"),
         (["demo", "--nodes", "0"], "Invalid value for '--nodes'"),
         (["demo", "--base-port", "65530"], "3 nodes do not fit above port 65530"),
         (["demo", "--sync", "often"], "Invalid value for '--sync'"),
@@ -64,7 +67,7 @@ def test_answer_that_nobody_can_take_is_one_line(scripted):
     command = [sys.executable, "-m", "sadik.cli.main", "--node", scripted.address, "put", "key", "value"]
     with open("/dev/full", "wb") as full:
         ran = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False)
-    assert ran.stderr == "sadik: the answer cannot be written: No space left on device\n"
+    assert ran.stderr == "sadik: cannot write the output: No space left on device\n"
     assert ran.returncode == 3
 
 

@@ -55,7 +55,9 @@ def test_rest_of_a_move_is_told_in_words(sadik, scripted):
     scripted.on("GET", "/v1/moves", {**MOVED, "running": True, "nodes": surplus}, MOVED)
     told = "layout 3, settled: 12 partitions to delete on their old nodes"
     assert sadik("moves").out.splitlines()[0] == told
-    assert sadik("moves").out == "layout 3: nothing moves; 1,234,567,890 keys copied, 1000.0 GiB\n"
+    assert (
+        sadik("moves").out == "layout 3: no rebalancing in progress; 1,234,567,890 keys copied, 1000.0 GiB\n"
+    )
 
 
 def test_limit_is_written_as_other_sizes_are(sadik, scripted):
@@ -86,7 +88,7 @@ def test_commit_waits_for_the_data(sadik, scripted, monkeypatch):
     assert (ran.code, ran.out.splitlines()[0][:9]) == (0, "layout 2:")
     first, last = ran.err.splitlines()
     assert first.startswith("layout 3, copying: 4,000 of 16,000 partitions")
-    assert last == "layout 3: nothing moves; 1,234,567,890 keys copied, 1000.0 GiB"
+    assert last == "layout 3: no rebalancing in progress; 1,234,567,890 keys copied, 1000.0 GiB"
 
 
 def test_node_that_is_away_for_a_moment_does_not_end_the_wait(sadik, scripted):
@@ -128,7 +130,7 @@ def test_node_that_does_not_know_moves_ends_the_wait(sadik, scripted):
     """An older version: no patience helps."""
     scripted.on("POST", "/v1/layout/commit", LAYOUT)
     ran = sadik("commit", "3", "--wait")
-    assert (ran.code, "is it an older version?" in ran.err) == (1, True)
+    assert (ran.code, "is it running an older version?" in ran.err) == (1, True)
 
 
 def test_terminal_shows_a_bar_and_interrupting_it_says_that_the_move_goes_on(scripted):

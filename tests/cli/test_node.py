@@ -95,7 +95,7 @@ def test_bad_options_are_one_line_and_code_2(arguments, environment, message, ca
         (
             socket.gaierror(socket.EAI_NONAME, "unknown name"),
             5,
-            "an address to listen on cannot be resolved: ",
+            "cannot resolve a listen address: ",
         ),
         (PermissionError(errno.EACCES, "Permission denied", "/d/log"), 6, "Permission denied: /d/log"),
         (OSError(errno.EIO, "Input/output error"), 6, "Input/output error"),

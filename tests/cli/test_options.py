@@ -110,9 +110,9 @@ def test_toml_may_have_headings(tmp_path):
         ("[htpp]\nlisten = 'a:1'\n", "unknown key 'htpp' in FILE; did you mean http?"),
         ("[storage]\nsnyc = 'never'\n", "unknown key 'snyc' in FILE, [storage]; did you mean sync?"),
         ("[resp]\nrequest_timeout_ms = 5\n", "unknown key 'request_timeout_ms' in FILE, [resp]"),
-        ("sync = 'never'\n[storage]\nsync = 'always'\n", "key 'sync' stands twice in FILE"),
-        ("[tls]\ntls_cert = 'a'\ncert = 'b'\n", "key 'cert' stands twice in FILE"),
-        ("sync_interval_ms = 1\nsync-interval-ms = 2\n", "key 'sync-interval-ms' stands twice in FILE"),
+        ("sync = 'never'\n[storage]\nsync = 'always'\n", "key 'sync' appears twice in FILE"),
+        ("[tls]\ntls_cert = 'a'\ncert = 'b'\n", "key 'cert' appears twice in FILE"),
+        ("sync_interval_ms = 1\nsync-interval-ms = 2\n", "key 'sync-interval-ms' appears twice in FILE"),
         ("sync = \n", "--config: FILE is not TOML: Invalid value (at line 1, column 8)"),
         ("seed_node = [7]\n", "seed_node in FILE must be HOST:PORT, not '7'"),
     ],
@@ -134,7 +134,7 @@ def test_value_without_quotes_is_told_as_such(tmp_path, line):
     """Files of variables need none, so they are often forgotten."""
     file = tmp_path / "sadik.toml"
     file.write_text(f"sync = 'never'\n{line}\n")
-    with pytest.raises(InvalidRequest, match=r"at line 2, .*; a value that is no number needs quotes$"):
+    with pytest.raises(InvalidRequest, match=r"at line 2, .*; a value that is not a number needs quotes$"):
         from_toml(str(file))
 
 
@@ -367,10 +367,10 @@ def test_variables_of_the_other_command_are_passed_over_or_named(tmp_path):
     secret = tmp_path / "secret"
     secret.write_text("correct horse battery")
     both = {"SADIK_USER": "ann", "SADIK_SECRET_FILE": str(secret)}
-    with pytest.raises(InvalidRequest, match="SADIK_SECRET_FILE has the password of SADIK_USER"):
+    with pytest.raises(InvalidRequest, match="SADIK_SECRET_FILE holds the password of SADIK_USER"):
         collect({}, both, None)
     assert collect({"secret_file": str(secret)}, both, None)
-    with pytest.raises(InvalidRequest, match="SADIK_TLS_CA is set, as `sadik` needs it"):
+    with pytest.raises(InvalidRequest, match="SADIK_TLS_CA is set, perhaps for the `sadik` command"):
         collect({}, {"SADIK_TLS_CA": "ca.pem"}, None)
     assert len(collect({"tls_cert": "node.pem"}, {"SADIK_TLS_CA": "ca.pem"}, None)) == 2
 

@@ -105,7 +105,7 @@ def test_the_loss_of_a_node_ends_the_trace_and_keeps_the_file(
         ran = sadik(
             "record", str(tmp_path / "other.csv"), "--time", "1ms", "--node", cluster.nodes["n1"].http
         )
-        assert (ran.code, "no requests of n2" in ran.err) == (0, True)
+        assert (ran.code, "omits the requests of n2" in ran.err) == (0, True)
     finally:
         cluster.restart()
 

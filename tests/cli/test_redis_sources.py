@@ -56,7 +56,7 @@ def test_progress_is_shown_without_a_terminal(imported, monkeypatch):
         (FILE[:-12], "at offset"),
         (FILE[:-12], "in key b of database 3"),
         (FILE.replace(b"second", b"sec0nd"), "checksum"),
-        (gzip.compress(FILE, mtime=0)[:-3], "gzip, and damaged"),
+        (gzip.compress(FILE, mtime=0)[:-3], "gzip file is damaged"),
         (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "append-only file"),
     ],
 )
@@ -70,7 +70,7 @@ def test_all_parts_of_an_append_only_file_are_refused(imported, tmp_path):
         call("SET", "a", 1)
     parts = [imported(path.read_bytes()) for path in (tmp_path / "appendonlydir").iterdir()]
     assert [(ran.code, "(AOF)" in ran.err) for ran in parts] == [(1, True)] * 3
-    assert all("start a Redis" in ran.err for ran in parts)
+    assert all("load all files of the AOF into a Redis" in ran.err for ran in parts)
 
 
 def test_a_busy_node_is_asked_again_and_a_full_one_is_not(scripted, imported):
@@ -94,13 +94,13 @@ def test_a_url_names_user_and_database_and_its_password_is_never_shown(
         for url, code, words in (
             (f"redis://ann:hush%2F%40@{place}/3", 0, "1 key written"),
             (f"redis://hush@{place}", 0, "2 keys written"),
-            (f"redis://ann:hush/@@{place}", 2, "percent-encoding"),
-            (f"redis://ann:hushed@{place}", 1, "does not take this user"),
+            (f"redis://ann:hush/@@{place}", 2, "percent-encode"),
+            (f"redis://ann:hushed@{place}", 1, "rejects this user"),
             (f"redis://bob:hush@{place}", 1, "'dump'"),
             (f"redis://{place}?password=hush", 2, "only the options"),
             (f"redis://:hush@{place}/99", 1, "refuses SELECT"),
             (f"http://:hush@{place}", 2, "redis://"),
-            (place, 1, "wants a password"),
+            (place, 1, "requires a password"),
         ):
             ran = sadik("import", url)
             assert (ran.code, words in ran.out + ran.err, "hush" in ran.out + ran.err) == (

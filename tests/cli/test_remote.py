@@ -20,7 +20,7 @@ def test_unreachable_node_is_one_line_and_code_1(sadik):
         port = taken.getsockname()[1]
     ran = sadik("status", "--node", f"127.0.0.1:{port}")
     assert (ran.code, is_one_line(ran.err)) == (1, True)
-    assert ran.err.startswith(f"sadik: 127.0.0.1:{port} cannot be reached: Connection refused. Does the node")
+    assert ran.err.startswith(f"sadik: 127.0.0.1:{port} cannot be reached: Connection refused. Is the node")
 
 
 def test_unknown_host_is_one_line(sadik):
@@ -76,7 +76,7 @@ def test_all_nodes_that_are_down_are_named(sadik):
 def test_order_for_one_node_goes_to_one(sadik, scripted, another):
     """Whichever answered first would leave the cluster."""
     ran = sadik("leave", "--final", "--node", f"{scripted.address},{another.address}")
-    assert (ran.code, "name it alone with --node" in ran.err) == (2, True)
+    assert (ran.code, "give exactly one address in --node" in ran.err) == (2, True)
     assert scripted.asked == another.asked == []
 
 
@@ -88,7 +88,7 @@ def test_write_without_answer_is_code_3_and_a_read_is_not(sadik, scripted):
     ran = sadik("put", "key", "value")
     assert ran.code == 3
     assert is_one_line(ran.err)
-    assert "closed the connection without an answer; what was asked may have been done" in ran.err
+    assert "closed the connection without an answer; the request may have been applied" in ran.err
     assert sadik("commit", "2").code == 3
     ran = sadik("get", "key")
     assert (ran.code, "may have" in ran.err) == (1, False)
@@ -117,11 +117,14 @@ def test_refusal_that_asked_nobody_counts_nobody(sadik, scripted):
 @pytest.mark.parametrize(
     ("answer", "message"),
     [
-        (problem(401, "NOAUTH", "this node wants its secret"), "wants its secret; give --secret-file"),
-        (problem(404, "NOROUTE", "nothing lives here"), "does not know this; is it an older version?"),
+        (problem(401, "NOAUTH", "this node wants its secret"), "requires authentication; give --secret-file"),
+        (
+            problem(404, "NOROUTE", "nothing lives here"),
+            "does not support this request; is it running an older version?",
+        ),
         (problem(409, "ERR", "the plan has\nchanged \x1b[31m"), "sadik: the plan has changed ?[31m\n"),
-        (Answer(200, body=b"<html>"), "does not answer as a Sadik node does"),
-        (Answer(200, ["list"]), "does not answer as a Sadik node does"),
+        (Answer(200, body=b"<html>"), "does not respond like a Sadik node"),
+        (Answer(200, ["list"]), "does not respond like a Sadik node"),
         (Answer(403, body=b"proxy says no"), "answers 403 Forbidden"),
     ],
 )
@@ -166,7 +169,7 @@ def test_other_protocols_port_is_named_as_such(sadik, arguments, reads_all):
     thread.join()
     listener.close()
     assert (ran.code, is_one_line(ran.err)) == (1, True)
-    assert "does not speak HTTP there (--node is its HTTP address)" in ran.err
+    assert "does not speak HTTP (--node must be a node's HTTP address)" in ran.err
 
 
 def test_answer_that_does_not_come_is_given_up(sadik):
@@ -175,7 +178,7 @@ def test_answer_that_does_not_come_is_given_up(sadik):
         remote = Remote(Address(*silent.getsockname()), timeout_s=0.05)
         with pytest.raises(RemoteError, match=r"did not answer in time$") as read:
             remote.get("/v1/status")
-        with pytest.raises(RemoteError, match=r"in time; what was asked may have been done$") as written:
+        with pytest.raises(RemoteError, match=r"in time; the request may have been applied$") as written:
             remote.post("/v1/leave", {})
     assert (read.value.maybe_applied, written.value.maybe_applied) == (False, True)
 

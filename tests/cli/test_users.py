@@ -15,7 +15,7 @@ def test_new_user_is_shown_with_what_was_made(sadik, scripted):
     ran = sadik("user", "add", "ann", "--read", "a*", "--read", "caf\u00e9/1", "--new-token")
     assert ran.code == 0
     assert {"password: made up", "token: t0ken"} <= set(ran.out.splitlines())
-    assert "shown this once" in ran.err
+    assert "will not be shown again" in ran.err
     order = scripted.asked[0].json()
     assert (order["action"], order["name"], order["new_token"]) == ("add", "ann", True)
     assert (order["read"], order["write"], order["admin"]) == (["a*", "caf%C3%A9%2F1"], [], [])
@@ -58,8 +58,8 @@ def test_limits_are_listed_with_their_use(sadik, scripted):
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["set", "ann"], "say what is to change"),
-        (["set", "ann", "--new-password", "--password-file", "x"], "does not go with --password-file"),
+        (["set", "ann"], "specify at least one setting to change"),
+        (["set", "ann", "--new-password", "--password-file", "x"], "cannot be used with --password-file"),
         (["set", "ann", "--bytes", "0"], "must be 1 to "),
         (
             ["add", "ann", "--requests-per-second", "many"],

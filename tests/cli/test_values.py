@@ -84,7 +84,7 @@ def test_success_of_something_else_is_no_acknowledgement(sadik, scripted):
     scripted.on("PUT", "/v1/kv/0/key", Answer(201, body=b"Created"))
     ran = sadik("put", "key", "value")
     assert (ran.code, ran.out) == (3, "")
-    assert "answers 201, not as a Sadik node does; is it the HTTP address of a node" in ran.err
+    assert "answers 201, unlike a Sadik node; is it the HTTP address of a node" in ran.err
 
 
 def test_get_in_json_is_the_documents_own_shape(sadik, scripted):

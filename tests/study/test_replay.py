@@ -90,7 +90,7 @@ def test_the_command_takes_a_trace_and_round_trips(tmp_path: Path, monkeypatch, 
         (["replay", "trace.csv", "--rtt", "none.csv"], "--rtt: cannot read none.csv"),
         (["replay", "trace.csv", "--vary", "keys=1,2"], "a replay has no keys"),
         (["balance", "trace.csv"], "only `replay` takes a trace"),
-        (["staleness", "--rtt", "sites.csv"], "staleness has no sites"),
+        (["staleness", "--rtt", "sites.csv"], "staleness does not use sites"),
     ):
         assert main(["study", *wrong]) == 2
         assert text in capsys.readouterr().err

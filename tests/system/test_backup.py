@@ -222,7 +222,7 @@ def test_an_exact_bucket_through_backups_and_other_numbers_of_processes(tmp_path
         node.pipeline([(b"FLUSHDB",), (b"SET", keys[0], b"newer")])
         restored = sadik(node, "restore", backup)
         assert (restored["kept"], restored["refused"], restored["gaps"]) == (1, 0, [])
-        assert "is exact and remembers no deletes" in restored["warnings"][-1]
+        assert "is strongly consistent and keeps no tombstones" in restored["warnings"][-1]
         assert node.pipeline(reads) == [b"newer", *keys[1:], b":2500"]
         kill_whole(node)
     with Cluster.form(tmp_path / "target", 1, options=["--partitions", "16"]) as target:

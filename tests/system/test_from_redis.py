@@ -115,7 +115,7 @@ def test_redis_7_loads_a_stream_with_a_value_of_16378_bytes(sadik, inside, tmp_p
         for key in ("stream", "copy"):
             assert call("XRANGE", key, "-", "+") == [[b"1-1", [b"field", b"x" * 16_378]]]
     ran = sadik("export", 0, "-o", tmp_path / "dump.rdb", "--server-version", "latest")
-    assert (ran.code, "'latest' is no version such as 7.2" in ran.err) == (2, True)
+    assert (ran.code, "'latest' is not a version number such as 7.2" in ran.err) == (2, True)
 
 
 def test_a_packed_pipe_goes_into_an_exact_bucket(sadik, tmp_path, monkeypatch):
@@ -174,7 +174,7 @@ def test_a_redis_cluster_is_read_whole(sadik, inside, tmp_path):
         assert json.loads(sadik("doctor", "--json", "--redis", url).out)["commands"]["set"] == 2
         calls[0]("CLUSTER", "SETSLOT", 1, "MIGRATING", calls[1]("CLUSTER", "MYID"))
         ran = sadik("import", url)
-        assert (ran.code, "is moving slots" in ran.err) == (1, True)
+        assert (ran.code, "is migrating slots" in ran.err) == (1, True)
 
 
 def test_a_dry_run_names_what_the_import_leaves_out_and_writes_nothing(sadik, inside, tmp_path, monkeypatch):
@@ -190,7 +190,7 @@ def test_a_dry_run_names_what_the_import_leaves_out_and_writes_nothing(sadik, in
     told, done = json.loads(ran.out), json.loads(sadik("import", "--json", tmp_path / "dump.rdb").out)
     assert (told["keys"], told["left_out_count"], told["shortages"]) == (done["keys"], 5, [])
     assert sorted(map(str, told["left_out"])) == sorted(map(str, done["left_out"]))
-    assert [text.partition(":")[0] for text in told["advice"]] == ["bucket 0 gets keys of RQ"]
+    assert [text.partition(":")[0] for text in told["advice"]] == ["bucket 0 receives keys of RQ"]
     monkeypatch.setattr("sadik.features.capacity.INDEX_BYTES", 1 << 40)
     assert "node n3 would need about" in sadik("import", "--dry-run", tmp_path / "dump.rdb").err
 

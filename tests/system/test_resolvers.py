@@ -73,6 +73,6 @@ def test_siblings_outlast_backups_and_the_loss_of_the_package(tmp_path: Path) ->
         with pytest.raises(InvalidRequest, match=r"node n1 cannot resolve .* there is no resolver 'join'"):
             _ = reply.value
     with Cluster.form(tmp_path / "third", 1) as third, client_of(third[0]) as client:
-        assert "bucket 0 stays without its resolver" in sadik(third[0], "restore", backup).stderr
+        assert "bucket 0 is restored without its resolver" in sadik(third[0], "restore", backup).stderr
         assert client.properties()["siblings_max"] == 9
         assert client.get("cart").values == [b"bread", b"milk"]

@@ -57,7 +57,11 @@ class BackupDirectory(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         path = os.fsdecode(super().convert(value, param, ctx))
         if os.path.isfile(path):
-            self.fail(f"{path} is a file, and a backup is a directory: unpack an archive first", param, ctx)
+            self.fail(
+                f"{path} is a file, but a backup is a directory; if it is an archive, unpack it first",
+                param,
+                ctx,
+            )
         return path
 
 
@@ -163,18 +167,22 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
     )
     if missing and _is_complete(missing, status):
         session.note(
-            f"made without {', '.join(missing)}: the other nodes have every write at its bucket's W", "yellow"
+            f"made without {', '.join(missing)}: "
+            "the other nodes have every write that used its bucket's write quorum",
+            "yellow",
         )
     elif missing:
         session.note(f"the backup lacks data that only {', '.join(missing)} may have", "yellow")
     _note_shared_files(session, copier)
     if copier.replaced:
         what = counted(len(copier.replaced), "damaged file")
-        session.note(f"{since} has {what}, which this backup has read from the nodes again", "yellow")
+        session.note(f"{since} has {what}, which this backup fetched from the nodes again", "yellow")
     if not report.is_intact:
         for line in _damage_lines(report):
             session.note(line, "red")
-        session.note("the backup is kept, but fails verification: `sadik doctor` checks the nodes", "red")
+        session.note(
+            "the backup was kept, but failed verification; run `sadik doctor` to check the nodes", "red"
+        )
     return 0 if report.is_intact else 1
 
 
@@ -331,10 +339,10 @@ def _damage_lines(report: VerificationReport) -> Iterator[str]:
     yield from (f"{path}: {reason}" for path, reason in report.findings)
     if report.findings:
         lost = counted(report.lost, "key") if report.lost else "no key"
-        yield f"{lost} known by name cannot be read from any copy"
+        yield f"unreadable in every replica: {lost} with a known name"
     if report.nameless:
         what = counted(report.nameless, "log")
-        yield f"{what} lost parts without a trace of their keys: only other nodes' copies have those"
+        yield f"{what} lost records whose keys are unknown; only other nodes' replicas can have them"
     yield from map(str, report.gaps)
 
 

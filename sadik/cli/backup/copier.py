@@ -160,7 +160,7 @@ class BackupCopier:
 
     def _copy_checkpoint(self, held: OpenCheckpoint) -> None:
         if held.is_pending:
-            task = self.progress.add_task(f"{held.node} prepares its {held.log}", total=None)
+            task = self.progress.add_task(f"{held.node} is preparing its {held.log}", total=None)
             while held.is_pending:
                 held.wait()
                 self._renew_checkpoints()
@@ -248,7 +248,7 @@ class BackupCopier:
             while offset < size:
                 piece = held.read(name, offset)
                 if not piece:
-                    detail = f"{name} of node {held.node} ends after {offset} of {size} bytes"
+                    detail = f"{name} of node {held.node} is truncated after {offset} of {size} bytes"
                     raise RemoteError({"code": "ERR", "detail": detail, "outcome": "refused"})
                 write_whole(file, piece, offset)
                 offset += len(piece)
@@ -341,7 +341,10 @@ def make_checkpoints(
             raise
         for checkpoint in held:
             checkpoint.release()
-    detail = "the layout or a bucket keeps changing: try again when `sadik moves` says that nothing moves"
+    detail = (
+        "the layout or a bucket keeps changing: "
+        "try again when `sadik moves` shows no rebalancing or conversion"
+    )
     raise RemoteError({"code": "CONFLICT", "detail": detail, "outcome": "refused"})
 
 

@@ -80,4 +80,4 @@ def _identity_mismatch(member: str, remote: Remote, cluster_id: str) -> str:
     status = remote.get("/v1/status")
     if (status.get("cluster_id"), node_of(status.get("node", member))) == (cluster_id, node_of(member)):
         return ""
-    return f"{remote.address} is not the address of {member} here"
+    return f"{remote.address} does not lead to node {member} from this machine"

@@ -99,7 +99,7 @@ class RestoreRun:
                     raise
                 is_first = False
                 if error.status == HTTPStatus.BAD_REQUEST:
-                    warnings.append("a node has an earlier version, so deleted keys of caches may come back")
+                    warnings.append("a node runs an older version, so deleted keys of caches may come back")
         warnings += [
             _deletes_come_back(name)
             for name in buckets.listed()
@@ -269,7 +269,7 @@ def restore(
     if run.counts.refused:
         session.note(f"{counted(run.counts.refused, 'record')} refused", "red")
     if damages:
-        session.note("the backup is damaged: data that no other node's copy has is missing", "red")
+        session.note("the backup is damaged: data that had no other replica is missing", "red")
     return 1 if run.counts.refused or damages or gaps else 0
 
 
@@ -303,7 +303,8 @@ def converted_since(session: CliSession, buckets: BucketRegistry, cluster_id: st
 
 def _deletes_come_back(name: bytes) -> str:
     return (
-        f"bucket {quoted(name)} is exact and remembers no deletes, so keys that were deleted after the "
+        f"bucket {quoted(name)} is strongly consistent and keeps no tombstones, "
+        "so keys that were deleted after the "
         "backup come back"
     )
 
@@ -345,9 +346,13 @@ def set_bucket(session: CliSession, bucket: Bucket, *, creates: bool) -> None:
     }
     if wanted.consistent and not known.consistent:
         placement |= {"tags": bool(wanted.tags), "slots": bool(wanted.slots)}
-    otherwise = "stays plain" if "consistent" in placement else f"stays without {' and '.join(placement)}"
+    otherwise = (
+        "stays eventually consistent"
+        if "consistent" in placement
+        else f"is restored without {' and '.join(placement)}"
+    )
     refusal = (
-        f"bucket {quoted(name)} {otherwise}: it has keys here"
+        f"bucket {quoted(name)} {otherwise}: it already has keys in this cluster"
         if placement and _has_keys(session, name)
         else ""
     )
@@ -379,9 +384,9 @@ def _set_ordinary(
         }
         change(document, f"{verb} the default properties")
         for property_name, value in optional.items():
-            change({property_name: value}, f"stays without its {property_name}")
+            change({property_name: value}, f"is restored without its {property_name}")
     elif ordinary not in (own, BucketProperties()):
-        session.note(f"bucket {quoted(name)} keeps the properties that it has here", "yellow")
+        session.note(f"bucket {quoted(name)} keeps its current properties in this cluster", "yellow")
 
 
 def _without_placement(properties: BucketProperties) -> BucketProperties:

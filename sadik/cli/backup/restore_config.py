@@ -19,7 +19,7 @@ from sadik.storage.memory_engine import MemoryEngine
 _NAMES_SHOWN: Final = 20
 _OBSTACLES: Final = {
     "no secret": "the cluster has no secret. Start its nodes with --secret-file, and restore again",
-    "own users": "the cluster has users of its own. --users adds them",
+    "own users": "the cluster already has users. Use --users to add those of the backup",
     "declined": "--no-users is given",
     "older version": "the node has an older version. Upgrade it, and restore again",
 }
@@ -59,7 +59,10 @@ def config_warnings(config: Document) -> Iterator[str]:
         if names := config.get(f"{noun}s_left_out"):
             yield f"{_named(noun, names)} left out: {_OBSTACLES[config['obstacle']]}"
         if names := config.get(f"{noun}s_kept"):
-            yield f"{_named(noun, names)} unchanged: the cluster's state differs from the backup's, and wins"
+            yield (
+                f"{_named(noun, names)} unchanged: the cluster's state differs from the backup's, "
+                "and takes precedence"
+            )
     if names := config.get("users_removed"):
         yield f"{_named('user', names)} left out: removed from this cluster"
 

@@ -78,18 +78,20 @@ class RestoreCounts:
             directory, buckets: The backup, and the names of its buckets.
         """
         if self.hidden:
-            yield f"{counted(self.hidden, 'record')} left out: a flush came after them, and wins"
+            yield (
+                f"{counted(self.hidden, 'record')} left out: they were written before a flush of their bucket"
+            )
         if self.newer:
             yield f"{counted(self.newer, 'key')} changed or deleted after the backup: the later write wins"
         if self.outdated:
             yield (
-                f"{counted(self.outdated, 'old record')} left out: the cluster has them, or has deleted "
-                "them. If it has lost them, use --all"
+                f"{counted(self.outdated, 'old record')} left out: "
+                "the cluster already has them or has deleted them. If they were lost, use --all"
             )
         if self.kept:
-            yield f"exact buckets keep their own values of {counted(self.kept, 'key')}"
+            yield f"strongly consistent buckets keep their current values of {counted(self.kept, 'key')}"
         if self.hidden or self.newer or self.outdated or self.kept:
-            yield "to undo later changes, write the backup's keys anew:"
+            yield "to undo later changes, import the backup's keys as new writes:"
             # A node reports names as text, in which bytes that are not UTF-8 are replaced.
             flushed = [name for name in buckets if name.decode(errors="replace") in self.flushed]
             for bucket in flushed or [b"BUCKET"]:

@@ -247,7 +247,9 @@ def plan(document: Document) -> list[RenderableType]:
         )
     head = f"from layout {shown(document.get('base_version'))} to {document['version']}; partitions held:"
     parts: list[RenderableType] = [*in_progress, *_staged(changes), Text(head), rows, *_loss(document)]
-    parts += [Text(f"not met: {violation}", style="yellow") for violation in document["violations"]]
+    parts += [
+        Text(f"constraint not met: {violation}", style="yellow") for violation in document["violations"]
+    ]
     parts += [Text(f"warning: {warning}", style="yellow") for warning in document.get("warnings", ())]
     takes = document.get("duration_ms")
     about = "" if takes is None else f", about {duration(takes)}"
@@ -303,7 +305,7 @@ def moved(document: Document) -> str:
     head = f"layout {shown(document['version'])}"
     if not document["running"]:
         keys = document["keys"]
-        return f"{head}: nothing moves" + (
+        return f"{head}: no rebalancing in progress" + (
             f"; {counted(keys, 'key')} copied, {size(document['bytes'])}" if keys else ""
         )
     if document["step"] == "settled":
@@ -357,13 +359,13 @@ def repair(document: Document) -> list[RenderableType]:
     """The result of a repair."""
     text = Text(
         f"{document['partitions_done']:,} of {counted(document['partitions_total'], 'comparison')} done: "
-        f"{counted(document['keys_compared'], 'key')} looked at, {document['keys_repaired']:,} repaired, "
+        f"{counted(document['keys_compared'], 'key')} compared, {document['keys_repaired']:,} repaired, "
         f"{size(document['bytes'])} sent"
     )
     parts: list[RenderableType] = [text]
     if unbuilt := document.get("partitions_unbuilt"):
         waiting = f"{counted(unbuilt, 'partition')} not compared: "
-        waiting += f"{plural(unbuilt, 'its', 'their')} trees are not built yet"
+        waiting += f"{plural(unbuilt, 'its', 'their')} Merkle trees are not built yet"
         parts.append(Text(waiting, style="yellow"))
     return [*parts, *(Text(f"error: {error}", style="red") for error in document.get("errors") or ())]
 

@@ -156,7 +156,7 @@ def _first_seed(passed_file: str | None) -> int:
     try:
         passed = msgspec.json.decode(read_text(passed_file), type=PassedSeeds)
     except DECODE_ERRORS as error:
-        raise click.UsageError(f"--passed: {passed_file} names no seeds: {error}") from None
+        raise click.UsageError(f"--passed: {passed_file} is not a record of passed seeds: {error}") from None
     return passed.first_seed + passed.seeds
 
 
@@ -210,7 +210,8 @@ def _report(summary: Summary, first_seed: int) -> str:
         lines.append(f"steps that no fault hit: {', '.join(missed)}")
     for law, (seed, text) in sorted(summary.examples.items()):
         lines.append(
-            f"law {law} gives way in {counted(summary.counted[law], 'seed')}, such as {seed}: {text}"
+            f"law {law} has an allowed exception in {counted(summary.counted[law], 'seed')}, such as {seed}: "
+            f"{text}"
         )
     outcome = f"{len(summary.failed)} failed" if summary.failed else "no violation"
     seeds = f"{counted(summary.seeds, 'seed')} from {first_seed}"

@@ -86,12 +86,12 @@ def history(
     except InvalidRequest as error:
         raise click.UsageError(f"{path}: {error}") from None
     if out is not None and recorded.run is None:
-        raise click.UsageError(f"--out needs a run file, and {path} is the history of another store")
+        raise click.UsageError(f"--out needs a run file, but {path} is the history of another store")
     verdicts = judge(recorded, versions=versions, age_ms=age_ms)
     names = {verdict.model.replace(" ", "-"): verdict for verdict in verdicts}
     required = [name.lower().replace(" ", "-") for name in require]
     if unknown := [name for name in required if name not in names]:
-        raise click.UsageError(f"--require: there is no model {unknown[0]}; there are {', '.join(names)}")
+        raise click.UsageError(f"--require: unknown model {unknown[0]}; the models are {', '.join(names)}")
     timelines = {
         verdict.model: story(verdict.example, is_timed=recorded.is_timed)
         for verdict in verdicts

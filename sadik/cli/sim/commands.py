@@ -352,7 +352,7 @@ def scenario(
     document: list[sim_tables.Document] = []
     files = _scenario_files(paths)
     if record is not None and len(files) > 1:
-        raise click.UsageError(f"--record takes one scenario, and these are {len(files)}")
+        raise click.UsageError(f"--record takes one scenario, not {len(files)}")
     for path in files:
         played, outputs = play_file(path, record)
         difference = played.difference(outputs)
@@ -385,7 +385,7 @@ def play_file(path: str, record: str | None, bug: str = "") -> tuple[Scenario, l
     from sadik.sim.scenarios.stage import play
 
     if record is not None and os.path.realpath(record) == os.path.realpath(path):
-        raise click.UsageError(f"--record would replace the scenario {path}")
+        raise click.UsageError(f"--record would overwrite the scenario {path}")
     text, history = read_text(path), History()
     try:
         parsed = parse(text)
@@ -419,10 +419,10 @@ def view(path: str, keys: tuple[str, ...], output: str | None) -> None:
         raise click.UsageError(f"{path}: {error}") from None
     output = output or f"{os.path.splitext(path)[0]}.html"
     if os.path.realpath(output) == os.path.realpath(path):
-        raise click.UsageError(f"the page would replace {path}; give --output")
+        raise click.UsageError(f"the HTML page would overwrite {path}; give --output")
     write_file("--output", output, page.encode())
     if is_cut_short(text):
-        people(stderr=True).print("The last line is cut short, and is left out.")
+        people(stderr=True).print("The last line is truncated and was ignored.")
     print(output)
 
 
@@ -485,7 +485,7 @@ def _options(world: dict[str, Any]) -> CampaignOptions:
         raise click.UsageError(f"--profile must be one of {', '.join(PROFILES)}, not {world['profile']!r}")
     nodes_min = PROFILES[world["profile"]].nodes_min
     if world["nodes"] is not None and world["nodes"] < nodes_min:
-        raise click.UsageError(f"--profile {world['profile']} needs {nodes_min} --nodes")
+        raise click.UsageError(f"--profile {world['profile']} needs at least {nodes_min} --nodes")
     for part, check in (("engine", check_engine), ("hash", address_hash)):
         try:
             check(world[part])

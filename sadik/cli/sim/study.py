@@ -131,7 +131,9 @@ def study(
             f"{trace or '--sample'}: only `{REPLAY}` takes a trace; name one study at a time"
         )
     if rtt is not None and (input_file is not None or "round trips" not in studies[0].input):
-        raise click.UsageError("--rtt: " + ("--input is the same" if input_file else f"{name} has no sites"))
+        if input_file:
+            raise click.UsageError("--rtt is an alias of --input; give only one of them")
+        raise click.UsageError(f"--rtt: {name} does not use sites")
     given = _read_input(input_file, studies) if rtt is None else _read_input(rtt, studies, "--rtt")
     if address is not None:
         if given is not None:
@@ -306,7 +308,7 @@ def _ask_nodes(address: str, studies: Sequence[Study], shared: dict[str, Any]) -
 def _check_out(path: str) -> None:
     """Check that a report can be written, before the studies run for minutes."""
     if find_spec("matplotlib") is None:
-        raise click.UsageError("--out needs a package for its plots: pip install 'matplotlib>=3.10.7'")
+        raise click.UsageError("--out needs matplotlib for its plots: pip install 'matplotlib>=3.10.7'")
     _check_directory("--out", path)
 
 

@@ -96,7 +96,7 @@ def campaign(document: Document) -> list[RenderableType]:
         parts += [_invariants(document), Text()]
     if document["mismatches"]:
         seeds = ", ".join(map(str, document["mismatches"]))
-        parts += [Text(f"not the same when run again: seeds {seeds}", style="red"), Text()]
+        parts += [Text(f"not deterministic, a second run differed: seeds {seeds}", style="red"), Text()]
     parts += [_statistics(document), Text(), _conclusion(document)]
     if document["failed"]:
         parts.append(Text(f"  {document['failed'][0]['replay']}"))
@@ -114,13 +114,11 @@ def _statistics(document: Document) -> RenderableType:
     rows.add_row("seeds", f"{document['seeds']:,} (from {document['first_seed']} on{again})")
     rows.add_row("operations", f"{document['operations']:,}")
     throttle = document["virtual_s"] / document["cpu_s"] if document["cpu_s"] else 0.0
-    rows.add_row(
-        "virtual time", f"{document['virtual_s']:,.0f} s, {throttle:.1f} times as fast as a real clock's"
-    )
-    speed = f"{counted(round(document['seeds_per_minute']), 'seed')} a minute"
+    rows.add_row("virtual time", f"{document['virtual_s']:,.0f} s, {throttle:.1f} times as fast as real time")
+    speed = f"{counted(round(document['seeds_per_minute']), 'seed')} per minute"
     if document["jobs"] > 1:
         per_core = document["seeds_per_minute_and_core"]
-        speed += f" in {document['jobs']} processes, {per_core:,.0f} a minute and core"
+        speed += f" in {document['jobs']} processes, {per_core:,.0f} per minute per core"
     rows.add_row("speed", speed)
     return rows
 
@@ -162,7 +160,7 @@ def _conclusion(document: Document) -> Text:
     if document["failed"]:
         count = len(document["failed"])
         return Text(
-            f"{counted(count, 'seed')} of {document['seeds']:,} failed; the first again:", style="red"
+            f"{counted(count, 'seed')} of {document['seeds']:,} failed; to replay the first:", style="red"
         )
     if document["mismatches"]:
         return Text("no violation, but the simulation is not deterministic", style="red")
@@ -281,9 +279,7 @@ def plan(run_plan: Plan) -> list[RenderableType]:
         rows.add_row(
             "exact", f"{counted(shape.exact_n, 'replica')}, {counted(len(run_plan.exact_steps), 'step')}"
         )
-    rows.add_row(
-        "network", f"{1000 * weather.latency_s:g} ms, {weather.bytes_per_s / 1e6:g} MB/s on the average"
-    )
+    rows.add_row("network", f"{1000 * weather.latency_s:g} ms, {weather.bytes_per_s / 1e6:g} MB/s on average")
     return [rows, *_fault_tables(run_plan)]
 
 
@@ -317,13 +313,13 @@ def _change(run_plan: Plan, change: Rearrangement) -> str:
         case "leave":
             return f"{node} leaves"
         case "weight":
-            return f"{node} goes on{capacity}"
+            return f"{node} stays{capacity}"
         case "replace":
             return f"{other} replaces {node}"
         case "revert":
-            return "the change is taken back"
+            return "the change is reverted"
         case "resize":
-            return f"the exact bucket gets {counted(change.copies, 'replica')}"
+            return f"the strongly consistent bucket gets {counted(change.copies, 'replica')}"
         case "placement":
             return f"the placement becomes {_placement(change.placement, change.vnodes)}"
     assert_never(change.action)
@@ -381,7 +377,7 @@ def shrunk(before: Plan, after: Plan, result: Result, command: str) -> list[Rend
     if after.exact_steps:
         parts += [_strong_steps(after), Text()]
     parts += [_violation(violation) for violation in result.violations]
-    return [*parts, Text(), Text("It again, and what was said:"), Text(f"  {command}")]
+    return [*parts, Text(), Text("To replay it with all messages:"), Text(f"  {command}")]
 
 
 def _steps(run_plan: Plan) -> RenderableType:

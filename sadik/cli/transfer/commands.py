@@ -47,7 +47,7 @@ def _server_version(
     if text is None:
         return None
     if (version := re.fullmatch(r"(\d{1,4})\.(\d{1,4})(\.\d+)?", text)) is None:
-        raise click.BadParameter(f"{text!r} is no version such as 7.2")
+        raise click.BadParameter(f"{text!r} is not a version number such as 7.2")
     return int(version[1]), int(version[2])
 
 
@@ -95,10 +95,12 @@ def export(
     database 0. Only the newest sibling of each key is exported, without metadata.
     """
     if not all(buckets):
-        raise click.UsageError("a bucket needs at least one byte")
+        raise click.UsageError("the bucket name must not be empty")
     form = form or {".rdb": "rdb", ".resp": "resp"}.get(os.path.splitext(output)[1].lower(), "json")
     if form != "json" and output == "-" and sys.stdout.isatty():
-        raise click.UsageError(f"--format {form} is not for a terminal: give --output FILE, or a pipe")
+        raise click.UsageError(
+            f"--format {form} cannot be written to a terminal: give --output FILE, or use a pipe"
+        )
     if not (output and os.path.isdir(os.path.dirname(output) or ".")):
         raise click.UsageError(f"the directory of --output {output} does not exist")
     names = [os.fsencode(bucket) for bucket in buckets]
@@ -208,12 +210,16 @@ def import_(
     session, name = context.obj, os.fsencode(bucket) if bucket else None
     if os.path.isdir(source):
         if database is not None:
-            raise click.UsageError("--database is for a Redis or an RDB file; a backup takes --from-bucket")
+            raise click.UsageError(
+                "--database applies only to a Redis server or RDB file; for a backup use --from-bucket"
+            )
         origin, patterns = os.fsencode(from_bucket or "") or None, [*map(os.fsencode, match or ["*"])]
         is_whole = import_backup(session, source, origin, name, patterns, dry_run=dry_run, force=force)
         context.exit(0 if is_whole else 1)
     if from_bucket is not None or match:
-        raise click.UsageError("--from-bucket and --match are for a backup, and SOURCE is no directory")
+        raise click.UsageError(
+            "--from-bucket and --match apply only to a backup, but SOURCE is not a directory"
+        )
     run: Callable[[RedisImport], bool] = (
         RedisImport.dry_run if dry_run else partial(RedisImport.run, checks_capacity=not force)
     )
@@ -232,7 +238,9 @@ def import_(
             raise InvalidRequest("the RDB file is empty")
         if dry_run or database is not None:
             option = "--dry-run" if dry_run else "--database"
-            raise click.UsageError(f"{option} is for a Redis or an RDB file, and this is neither")
+            raise click.UsageError(
+                f"{option} applies only to a Redis server or RDB file, and SOURCE is neither"
+            )
         _import_lines(session, lines_of(start, file), name)
 
 

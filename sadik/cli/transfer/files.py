@@ -22,7 +22,7 @@ from sadik.errors import InvalidRequest
 _START_BYTES: Final = 512
 _GZIP: Final = b"\x1f\x8b"
 _GZIP_LAYERS_MAX: Final = 4
-_AOF_ADVICE: Final = "start a Redis on all files of the AOF, and import that Redis"
+_AOF_ADVICE: Final = "load all files of the AOF into a Redis server, and import from that server"
 _ARCHIVE_FORMATS: Final = {
     rb"PK\x03\x04": "zip",
     rb"BZh": "bzip2",
@@ -33,14 +33,14 @@ _ARCHIVE_FORMATS: Final = {
 }
 _REFUSED: Final = {
     **{
-        mark: f"line 1: this is packed by {program}: unpack it first"
+        mark: f"line 1: the file is compressed with {program}: decompress it first"
         for mark, program in _ARCHIVE_FORMATS.items()
     },
     rb"(#TS:\d+\r\n)?\*\d+\r?\n\$": "this is an append-only file (AOF), or other commands in the Redis "
     f"protocol: {_AOF_ADVICE}; send other commands with `redis-cli --pipe`",
     rb"file .* seq \d+ type [bhi]": f"this is the manifest of an append-only file (AOF): {_AOF_ADVICE}",
-    rb"(REDIS|VALKEY)\d.*\xfa(\x08aof-base|\x0caof-preamble)\xc0\x01": "this begins an append-only file "
-    f"(AOF), whose later writes an import would miss: {_AOF_ADVICE}",
+    rb"(REDIS|VALKEY)\d.*\xfa(\x08aof-base|\x0caof-preamble)\xc0\x01": "this is the RDB preamble of an "
+    f"append-only file (AOF), whose later writes an import would miss: {_AOF_ADVICE}",
 }
 """The file formats that an import refuses, by their first bytes, with the reason."""
 
@@ -83,7 +83,7 @@ def opened_input(name: str) -> Iterator[tuple[bytes, IO[bytes]]]:
                     raise InvalidRequest(reason)
             yield start, file
         except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-            raise InvalidRequest(f"the file is packed by gzip, and damaged: {error}") from None
+            raise InvalidRequest(f"the gzip file is damaged: {error}") from None
 
 
 @contextmanager

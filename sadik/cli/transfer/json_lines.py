@@ -160,9 +160,9 @@ class _Reader:
             collection = None if head.key is None or head.value or head.siblings else raw(head.key)
         except ValueError as error:
             hint = next((f"; {hint}" for mark, hint in _HINTS.items() if re.search(mark, text.strip())), "")
-            raise line_error(number, f"this is no line of an export: {error}{hint}") from None
+            raise line_error(number, f"not a valid export line: {error}{hint}") from None
         if not bucket:
-            raise line_error(number, "it names no bucket, and --bucket is not given")
+            raise line_error(number, "the line names no bucket, and --bucket is not given")
         return _Line(number, text, bucket, collection)
 
 

@@ -233,5 +233,5 @@ def _exceeded_limit(remote: Remote, error: RemoteError, key: bytes) -> str:
     if line and error.document["code"] == LimitReached.code and not error.maybe_applied:
         return str(detail)
     if "unknown field" in detail:
-        raise reworded(error, f"{remote.address} has an older version: upgrade it") from None
+        raise reworded(error, f"{remote.address} runs an older version: upgrade it") from None
     raise reworded(error, f"key {tables.preview(key)}: {detail}") from None

@@ -106,7 +106,7 @@ def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes]) -> Document:
         document = _post(remote, bucket, rest, upload | {"offset": offset, "last": 1}, offset)
     except BaseException as error:
         if "takes no parameters" in str(error) and isinstance(error, RemoteError):
-            raise reworded(error, f"{remote.address} has an older version: upgrade it") from None
+            raise reworded(error, f"{remote.address} runs an older version: upgrade it") from None
         # If the last part got no response, the node may still be importing, so the upload is left to expire.
         if not is_importing or (isinstance(error, RemoteError) and not error.maybe_applied):
             with suppress(RemoteError):

@@ -127,7 +127,7 @@ def test_backup_that_breaks_off_leaves_nothing(sadik, source, tmp_path):
     """Half of one would be taken for a whole one some day; and the node gets its room back."""
     source.cut = 1500
     ran = sadik("backup", str(tmp_path / "backup"))
-    assert (ran.code, "ends after 1500 of" in ran.err) == (1, True)
+    assert (ran.code, "is truncated after 1500 of" in ran.err) == (1, True)
     assert (source.held, (tmp_path / "backup").exists()) == (set(), False)
 
 
@@ -219,7 +219,7 @@ def test_the_backup_of_a_damaged_node_is_kept_but_fails(sadik, source, tmp_path,
     source.path = str(source.place) if is_linked else source.path
     flip(segment := min((source.place / "log").glob("*.segment")), 1000)
     ran = sadik("backup", str(tmp_path / "backup"))
-    assert (ran.code, segment.name in ran.err, "fails verification" in ran.err) == (1, True, True)
+    assert (ran.code, segment.name in ran.err, "failed verification" in ran.err) == (1, True, True)
     assert ((tmp_path / "backup" / "BACKUP").exists(), source.held) == (True, set())
 
 
@@ -228,7 +228,7 @@ def test_an_archive_is_to_be_unpacked_first(sadik, tmp_path):
     archive.touch()
     for command in (["verify"], ["restore"], ["backup", str(tmp_path / "new"), "--since"]):
         ran = sadik(*command, str(archive))
-        assert (ran.code, "is a file, and a backup is a directory: unpack" in ran.err) == (2, True)
+        assert (ran.code, "but a backup is a directory; if it is an archive, unpack" in ran.err) == (2, True)
 
 
 def test_hard_links_get_a_warning_with_a_command_for_an_independent_copy(sadik, source, tmp_path):

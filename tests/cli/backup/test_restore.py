@@ -94,7 +94,7 @@ def test_other_properties_stay_and_are_told() -> None:
     cluster = Cluster(known)
     set_buckets(cluster, buckets)
     assert cluster.properties == known
-    assert cluster.notes == ["bucket carts keeps the properties that it has here"]
+    assert cluster.notes == ["bucket carts keeps its current properties in this cluster"]
 
 
 def test_properties_that_the_cluster_cannot_have_are_told() -> None:
@@ -122,15 +122,15 @@ def test_bucket_with_keys_gets_all_properties_but_slots() -> None:
     cluster.has_keys = True
     set_buckets(cluster, buckets)
     assert cluster.properties == BucketProperties(n=5)
-    assert [note.partition(":")[0] for note in cluster.notes] == ["bucket carts stays without slots"]
+    assert [note.partition(":")[0] for note in cluster.notes] == ["bucket carts is restored without slots"]
 
 
 @pytest.mark.parametrize(
     ("known", "n", "has_keys", "is_strong", "note"),
     [
-        (BucketProperties(n=2), 5, False, True, "keeps the properties that it has here"),
+        (BucketProperties(n=2), 5, False, True, "keeps its current properties in this cluster"),
         (BucketProperties(), "elsewhere=1", False, True, "keeps the default properties"),
-        (BucketProperties(), 5, True, False, "stays plain"),
+        (BucketProperties(), 5, True, False, "stays eventually consistent"),
     ],
 )
 def test_bucket_becomes_exact_without_its_other_properties_unless_it_has_keys(

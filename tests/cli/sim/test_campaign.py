@@ -41,7 +41,7 @@ def sim(capsys, monkeypatch, tmp_path):
 def test_a_campaign_goes_on_after_the_seeds_that_have_passed(sim, tmp_path):
     code, text = sim("campaign", "--first-seed", 10, "--seeds", 2, "--passed", "passed.json")
     assert (code, text.splitlines()[-1]) == (0, "2 seeds from 10 in 0 s of CPU time: no violation")
-    assert "law 4 one order gives way in 1 seed, such as 11: twice" in text
+    assert "law 4 one order has an allowed exception in 1 seed, such as 11: twice" in text
     code, text = sim("campaign", "--seeds", 5, "--passed", "passed.json", "--fail-fast")
     assert code == 1
     assert text.startswith("sadik sim trial 13\n  2 gone: back\n")
@@ -69,7 +69,7 @@ def test_a_trial_tells_the_story_of_a_plan(sim, tmp_path, encoding):
         (["trial"], "give either a SEED or --plan"),
         (["trial", "--plan", "missing.json"], "cannot read missing.json"),
         (["trial", "--plan", "other.json"], "other.json is not a plan"),
-        (["campaign", "--passed", "other.json"], "other.json names no seeds"),
+        (["campaign", "--passed", "other.json"], "other.json is not a record of passed seeds"),
     ],
 )
 def test_bad_input_is_refused_by_name(sim, tmp_path, arguments, reason):

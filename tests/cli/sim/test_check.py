@@ -89,7 +89,7 @@ def test_a_counter_example_is_a_scenario_that_replays(check, tmp_path):
     [
         (["none.edn"], "cannot read none.edn"),
         ([__file__], "has no reads or writes"),
-        ([EXAMPLE, "--require", "serial"], "there is no model serial"),
+        ([EXAMPLE, "--require", "serial"], "unknown model serial"),
         ([EXAMPLE, "--out", "x"], "--out needs a run file"),
     ],
 )

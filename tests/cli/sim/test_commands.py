@@ -132,7 +132,7 @@ def test_a_run_that_differs_the_second_time_fails(sim, monkeypatch):
     monkeypatch.setattr(campaign, "run_seed", lambda seed, *a, **k: result(seed, hash=f"{next(hashes):032x}"))
     code, out, _ = sim("run", "--seeds", "1", "--first-seed", "100")
     assert code == 1
-    assert "not the same when run again: seeds 100" in out
+    assert "not deterministic, a second run differed: seeds 100" in out
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ def test_what_was_reached_is_counted(sim, scripted):
         (("run", "--profile", "stormy"), "--profile must be one of default,"),
         (("run", "--seeds", "0"), "0 is not in the range"),
         (("run", "--nodes", "1"), "1 is not in the range"),
-        (("replay", "1", "--profile", "sloppy", "--nodes", "3"), "--profile sloppy needs 4 --nodes"),
+        (("replay", "1", "--profile", "sloppy", "--nodes", "3"), "--profile sloppy needs at least 4 --nodes"),
         (("replay",), "give either a SEED or --plan"),
         (("replay", "1", "--plan", "x"), "give either a SEED or --plan"),
         (("replay", "--plan", "/no/such"), "--plan: cannot read /no/such"),
@@ -201,7 +201,7 @@ def test_replay_tells_the_story_and_the_same_hash(sim):
 def test_replay_tells_a_run_of_an_exact_bucket_with_one_line_for_each_event(sim):
     code, out, _ = sim("replay", "1", "--profile", "exact")
     assert code == 0
-    assert "the exact bucket gets" in out
+    assert "the strongly consistent bucket gets" in out
     events = out[out.index("  0.000000  ") : out.rindex("\n\nseed ")].splitlines()
     assert any("EVAL" in line for line in events)
     assert all(line[:10].strip().replace(".", "").isdigit() for line in events)
@@ -358,7 +358,7 @@ def test_one_scenario_is_recorded_for_the_page(sim, tmp_path):
     assert sim("view", run)[0] == 0
     assert '"title":"The scenario one.txt"' in (tmp_path / "run.html").read_text()
     assert "--record takes one scenario" in sim("scenario", "--record", run, str(path), str(path))[2]
-    assert "--record would replace the scenario" in sim("scenario", "--record", str(path), str(path))[2]
+    assert "--record would overwrite the scenario" in sim("scenario", "--record", str(path), str(path))[2]
 
 
 def test_a_scenario_with_a_mistake_names_file_and_line(sim, tmp_path):

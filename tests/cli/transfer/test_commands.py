@@ -145,16 +145,16 @@ def test_a_refused_line_has_its_number_in_the_file(scripted: ScriptedNode, piped
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (b"hello", "line 1: this is no line of an export"),
+        (b"hello", "line 1: not a valid export line"),
         (b'{"bucket":"a"}\n{"key":"k"}', None),
         (b"# keys", "one JSON object in each line"),
         (b'{"bucket":"a"}\r{"bucket":"a"}', "carriage return alone"),
         (b'{"sorted_set":{"a":Infinity}}', "no NaN or Infinity"),
-        (b'{"key":"k"}', "line 1: it names no bucket"),
+        (b'{"key":"k"}', "line 1: the line names no bucket"),
         (b'{\n"bucket":"a"}', "it ends too early; each key needs a line of its own, as `jq -c`"),
         (b'[{"bucket":"a"}]', "not a list; each key needs a line of its own, as `jq -c`"),
-        (gzip.compress(b'{"bucket":"a"}' * 100, mtime=0)[:-9], "packed by gzip, and damaged"),
-        (b"\x28\xb5\x2f\xfd____", "line 1: this is packed by zstd: unpack it first"),
+        (gzip.compress(b'{"bucket":"a"}' * 100, mtime=0)[:-9], "the gzip file is damaged"),
+        (b"\x28\xb5\x2f\xfd____", "line 1: the file is compressed with zstd: decompress it first"),
     ],
 )
 def test_what_is_no_export_is_refused(
@@ -163,7 +163,7 @@ def test_what_is_no_export_is_refused(
     scripted.answers["POST", "/v1/lines/a"] = written
     ran = piped(data, "import")
     assert ran.code == 1
-    assert (reason or "line 2: it names no bucket") in ran.err
+    assert (reason or "line 2: the line names no bucket") in ran.err
 
 
 @pytest.fixture
@@ -216,7 +216,7 @@ def test_a_truncated_file_does_not_import_a_part_of_its_last_key(scripted, piped
 def test_keys_before_an_invalid_or_overlong_line_are_written(scripted, piped, monkeypatch):
     scripted.answers["POST", "/v1/lines/a"] = written
     monkeypatch.setattr(json_lines, "LINE_BYTES_MAX", 200_000)
-    for bad, reason in ((b"hello", "no line of an export"), (b"x" * 300_000, "the line is longer than")):
+    for bad, reason in ((b"hello", "not a valid export line"), (b"x" * 300_000, "the line is longer than")):
         ran = piped(collection(2) + b"\n" * 5 + bad, "import")
         assert (ran.code, "line 8: " in ran.err, reason in ran.err) == (1, True, True)
         assert scripted.asked.pop().body == collection(2)

@@ -114,7 +114,7 @@ def key_of(
     else:
         value = finished(read_stream(_stream_of(elements)))
         if len(value.entries) > len(set(map(id_in, filter(is_entry_name, elements)))):
-            on_loss(key, "entries that shared an id have later ids")
+            on_loss(key, "stream entries with duplicate IDs were given later IDs")
     return RdbKey(database, key, value, line.expires_at_ms)
 
 

@@ -118,7 +118,7 @@ def _examine(url: RedisUrl) -> tuple[str, Counter[str], list[Diagnosis]]:
                 for name, statistics in primary.facts(b"commandstats").items():
                     calls[name.removeprefix("cmdstat_")] += info_number(statistics, "calls")
         if not (calls := +calls):
-            raise redis.failure("has no statistics of commands in INFO commandstats")
+            raise redis.failure("reports no command statistics in INFO commandstats")
         findings = [
             *_command_findings(redis, calls),
             *_content_findings(info),

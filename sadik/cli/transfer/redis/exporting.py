@@ -38,7 +38,7 @@ class RedisExport:
         self._session = session
         self._databases = {bucket: int(bucket) if bucket in DATABASES else 0 for bucket in buckets}
         if len(set(self._databases.values())) < len(self._databases):
-            raise click.UsageError("a bucket with a name becomes database 0, so it needs a file of its own")
+            raise click.UsageError("a named bucket is exported as database 0, so it needs a separate file")
         self.counts = Counter[bytes]()
         self._losses: dict[str, tuple[int, bytes]] = {}
         self._loaded_by = self._warning = ""
@@ -101,4 +101,6 @@ def _decoded(page: bytes) -> Iterable[ExportLine]:
     try:
         return _DECODER.decode_lines(page)
     except DECODE_ERRORS as error:
-        raise ProtocolError(f"the node has sent lines of another version: {reason_of(error)}") from None
+        raise ProtocolError(
+            f"the node sent export lines in the format of another version: {reason_of(error)}"
+        ) from None

@@ -89,13 +89,13 @@ class RedisImport:
                         progress.show(survey.keys, self._source.progress())
         lacking = [*shortages(survey, overview, layout), *quota_shortages(survey, remote)]
         advice = [
-            f"bucket {quoted(bucket)} gets keys of {queue}: {TOGETHER_ADVICE}"
+            f"bucket {quoted(bucket)} receives keys of {queue}: {TOGETHER_ADVICE}"
             for bucket, queue in survey.queues.items()
             if not remote.get(bucket_path(bucket)).get("together")
         ]
         self._writer.report(
             {"keys": survey.keys, "bytes": survey.size, "shortages": lacking, "advice": advice},
-            f"{counted(survey.keys, 'key')} would be written, about {tables.size(survey.size)} a replica",
+            f"{counted(survey.keys, 'key')} would be written, about {tables.size(survey.size)} per replica",
         )
         for text in (*lacking, *advice):
             self._session.note(text, "red" if text in lacking else "yellow")
@@ -131,7 +131,8 @@ class RedisImport:
             return
         if lacking := next(shortages(sample, overview, layout, fraction), ""):
             raise LimitReached(
-                f"by the first {counted(sample.keys, 'key')}, {lacking}; nothing was written. --dry-run "
+                f"estimated from the first {counted(sample.keys, 'key')}, {lacking}; nothing was written. "
+                "--dry-run "
                 "checks all keys, and --force imports without a check"
             )
 
@@ -158,9 +159,9 @@ class RedisImport:
         if database not in self._buckets:
             bucket, reason = self._bucket or b"%d" % database, ""
             if self._bucket and self._buckets:
-                reason = f"--bucket has taken database {next(iter(self._buckets))}"
+                reason = f"--bucket already receives database {next(iter(self._buckets))}"
             elif not self._bucket and bucket not in DATABASES:
-                reason = f"SELECT ends at {len(DATABASES) - 1}"
+                reason = f"the highest database number is {len(DATABASES) - 1}"
             if reason:
                 remedy = f"import it with --database {database} --bucket NAME"
                 self._writer.leave_out(f"database {database}, because {reason}: {remedy}")

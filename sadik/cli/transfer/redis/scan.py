@@ -15,7 +15,7 @@ _PAGE_KEYS: Final = 512
 _PAGE_BYTES: Final = 8 << 20
 """The target size of a page. Redis holds its replies in memory, so large values get fewer keys a page."""
 _SLOTS: Final = 16384
-_MOVING: Final = "is moving slots, so the scan may miss keys: import again after the move"
+_MOVING: Final = "is migrating slots, so the scan may miss keys: import again after the migration"
 
 
 class RedisScan:
@@ -89,7 +89,9 @@ def _read(
         for reply in (payload, expiry, now):
             if isinstance(reply, ErrorReply):
                 is_moving = reply.code in ("MOVED", "ASK", "TRYAGAIN")
-                raise redis.failure(_MOVING if is_moving else f"does not give {preview(key)}: {reply.text}")
+                raise redis.failure(
+                    _MOVING if is_moving else f"refuses to return {preview(key)}: {reply.text}"
+                )
         if payload is None or expiry == -2:
             continue
         at_ms = None if expiry == -1 else expiry + 1000 * int(now[0]) + int(now[1]) // 1000

@@ -62,11 +62,11 @@ class RedisUrl:
             is_intact = False
         if not is_intact or url.scheme not in _HAS_TLS:
             raise click.UsageError(
-                f"a Redis has the URL {_FORM}, or rediss:// for TLS; "
-                "write /, ?, # and brackets of a password in percent-encoding"
+                f"a Redis URL has the form {_FORM}, or rediss:// for TLS; percent-encode /, ?, "
+                "# and brackets in the password"
             )
         if database and not (database.isdecimal() and len(database) < 10):
-            raise click.UsageError(f"the database in {_FORM} is a number")
+            raise click.UsageError(f"the database in {_FORM} must be a number")
         if options.keys() - set(_TLS_FILES if _HAS_TLS[url.scheme] else ()):
             raise click.UsageError(f"a URL takes only the options {', '.join(_TLS_FILES)}, with rediss://")
         try:
@@ -99,7 +99,7 @@ class RedisSource:
             if url.tls:
                 self._socket = url.tls.wrap_socket(self._socket, server_hostname=self.address.host)
         except ssl.SSLCertVerificationError as error:
-            hint = "?ssl_ca_certs=FILE in the URL names its CA"
+            hint = "specify its CA with ?ssl_ca_certs=FILE in the URL"
             raise self.failure(f"is not trusted: {error.verify_message}; {hint}") from None
         except OSError as error:
             raise self.failure(f"cannot be reached: {_reason(error)}") from None
@@ -116,9 +116,9 @@ class RedisSource:
             user = [url.user] if url.user else []
             if isinstance(reply := self.reply_to(b"AUTH", *user, url.password), ErrorReply):
                 # The text of an error may repeat the arguments.
-                raise self.failure(f"does not take this user and password ({reply.code})")
+                raise self.failure(f"rejects this user and password ({reply.code})")
         elif isinstance(reply := self.reply_to(b"PING"), ErrorReply) and reply.code == "NOAUTH":
-            raise self.failure(f"wants a password: write it into the URL, or into {PASSWORD_VARIABLE}")
+            raise self.failure(f"requires a password: put it in the URL or in {PASSWORD_VARIABLE}")
         elif isinstance(reply, ErrorReply) and reply.code != "NOPERM":
             raise self.failure(f"answers: {reply.text}")
 
@@ -140,7 +140,7 @@ class RedisSource:
                 left -= len(replies)
                 yield from replies
         except OSError as error:
-            raise self.failure(f"was lost: {_reason(error)}{self._tls_advice}") from None
+            raise self.failure(f"was disconnected: {_reason(error)}{self._tls_advice}") from None
         except ProtocolError as error:
             raise self.failure(f"does not speak the Redis protocol: {error}") from None
 
