@@ -9,7 +9,7 @@ import pytest
 
 ALLOWED = (
     # The test does not apply.
-    "the engine keeps nothing over a close",
+    "the engine is not persistent",
     "the file system keeps its files in memory",
     "the lowest versions have wheels only for older Pythons",
     # CI leaves these tools out, because each serves one or two tests.

@@ -131,8 +131,11 @@ def ring(session: CliSession, partition: int | None, tokens: bool) -> None:
 @click.option(
     "--force",
     is_flag=True,
-    help="With --revert, end a rebalancing that lost nodes block, even without a majority. If reads have "
-    "switched already, it is completed instead. Writes that unreachable nodes still acknowledge may be lost.",
+    help=(
+        "With --revert, end a rebalancing that is blocked by lost nodes, even without a majority. If reads "
+        "have switched already, it is completed instead. Writes that unreachable nodes still acknowledge "
+        "may be lost."
+    ),
 )
 @click.option(
     "--placement",
@@ -317,7 +320,10 @@ def _stage(session: CliSession, *changes: Document) -> None:
             document = session.remote.post("/v1/layout/stage", change, timeout_s=_COMMIT_TIMEOUT_S)
         except RemoteError as error:
             if staged := ", ".join(earlier["node"] for earlier in changes[:number]):
-                detail = f"the change of {staged} is planned, but not that of {change['node']}: {error}"
+                detail = (
+                    f"the change for {staged} was planned, but the change for {change['node']} failed: "
+                    f"{error}"
+                )
                 raise RemoteError({**error.document, "detail": detail}, error.status) from None
             raise
     session.show(document, *tables.plan(document))

@@ -464,7 +464,7 @@ def make_certificate(directory: str) -> str:
             file.write(result.stdout)
     except subprocess.CalledProcessError as error:
         raise DemoError(
-            f"openssl could not make a certificate: {error.stderr.decode(errors='replace')}"
+            f"openssl could not create a certificate: {error.stderr.decode(errors='replace')}"
         ) from error
     except OSError as error:
         raise DemoError(f"{error.filename}: {error.strerror}") from error
@@ -545,7 +545,8 @@ def demo(
         raise click.UsageError("--far-ms has no effect with one site; add --sites 3")
     if base_port + STRIDE * (nodes - 1) + 2 > 65_535:
         raise click.UsageError(
-            f"{counted(nodes, 'node')} {plural(nodes, 'does', 'do')} not fit above port {base_port}"
+            f"{counted(nodes, 'node')} {plural(nodes, 'does', 'do')} not fit above port {base_port}; "
+            "lower --base-port"
         )
     from sadik.node.identity import FILE_NAME
 
@@ -555,7 +556,7 @@ def demo(
         raise click.UsageError(f"--data {error}") from None
     if os.path.exists(os.path.join(data, FILE_NAME)):
         raise click.UsageError(
-            f"--data {data} is the directory of a single node. Start it by "
+            f"--data {data} is the directory of a single node. Start it with "
             f"`sadik-node --data {quoted(data)}`, or give the demo another directory"
         )
     if tls:

@@ -170,7 +170,9 @@ def from_toml(path: str) -> dict[str, object]:
     except OSError as error:
         raise InvalidRequest(f"--config: cannot read {path}: {error.strerror}") from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise InvalidRequest(f"--config: {path} is not TOML: {error}{_missing_quotes(error, data)}") from None
+        raise InvalidRequest(
+            f"--config: {path} is not valid TOML: {error}{_missing_quotes(error, data)}"
+        ) from None
     except InvalidRequest as error:
         raise InvalidRequest(f"--config: {path} {error}") from None
     if not data.strip() and os.path.isfile(path):

@@ -182,7 +182,7 @@ def _follow(sources: Mapping[str, _ProcessTrace], bytes_max: int, interrupted: S
             try:
                 source.fetch()
             except RemoteError as error:
-                ended = ended or f"the loss of {name} ({error})"
+                ended = ended or f"the lost connection to {name} ({error})"
             if (limit := source.state["ended"]) == "error":
                 ended = ended or f"an error on node {name}; see its log"
             elif limit:
@@ -191,7 +191,7 @@ def _follow(sources: Mapping[str, _ProcessTrace], bytes_max: int, interrupted: S
         if is_last:
             return ended
         if len(HEADER) + sum(len(source.lines) for source in sources.values()) > bytes_max:
-            ended = ended or "its limit of bytes"
+            ended = ended or "its size limit"
         if interrupted:
             ended = ended or "a signal"
         if not ended:

@@ -208,8 +208,8 @@ def delete(session: CliSession, /, key: str, bucket: str, context: str | None, *
         session.note(f"nothing was deleted. To delete the values, {_context_advice(bucket, key)}", "yellow")
         return 1
     session.note(
-        f"done, but {quoted(key)} has values that this delete has not seen. "
-        f"To delete them, {_context_advice(bucket, key)}",
+        f"done, but {quoted(key)} has concurrent values that this delete did not cover. To delete them, "
+        f"{_context_advice(bucket, key)}",
         style="yellow",
     )
     return 0

@@ -583,11 +583,11 @@ def decode_lines(lines: Iterable[bytes]) -> History:
             name, raw = _line_decoder.decode(line)
             record = _decoders[name].decode(raw)
         except (msgspec.DecodeError, KeyError) as error:
-            raise ValueError(f"line {number} is not a record of a history: {error}") from error
+            raise ValueError(f"line {number} is not a valid history record: {error}") from error
         if isinstance(record, Operation):
             known = operations.get(record.number, record)
             if (known.client, known.key, known.start_ms) != (record.client, record.key, record.start_ms):
-                raise ValueError(f"line {number}: an earlier operation has the number {record.number}, too")
+                raise ValueError(f"line {number}: duplicate operation number {record.number}")
             operations[record.number] = record
         else:
             history.add(record)

@@ -82,7 +82,7 @@ class Mixture:
     def __init__(self, *parts: tuple[float, Latency]) -> None:
         shares = [share for share, _ in parts]
         if not shares or min(shares) <= 0 or abs(sum(shares) - 1) > 1e-9:
-            raise InvalidRequest(f"shares of a mixture are positive and add up to 1, not {shares}")
+            raise InvalidRequest(f"the shares of a mixture must be positive and add up to 1, not {shares}")
         self.parts = parts
 
     def times_ms(self, chances: Times) -> Times:
@@ -108,7 +108,7 @@ class Measured:
     def __init__(self, times_ms: npt.ArrayLike) -> None:
         self._sorted = np.sort(np.asarray(times_ms, np.float64))
         if self._sorted.size == 0 or not np.isfinite(self._sorted).all() or self._sorted[0] < 0:
-            raise InvalidRequest("measured times are needed, none of them negative")
+            raise InvalidRequest("at least one measured time is required, and none may be negative")
 
     def times_ms(self, chances: Times) -> Times:
         positions = chances * (self._sorted.size - 1)

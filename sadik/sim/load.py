@@ -329,7 +329,7 @@ class Client:
             words = [word for key, (_, value) in written.items() for word in (key, value)]
             reply = await self._exchange(keys[first], b"MSET", *words)
             if isinstance(reply, ErrorReply | Lost):
-                raise SimulationError(f"keys are not written: {reply}")
+                raise SimulationError(f"cannot write the initial keys: {reply}")
             for key, (number, _) in written.items():
                 self._ledger.acknowledge(number, key, sent_s, self._loop.now_s)
 

@@ -107,7 +107,7 @@ class Shape:
     def __post_init__(self) -> None:
         for option, kind in (("engine", "class"), ("hash", "function"), ("placement", "function")):
             if not (isinstance(part := getattr(self, option), str) or callable(part)):
-                raise InvalidRequest(f"{option} is a name or a {kind}, not {part!r}")
+                raise InvalidRequest(f"{option} must be a name or a {kind}, not {part!r}")
         names, parts = self._named_parts()
         if callable(self.engine):
             if names["engine"] in ("log", "memory"):

@@ -120,7 +120,7 @@ def measure(
     """
     sites = max(1, shape.zones)
     if isinstance(link, Sequence) and [len(row) for row in link] != [sites] * sites:
-        raise InvalidRequest(f"links of {sites} sites are {sites} rows of {sites} latencies")
+        raise InvalidRequest(f"the links of {sites} sites must be given as {sites} rows of {sites} latencies")
     policies = policies or Policies()
     node_policies(policies, policy)  # Raises if both make the same decision.
     disks = formed_disks(shape)
@@ -313,7 +313,7 @@ class Testbed:
             lambda: all(
                 machine.node.buckets.get(bucket).properties == stored for machine in self.cluster.up()
             ),
-            "all know the bucket",
+            "all nodes know the bucket",
             _READY_S,
         )
         if self._history is not None and bucket == BUCKET:
@@ -484,7 +484,7 @@ class Testbed:
             InvalidRequest: Such a factor is not above 0, or the cluster has no ``costs``.
         """
         if not work > 0 or (work != 1 and not self.processors):
-            raise InvalidRequest(f"work={work} needs a factor above 0, and a cluster whose work takes time")
+            raise InvalidRequest(f"work={work} must be above 0, and requires a cluster with CPU costs")
         if self.processors:
             self.processors[node.name].slowness = work
         detail = f"link +{link_ms:g} ms, disk +{disk_ms:g} ms" + f", work x {work:g}" * (work != 1)

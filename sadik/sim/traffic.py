@@ -30,8 +30,12 @@ def ycsb(letter: str, *, keys: int = 1000, value_bytes: int = 1000, skew: float 
     if letter in _READ_SHARES:
         return Mixed(reads=_READ_SHARES[letter], keys=keys, skew=skew, value_bytes=value_bytes)
     if letter not in ("d", "f"):
-        why = "E scans ranges, and keys have no order" if letter == "e" else f"not {letter!r}"
-        raise InvalidRequest(f"the workloads of YCSB are a, b, c, d and f; {why}")
+        why = (
+            "workload E scans key ranges, which Sadik does not support"
+            if letter == "e"
+            else f"not {letter!r}"
+        )
+        raise InvalidRequest(f"the supported YCSB workloads are a, b, c, d and f; {why}")
     return (_ReadLatest if letter == "d" else _ReadModifyWrite)(KeyChoice(keys, skew), value_bytes)
 
 

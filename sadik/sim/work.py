@@ -42,7 +42,7 @@ class Costs:
 
     def __post_init__(self) -> None:
         if not all(isinstance(cost, int | float) and 0 <= cost < 1e9 for cost in astuple(self)):
-            raise InvalidRequest(f"costs are times of 0 or more, not {self}")
+            raise InvalidRequest(f"CPU costs must not be negative: {self}")
 
     def times(self, factor: float) -> Costs:
         """Return these costs multiplied by a factor."""

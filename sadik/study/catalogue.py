@@ -63,7 +63,7 @@ def find_study(name: str) -> Study:
         return _study_from_module(name, "", importlib.import_module(f"sadik.study.{name}"))
     if not is_file(name):
         known = f"{', '.join(STUDIES)}, {REPLAY} and {COMPARE}"
-        raise InvalidRequest(f"there is no study {name!r}; there are {known}")
+        raise InvalidRequest(f"unknown study {name!r}; the studies are {known}")
     try:
         module = load_file(name)
     except OSError as error:
@@ -72,7 +72,7 @@ def find_study(name: str) -> Study:
         raise InvalidRequest(f"{name} cannot be loaded: {type(error).__name__}: {error}") from error
     assert module is not None
     if not callable(getattr(module, "run", None)):
-        raise InvalidRequest(f"{name} has no function run(options), as a study has")
+        raise InvalidRequest(f"{name} is not a study: it has no function run(options)")
     return _study_from_module(Path(name).stem, str(Path(name).absolute()), module)
 
 

@@ -83,7 +83,9 @@ def experiment_of(given: Mapping[str, Sequence[Any]], round_trips: bytes | None)
     first = {name: values[0] for name, values in given.items()}
     if round_trips is not None:
         if clash := sorted({"sites", "far_ms", "link"} & set(given)):
-            raise InvalidRequest(f"--input gives the sites and their links, so --vary cannot set {clash[0]}")
+            raise InvalidRequest(
+                f"--input defines the sites and their links, so --vary cannot set {clash[0]}"
+            )
         first["sites"] = read_round_trips(round_trips)
         first.setdefault("nodes", 2 * len(first["sites"].names))
     return experiment.Experiment(Setting(**first), **varied)

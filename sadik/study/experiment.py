@@ -207,9 +207,10 @@ class Experiment:
         }
         standing = sum(map(bool, differences.column("stands_out")))
         note = f"Each setting is compared with {next(iter(runs_by_setting))}, on the same seeds. " + (
-            f"Of {len(differences.rows)} differences, {standing} stand out. Chance alone lets 5 % stand out."
+            f"Of {len(differences.rows)} differences, {standing} are statistically significant. By chance "
+            "alone, 5 % would be."
             if has_intervals
-            else "One repetition cannot tell a difference from chance."
+            else "With one repetition, a difference cannot be told from noise."
         )
         columns = ("setting", *self.varied, *statistics, "unbeaten")
         notes = [note] if differences.rows else []
@@ -252,7 +253,7 @@ def check_fields(names: Iterable[str]) -> None:
     known = [field.name for field in fields(Setting)]
     for name in names:
         if name not in known:
-            raise InvalidRequest(f"a setting has no field {name!r}; it has {', '.join(known)}")
+            raise InvalidRequest(f"unknown setting {name!r}; the settings are {', '.join(known)}")
 
 
 def _labelled_values(field: str, values: Iterable[Any] | Mapping[str, Any]) -> list[tuple[Cell, Any]]:
@@ -267,7 +268,7 @@ def _labelled_values(field: str, values: Iterable[Any] | Mapping[str, Any]) -> l
         pairs.append((label, value))
     if not pairs or len({label for label, _ in pairs}) < len(pairs):
         raise InvalidRequest(
-            f"{field} needs values with different names, not {[label for label, _ in pairs]}"
+            f"{field} needs one or more values with distinct names, not {[label for label, _ in pairs]}"
         )
     return pairs
 

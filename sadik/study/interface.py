@@ -119,7 +119,7 @@ class Table:
 
     def _column_index(self, name: str) -> int:
         if name not in self.columns:
-            raise InvalidRequest(f"there is no column {name!r}; there are {', '.join(self.columns)}")
+            raise InvalidRequest(f"unknown column {name!r}; the columns are {', '.join(self.columns)}")
         return self.columns.index(name)
 
 

@@ -59,12 +59,12 @@ def read_metrics(text: bytes) -> NodeTotals:
                     sums[sample.name] += int(sample.value)
                     recent_nodes += sample.name == "sadik_last_hour_reads"
     except InvalidRequest as error:
-        raise InvalidRequest(f"the file of metrics {error}") from None
+        raise InvalidRequest(f"the metrics file {error}") from None
     except (ValueError, KeyError) as error:
-        raise InvalidRequest(f"these are no metrics of nodes: {error}") from None
+        raise InvalidRequest(f"the input does not contain node metrics: {error}") from None
     if not n:
         raise InvalidRequest(
-            "no node has both written and read at another one yet: there is nothing to predict from"
+            "cannot predict staleness: no node has measured both reads and writes on a remote replica yet"
         )
     if recent_nodes == nodes and recent["read"] and recent["write"]:
         bounds = sorted(below["read"])

@@ -40,7 +40,7 @@ def read_monitor_log(path: str) -> MonitorLog:
         found = _LINE.fullmatch(line := line.strip())
         if not found or not (words := split_line(found[2].encode())):
             if line not in ("", "OK", "+OK"):
-                skipped.add("lines of another form", number, line)
+                skipped.add("lines in another format", number, line)
             continue
         client, name = found[1], words[0].lower()
         if name in (b"exec", b"discard"):
@@ -58,7 +58,7 @@ def read_monitor_log(path: str) -> MonitorLog:
         (COMMANDS[request[0][0].lower()].keys_in(request[0])[0], request) for request in requests if request
     ]
     if not keyed:
-        text = f"{path} has no command on a key, as `redis-cli monitor` prints them."
+        text = f"{path} contains no key commands in the format of `redis-cli monitor`."
         raise InvalidRequest(" ".join([text, *skipped.notes(path)]))
     return MonitorLog(keyed, skipped.notes(path))
 
@@ -68,7 +68,7 @@ def _text(path: str) -> str:
         with Path(path).expanduser().open("rb") as file:
             data = file.read(_BYTES_MAX + 1)
         if len(data) > _BYTES_MAX:
-            raise InvalidRequest(f"has more than {_BYTES_MAX >> 20} MiB; take its beginning with `head`")
+            raise InvalidRequest(f"is larger than {_BYTES_MAX >> 20} MiB; shorten it with `head`")
         return text_of(data)
     except OSError as error:
         raise InvalidRequest(f"cannot read {path}: {error.strerror}") from None
@@ -82,9 +82,9 @@ def _unplayable(words: list[bytes]) -> str:
     if command is None or not command.arity_fits(len(words)):
         return "unknown commands"
     if not (command.reads or command.writes) or not command.keys_in(words):
-        return "commands that read and write no key"
+        return "commands without a key"
     if command.blocks and (command.group != "stream" or b"BLOCK" in map(bytes.upper, words)):
-        return "commands that wait"
-    return f"commands with a word of over {_WORD_BYTES_MAX:,} bytes" * (
+        return "commands that block"
+    return f"commands with an argument of over {_WORD_BYTES_MAX:,} bytes" * (
         max(map(len, words)) > _WORD_BYTES_MAX
     )

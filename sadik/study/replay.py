@@ -74,10 +74,12 @@ class Played(NamedTuple):
 
 def run(options: Options) -> Table:
     if not options.trace:
-        raise InvalidRequest("name a trace, as in: sadik study replay trace.csv --rtt sites.csv")
+        raise InvalidRequest("specify a trace, as in: sadik study replay trace.csv --rtt sites.csv")
     given = values_of(options.vary)
     if others := [name for name in given if name not in _VARIABLE_FIELDS]:
-        raise InvalidRequest(f"--vary: a replay has no {others[0]}; it has {', '.join(_VARIABLE_FIELDS)}")
+        raise InvalidRequest(
+            f"--vary: replay has no setting {others[0]}; its settings are {', '.join(_VARIABLE_FIELDS)}"
+        )
     if all(len(values) == 1 for values in given.values()):
         n = given.get("n", [3])[0]
         quorums = sorted({1, n // 2 + 1, n}) if type(n) is int else [1]
@@ -202,7 +204,7 @@ def _known_sites(lines: Sequence[TraceLine], setting: Setting) -> dict[str, int]
     known = {site: names.index(site.casefold()) for site in sites if site.casefold() in names}
     if known and (missing := [site for site in sites if site not in known]):
         raise InvalidRequest(
-            f"the trace has requests at the site {missing[0]!r}, and the round trips lack it"
+            f"the trace has requests at the site {missing[0]!r}, which is missing from the round-trip times"
         )
     return known
 
@@ -227,13 +229,15 @@ def _requests(lines: Sequence[TraceLine], times_s: Sequence[float], setting: Set
 def _notes(trace: Trace, times_s: Sequence[float], parts: int, setting: Setting) -> list[str]:
     lines, seconds = trace.lines, times_s[-1] - times_s[0]
     notes = [
-        f"{len(lines):,} requests to {len({line.key for line in lines}):,} keys, of {seconds:,.1f} s."
-        + (" The trace has more, which a greater --effort takes." if trace.is_cut else "")
+        f"{len(lines):,} requests to {len({line.key for line in lines}):,} keys over {seconds:,.1f} s."
+        + (" The trace is longer; raise --effort to replay more of it." if trace.is_cut else "")
     ]
     if setting.site_count > 1 and not _known_sites(lines, setting):
         notes.append("The trace names none of the sites, so its clients are spread evenly over them.")
     if trace.is_coarse:
-        notes.append("The trace has whole seconds, so requests got random times within their second.")
+        notes.append(
+            "The trace's timestamps are whole seconds, so each request got a random time within its second."
+        )
     if pauses := sum(later - earlier > _PAUSE_S_MAX for earlier, later in pairwise(times_s)):
         notes.append(f"Pauses of more than {_PAUSE_S_MAX:g} s were shortened to that time: {pauses:,}.")
     if large := sum(line.value_bytes > _VALUE_BYTES_MAX for line in lines):

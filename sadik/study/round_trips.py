@@ -112,7 +112,7 @@ def _read(data: bytes) -> tuple[RoundTrips, list[str]]:
     )
     words = name_and_unit(written.header)[0].split("_")
     if _is_list(rows) and written.header and not unit and _TIME_WORDS[1].isdisjoint(words):
-        notes.append(f"The column {quoted(written.header)} was read as round trips, by default in ms.")
+        notes.append(f"The column {quoted(written.header)} was read as round-trip times, by default in ms.")
     return RoundTrips(
         names, [[_time_ms(written, unit, source, target) for target in names] for source in names]
     ), notes
@@ -136,29 +136,35 @@ def _table_unit(header: str, titles: Sequence[str]) -> str:
     for text, words in texts.items():
         # If the unit of the times is known, a title may describe further columns.
         if (text == header or not units) and any(map(_NO_TIME.fullmatch, words)):
-            raise InvalidRequest(f"round trips: {quoted(text)} is no time; give milliseconds, as in 'rtt_ms'")
+            raise InvalidRequest(
+                f"round-trip times: {quoted(text)} is not a time; give milliseconds, as in 'rtt_ms'"
+            )
         if re.search("one[-_ ]?way", text, re.I) and not re.search("rtt|round", text + header, re.I):
-            raise InvalidRequest(f"round trips: {quoted(text)} is one way; give the times there and back")
+            raise InvalidRequest(
+                f"round-trip times: {quoted(text)} is a one-way latency; give the time there and back"
+            )
     if len(units) > 1:
         named = " and ".join(f"{unit} in {quoted(text)}" for unit, text in units.items())
-        raise InvalidRequest(f"round trips have conflicting units: {named}")
+        raise InvalidRequest(f"the round-trip times have conflicting units: {named}")
     return next(iter(units), "")
 
 
 def _rows_of(data: bytes) -> list[_RoundTripRow]:
     """Split the file into rows of cells, with the delimiter that yields the most times."""
     if data.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
-        raise InvalidRequest("round trips are a spreadsheet: save it as CSV")
+        raise InvalidRequest("the round-trip file is a spreadsheet: save it as CSV")
     try:
         # Excel may name its delimiter in a first line such as "sep=;".
         text = re.sub(r'\A"?sep=."?(?=[\r\n])', "", text_of(data))
         ways = [list(_split_rows(text, delimiter)) for delimiter in DELIMITERS]
     except InvalidRequest as error:
-        raise InvalidRequest(f"the file of round trips {error}") from None
+        raise InvalidRequest(f"the round-trip file {error}") from None
     except csv.Error as error:
-        raise InvalidRequest(f"round trips are no CSV: {error}") from None
+        raise InvalidRequest(f"the round-trip file is not valid CSV: {error}") from None
     if text.lstrip().startswith(("{", "[[", "[{", "[\n")):
-        raise InvalidRequest("round trips are JSON: write them as CSV, with a line from,to,ms for each pair")
+        raise InvalidRequest(
+            "the round-trip file is JSON: write it as CSV, with a line from,to,ms for each pair"
+        )
 
     def merit(rows: list[_RoundTripRow]) -> tuple[int, int]:
         cells = [cell for row in rows for cell in row.cells if cell]
@@ -204,7 +210,7 @@ def _table_rows(rows: list[_RoundTripRow], skipped: Skipped) -> list[_RoundTripR
             skipped.add("titles", row.number, row.text)
     if rows and not kept:
         if max(map(len, filled)) < 2:
-            raise InvalidRequest("round trips need columns, with commas, semicolons or tabs between them")
+            raise InvalidRequest("the round-trip file needs columns separated by commas, semicolons or tabs")
         kept = rows
     used = [index for row in kept for index, cell in enumerate(row.cells) if cell] or [0]
     return [row._replace(cells=row.cells[min(used) : max(used) + 1]) for row in kept]
@@ -261,19 +267,20 @@ def _parse_list(rows: Sequence[_RoundTripRow]) -> _ParsedTable:
     cells: dict[tuple[str, str], _Cell] = {}
     for number, _, row in rows[bool(header) :]:
         if any(row[width:]):
-            raise InvalidRequest(f"round trips, line {number}: {len(row)} cells for {width} columns")
+            raise InvalidRequest(f"round-trip file, line {number}: {len(row)} cells for {width} columns")
         row += [""] * (width - len(row))
         source, target = (spellings.setdefault(row[end].casefold(), row[end]) for end in ends)
         if not source or not target:
-            raise InvalidRequest(f"round trips, line {number}: a site has no name")
+            raise InvalidRequest(f"round-trip file, line {number}: a site has no name")
         if row[time_column].lower() not in _EMPTY_CELLS:
             known = cells.setdefault((source, target), _Cell(row[time_column], number))
             if known.text != row[time_column]:
                 raise InvalidRequest(
-                    f"round trip from {source} to {target} has two times, in lines {known.line} and {number}"
+                    f"the round trip from {source} to {target} has two times, in lines {known.line} and "
+                    f"{number}"
                 )
     if not 2 <= len(spellings) <= SITES_MAX:
-        raise InvalidRequest(f"round trips need 2 to {SITES_MAX} sites, and name {len(spellings)}")
+        raise InvalidRequest(f"the round-trip file must name 2 to {SITES_MAX} sites, not {len(spellings)}")
     return _ParsedTable(list(spellings.values()), cells, header[time_column] if header else "")
 
 
@@ -285,7 +292,9 @@ def _column_of_times(header: Sequence[str], ends: tuple[int, int]) -> int:
     for wanted in _TIME_WORDS:
         found = [index for index in found if words[index] & wanted] or found
     if len(found) != 1:
-        raise InvalidRequest(f"round trips need one column 'rtt_ms', and have {', '.join(header)[:200]}")
+        raise InvalidRequest(
+            f"the round-trip file needs exactly one column 'rtt_ms', but has {', '.join(header)[:200]}"
+        )
     return found[0]
 
 
@@ -295,31 +304,35 @@ def _parse_matrix(rows: Sequence[_RoundTripRow]) -> _ParsedTable:
         names.pop()
     labels = [row.cells[0] for row in rows[1:]]
     if labels and all(_is_time(label) and (label not in names or _is_time(corner)) for label in labels):
-        raise InvalidRequest("round trips need the names of the sites in the first row and column")
+        raise InvalidRequest("the round-trip file needs the site names in its first row and column")
     if corner and len(rows) == len(names) + 2 and corner in labels:
         # The R language omits the header cell above the row names.
         corner, names = "", [corner, *names]
     if not 2 <= len(names) <= SITES_MAX:
-        raise InvalidRequest(f"round trips need 2 to {SITES_MAX} sites in the first row, not {len(names)}")
+        raise InvalidRequest(
+            f"the round-trip file needs 2 to {SITES_MAX} sites in its first row, not {len(names)}"
+        )
     if len(set(names)) < len(names) or "" in names:
-        raise InvalidRequest(f"round trips need distinct names in the first row, not {quoted(rows[0].text)}")
+        raise InvalidRequest(
+            f"the round-trip file needs distinct names in its first row, not {quoted(rows[0].text)}"
+        )
     cells: dict[tuple[str, str], _Cell] = {}
     missing = dict.fromkeys(names)
     spellings = {name.casefold(): name for name in names}
     for number, _, (written, *times) in rows[1:]:
         name = written if written in names else spellings.get(written.casefold(), "")
         if not name:
-            raise InvalidRequest(f"round trips have a row for {quoted(written)}, and no such column")
+            raise InvalidRequest(f"the round-trip file has a row for {quoted(written)}, but no such column")
         if name not in missing:
-            raise InvalidRequest(f"round trips have two rows for {name!r}")
+            raise InvalidRequest(f"the round-trip file has two rows for {name!r}")
         if any(times[len(names) :]):
-            raise InvalidRequest(f"round trips of {name!r}: {len(times)} cells for {len(names)} sites")
+            raise InvalidRequest(f"round-trip times of {name!r}: {len(times)} cells for {len(names)} sites")
         del missing[name]
         for other, text in zip(names, times, strict=False):
             if text.lower() not in _EMPTY_CELLS:
                 cells[name, other] = _Cell(text, number)
     if missing:
-        raise InvalidRequest(f"round trips have a column for {next(iter(missing))!r}, and no such row")
+        raise InvalidRequest(f"the round-trip file has a column for {next(iter(missing))!r}, but no such row")
     return _ParsedTable(names, cells, corner)
 
 
@@ -328,7 +341,10 @@ def _check_decimal_marks(cells: Mapping[tuple[str, str], _Cell]) -> None:
     has_commas = any("," in cell.text for cell in cells.values())
     for (name, _), (text, _) in cells.items():
         if re.fullmatch(r"1,[0-5]\d\d ?(ms)?", text) or (has_commas and re.match(r"[1-9]\d*\.\d{3}", text)):
-            raise InvalidRequest(f"round trips of {name!r}: {text!r} may be a fraction or a thousand")
+            raise InvalidRequest(
+                f"round-trip times of {name!r}: {text!r} is ambiguous, because its separator may mark "
+                "decimals or thousands"
+            )
 
 
 def _time_ms(written: _ParsedTable, unit: str, source: str, target: str) -> float:
@@ -343,7 +359,7 @@ def _time_ms(written: _ParsedTable, unit: str, source: str, target: str) -> floa
         time_ms = round(float(found[1].replace(",", ".")) * 1000 / per_s, 9)
     if not 0 <= time_ms <= ROUND_TRIP_MS_MAX:
         raise InvalidRequest(
-            f"round trip from {source} to {target}: {quoted(cell.text)} is no time from 0 to "
+            f"round trip from {source} to {target}: {quoted(cell.text)} is not a time from 0 to "
             f"{ROUND_TRIP_MS_MAX} ms (line {cell.line})"
         )
     return time_ms

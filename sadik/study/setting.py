@@ -138,18 +138,21 @@ class Setting:
             kinds = (int, float) if name in ("per_s", "seconds", "far_ms") else (int,)
             if type(value := getattr(self, name)) not in kinds or not least <= value <= most:
                 noun = "a number" if float in kinds else "a whole number"
-                raise InvalidRequest(f"{name} is {noun} from {least:,} to {most:,}, not {value!r}")
+                raise InvalidRequest(f"{name} must be {noun} from {least:,} to {most:,}, not {value!r}")
         if not isinstance(self.sites, RoundTrips) and self.sites not in range(1, SITES_MAX + 1):
             raise InvalidRequest(
-                f"sites is a number from 1 to {SITES_MAX}, or round trips, not {self.sites!r}"
+                f"sites must be a number from 1 to {SITES_MAX}, or a table of round-trip times, not "
+                f"{self.sites!r}"
             )
         if self.nodes < self.site_count:
-            raise InvalidRequest(f"{self.site_count} sites need {self.site_count} nodes, not {self.nodes}")
+            raise InvalidRequest(
+                f"{self.site_count} sites need at least {self.site_count} nodes, not {self.nodes}"
+            )
         for name in ("r", "w", "pr", "pw"):
             words = ("local", "each") if len(name) == 1 else ()
             if (value := getattr(self, name)) not in (None, *range(len(name) == 1, self.n + 1), *words):
                 raise InvalidRequest(
-                    f"{name} is {' or '.join([f'a number up to n={self.n}', *words])}, not {value!r}"
+                    f"{name} must be {' or '.join([f'a number up to n={self.n}', *words])}, not {value!r}"
                 )
         for name, known in (
             ("sync", get_args(SyncMode)),
@@ -158,18 +161,20 @@ class Setting:
             ("bucket", tuple(_BUCKETS)),
         ):
             if (value := getattr(self, name)) not in known:
-                raise InvalidRequest(f"{name} is one of {', '.join(map(str, known))}, not {value!r}")
+                raise InvalidRequest(f"{name} must be one of {', '.join(map(str, known))}, not {value!r}")
         for name in ("link", "disk"):
             value = getattr(self, name)
             if not (0 <= value <= 60_000 if isinstance(value, int | float) else hasattr(value, "times_ms")):
-                raise InvalidRequest(f"{name} is a mean time in ms, or a distribution, not {value!r}")
+                raise InvalidRequest(f"{name} must be a mean time in ms or a distribution, not {value!r}")
         if not (
             isinstance(self.work, Costs) or (type(self.work) in (int, float) and 0 <= self.work <= 10_000)
         ):
-            raise InvalidRequest(f"work is a factor from 0 to 10,000, or Costs, not {self.work!r}")
+            raise InvalidRequest(f"work must be a factor from 0 to 10,000, or Costs, not {self.work!r}")
         free = {field.name for field in fields(Shape)} - _OWN_FIELDS - {"processes"}
         if unknown := sorted(set(self.shape) - free):
-            raise InvalidRequest(f"shape has no field {unknown[0]!r}; it has {', '.join(sorted(free))}")
+            raise InvalidRequest(
+                f"shape has no field {unknown[0]!r}; its fields are {', '.join(sorted(free))}"
+            )
         if not callable(self.workload):
             workload_of(str(self.workload), 1, self.skew, 1)
         Shape(engine=self.engine, hash=self.hash)  # Checks the parts that are objects.
@@ -187,7 +192,9 @@ class Setting:
         """The exponent of Zipf's law that ``distribution`` names."""
         given = self.distribution
         if not 0 <= (skew := _SKEWS.get(given, -1) if isinstance(given, str) else given) <= 10:
-            raise InvalidRequest(f"distribution is zipf, uniform, or an exponent from 0 to 10, not {given!r}")
+            raise InvalidRequest(
+                f"distribution must be zipf, uniform, or an exponent from 0 to 10, not {given!r}"
+            )
         return skew
 
     def policies(self) -> Policies:
@@ -234,13 +241,15 @@ class Setting:
 
     def _check_layout(self) -> None:
         if self.partitions & (self.partitions - 1):
-            raise InvalidRequest(f"partitions is a power of two, not {self.partitions}")
+            raise InvalidRequest(f"partitions must be a power of two, not {self.partitions}")
         if self.nodes + self.joins > (most := _RANGES["nodes"][1]):
-            raise InvalidRequest(f"nodes and joins are {most} at most, not {self.nodes + self.joins}")
+            raise InvalidRequest(f"nodes plus joins must be at most {most}, not {self.nodes + self.joins}")
         if self.leaves >= self.nodes:
             raise InvalidRequest(f"leaves must be less than nodes={self.nodes}, not {self.leaves}")
         if self.vnodes is not None and (type(self.vnodes) is not int or not 1 <= self.vnodes <= VNODES_MAX):
-            raise InvalidRequest(f"vnodes is a whole number from 1 to {VNODES_MAX:,}, not {self.vnodes!r}")
+            raise InvalidRequest(
+                f"vnodes must be a whole number from 1 to {VNODES_MAX:,}, not {self.vnodes!r}"
+            )
         self.placement_fields()
 
     def placement_fields(self) -> dict[str, Any]:

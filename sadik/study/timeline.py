@@ -20,11 +20,9 @@ from sadik.study.histories import exact
 from sadik.study.histories.accesses import Access, by_key, of_run
 from sadik.study.histories.reads import Lag, lags, unwritten
 
-_UNWRITTEN_NOTE: Final = (
-    "No write that counts has begun to write this value. A write that was refused does not count."
-)
+_UNWRITTEN_NOTE: Final = "No write of this value had begun, apart from writes that were refused."
 _STRONG_NOTE: Final = (
-    "This key is in an exact bucket. The page has only its requests, and labels none of them."
+    "This key is in a strongly consistent bucket. The page shows only its requests, without labels."
 )
 
 
@@ -61,7 +59,7 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
     for key, request in _requests(run):
         requests_by_key.setdefault(key, []).append(request)
     if missing := [key for key in keys if key not in requests_by_key]:
-        raise InvalidRequest(f"has no request of the key {missing[0].decode(errors='replace')!r}")
+        raise InvalidRequest(f"has no request for the key {missing[0].decode(errors='replace')!r}")
     if not requests_by_key:
         raise InvalidRequest("has no reads or writes")
     zero_ms, setup = (
@@ -206,7 +204,7 @@ def _summary(setup: Setup, labels: Mapping[str, int]) -> str:
             f"By default a read waits for {setup.r} of them, and a write for {setup.w}."
         )
     if setup.bug:
-        sentences.append(f'The bug "{setup.bug}" is planted.')
+        sentences.append(f'The bug "{setup.bug}" was injected.')
     if labels:
         sentences.append(
             f"The page labels {' and '.join(_plural(count, name) for name, count in labels.items())}."

@@ -39,7 +39,7 @@ class TimestampParser:
         time_s, form = self._read(cell)
         if form != (self.form or form):
             raise InvalidRequest(
-                f"the timestamp {quoted(cell)} is in {form}, and earlier ones in {self.form}"
+                f"the timestamp {quoted(cell)} is in {form}, but earlier ones are in {self.form}"
             )
         self.form = form
         return time_s
@@ -60,13 +60,13 @@ class TimestampParser:
             if number / UNITS_PER_S[unit] < _SECONDS_MAX:
                 return number / UNITS_PER_S[unit], "numbers with a unit"
             raise InvalidRequest(
-                f"the timestamp {quoted(cell)} is too great for a time in {_UNIT_NAMES[unit]}"
+                f"the timestamp {quoted(cell)} is too large for a time in {_UNIT_NAMES[unit]}"
             )
         self.is_guessed = True
         for unit, per_s in UNITS_PER_S.items():
             if number / per_s < _SECONDS_MAX:
                 return number / per_s, _UNIT_NAMES[unit]
-        raise InvalidRequest(f"the timestamp {quoted(cell)} is too great for a Unix time")
+        raise InvalidRequest(f"the timestamp {quoted(cell)} is too large for a Unix time")
 
 
 def _parse_date(cell: str) -> tuple[float, str]:
@@ -78,13 +78,13 @@ def _parse_date(cell: str) -> tuple[float, str]:
         elif re.match(r"-[0-9.]", cell):
             cause = "is below 0"
         else:
-            cause = "is neither a number nor a time of ISO 8601"
+            cause = "is neither a number nor an ISO 8601 time"
         raise InvalidRequest(f"the timestamp {quoted(cell)} {cause}; write 12.5, or 2026-01-31T09:00:12.5Z")
     try:
         time = datetime.fromisoformat(re.sub(r" ?(UTC|GMT|Z)$", "Z", cell.upper().replace("/", "-")))
     except ValueError as error:
         cause = "" if "isoformat" in str(error) else f": {error}"
-        raise InvalidRequest(f"the timestamp {quoted(cell)} is no time of ISO 8601{cause}") from None
+        raise InvalidRequest(f"the timestamp {quoted(cell)} is not a valid ISO 8601 time{cause}") from None
     if time.tzinfo is None:
         return time.replace(tzinfo=UTC).timestamp(), "ISO 8601 without a zone"
     return time.timestamp(), "ISO 8601 with a zone"
@@ -105,4 +105,4 @@ def whole_number(name: str, cell: str, default: int) -> int:
         number = float(found[1].replace(",", "."))
         if number.is_integer() and number < _WHOLE_MAX:
             return int(number)
-    raise InvalidRequest(f"{name} {quoted(cell)} is no whole number from 0 to 10^18")
+    raise InvalidRequest(f"{name} {quoted(cell)} is not a whole number from 0 to 10^18")

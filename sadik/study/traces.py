@@ -105,7 +105,7 @@ def read_trace(path: str, count: int, sample: float = 1.0) -> Trace:
     except InvalidRequest as error:
         raise InvalidRequest(f"{path}: {error}") from None
     except (gzip.BadGzipFile, EOFError, zlib.error, zstandard.ZstdError) as error:
-        raise InvalidRequest(f"{path} is packed, and damaged: {error}") from None
+        raise InvalidRequest(f"{path} is a damaged compressed file: {error}") from None
     except OSError as error:
         raise InvalidRequest(f"cannot read {path}: {error.strerror}") from None
     if not found.lines:
@@ -142,7 +142,9 @@ def _open_text(file: IO[bytes], stack: ExitStack) -> IO[str]:
     start = source.peek(8)
     for mark, program in _UNSUPPORTED_ARCHIVES.items():
         if start.startswith(mark):
-            raise InvalidRequest(f"this is packed by {program}; unpack it, or save a spreadsheet as CSV")
+            raise InvalidRequest(
+                f"the file is compressed with {program}; decompress it, or save a spreadsheet as CSV"
+            )
     if start.startswith(b"\x1f\x8b"):
         source = io.BufferedReader(cast("io.RawIOBase", gzip.GzipFile(fileobj=source)))
     elif start.startswith(b"\x28\xb5\x2f\xfd"):
@@ -159,7 +161,7 @@ def _numbered_lines(text: IO[str]) -> Iterator[tuple[int, str]]:
     """The number and the text of each line that is not blank."""
     for number, whole in enumerate(iter(lambda: text.readline(_LINE_MAX), ""), 1):
         if len(whole) == _LINE_MAX or "\0" in whole:
-            raise InvalidRequest(f"line {number} is no text of a CSV file; binary traces cannot be read")
+            raise InvalidRequest(f"line {number} is not CSV text; binary traces are not supported")
         # Concatenated files have further byte order marks.
         line = whole.strip("\ufeff \n")
         if line.strip(DELIMITERS + ' "') and not re.fullmatch('"?sep=."?', line):
@@ -278,7 +280,9 @@ class _TraceReader:
         for name in _REQUIRED_COLUMNS:
             if len(indexes.get(name, ())) != 1:
                 has = ", ".join(cells)[:200]
-                raise InvalidRequest(f"line {number}: the header needs one column {name!r}, and has {has}")
+                raise InvalidRequest(
+                    f"line {number}: the header needs exactly one column {name!r}, but has {has}"
+                )
         names = {found[0]: name for name, found in indexes.items()}
         self._header = cells
         self._columns = [names.get(index, quoted(cell)) for index, cell in enumerate(cells)]
@@ -323,7 +327,7 @@ class _TraceReader:
         operation = _OPERATION_BY_WORD.get(cells["operation"].lower())
         if operation is None:
             raise InvalidRequest(
-                f"the operation {quoted(cells['operation'])} is none of {', '.join(OPERATIONS)}"
+                f"the operation {quoted(cells['operation'])} is not one of {', '.join(OPERATIONS)}"
             )
         time_s = self._times.seconds(cells["timestamp"])
         key, client, site = (cells.get(name, "") for name in ("key", "client_id", "site"))

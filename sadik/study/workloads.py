@@ -60,15 +60,15 @@ class CommandTemplate:
             words = [word.replace(_KEY, key).replace(_DATA, data) for word in template]
             reply = await client.ask([*COMMANDS[words[0].lower()].keys_in(words), key][0], *words)
             if isinstance(reply, ErrorReply) and reply.text.startswith(("ERR ", "WRONGTYPE ")):
-                raise InvalidRequest(f"the workload's {words[0].decode()} gets {reply.text}")
+                raise InvalidRequest(f"the workload's {words[0].decode()} command failed: {reply.text}")
 
 
 def _checked(text: str) -> list[bytes]:
     words = split_line(text.encode(errors="surrogateescape"))
     if not words or (command := COMMANDS.get(words[0].lower())) is None:
         raise InvalidRequest(
-            f"workload is a letter of YCSB, {', '.join(APPLICATIONS)}, {MONITOR}FILE "
-            f"or a command, not {text!r}"
+            f"workload must be a YCSB letter, {', '.join(APPLICATIONS)}, {MONITOR}FILE or a command, not "
+            f"{text!r}"
         )
     words = [words[0].upper(), *(words[1:] or [_KEY])]
     if not command.arity_fits(len(words)) or not command.keys_in(words):

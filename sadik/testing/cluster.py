@@ -141,11 +141,11 @@ class Node:
                 answer += piece
         except TimeoutError:
             raise ClusterError(
-                f"{self.name} does not answer within {TIMEOUT_S:.0f} s; see {self.log}"
+                f"node {self.name} did not respond within {TIMEOUT_S:.0f} s; see {self.log}"
             ) from None
         except ConnectionError:
             last_line = launcher.last_line(self.log) or "its log is empty"
-            raise ClusterError(f"{self.name} has ended: {last_line}") from None
+            raise ClusterError(f"node {self.name} has exited: {last_line}") from None
         return answer
 
 
@@ -184,7 +184,7 @@ class Cluster:
         transport: str = TCP,
     ) -> None:
         if nodes < 1:
-            raise InvalidRequest(f"a cluster has at least one node, not {nodes}")
+            raise InvalidRequest(f"a cluster needs at least one node, not {nodes}")
         has_paths = transport != TCP and _has_paths(transport)
         self._temporary_directory = _make_temporary_directory() if directory is None else None
         root = Path(self._temporary_directory or os.fspath(directory or ""))
@@ -270,7 +270,7 @@ class Cluster:
         mentioned = [name for side in named for name in side]
         self._named_nodes(mentioned)
         if len(mentioned) > len(set(mentioned)):
-            raise InvalidRequest("a node can be on one side only")
+            raise InvalidRequest("a node cannot be on more than one side of a network partition")
         self._sides = [*named, frozenset(self.nodes.keys() - set(mentioned))]
         self._wait_for_links()
 
@@ -281,7 +281,7 @@ class Cluster:
 
     def _named_nodes(self, names: Iterable[str]) -> list[Node]:
         if unknown := [name for name in names if name not in self.nodes]:
-            raise InvalidRequest(f"there is no node {unknown[0]!r}, only {', '.join(self.nodes)}")
+            raise InvalidRequest(f"unknown node {unknown[0]!r}; the nodes are {', '.join(self.nodes)}")
         return [self.nodes[name] for name in names]
 
     def _form(self) -> None:
@@ -296,7 +296,7 @@ class Cluster:
             node.wait()
         self._wait_for_links()
         if refusal := launcher.join(Remote(Address.parse(first.http, "http")), list(self.nodes)):
-            raise ClusterError(f"the nodes cannot be a cluster: {refusal}")
+            raise ClusterError(f"the nodes cannot form a cluster: {refusal}")
         self._wait_for_links(serves=True)
 
     def _wait_for_links(self, *, serves: bool = False) -> None:

@@ -69,7 +69,11 @@ class _PeerFilter:
         self._hidden: frozenset[str] = frozenset()
 
     def _admit(self, identity: Identity) -> str:
-        return "the test keeps it away" if identity.node in self._hidden else self._admission(identity)
+        return (
+            "the test has partitioned the two nodes"
+            if identity.node in self._hidden
+            else self._admission(identity)
+        )
 
     async def limit(self, order: FaultOrder) -> None:
         """Apply an order, and wait until the node's links and view match it."""

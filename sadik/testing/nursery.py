@@ -51,7 +51,7 @@ class Nursery:
         self._socket.sendall(order)
         answer = self._socket.recv(_NUMBER_BYTES, socket.MSG_WAITALL)
         if not answer:
-            raise ConnectionResetError("the process that starts nodes has ended")
+            raise ConnectionResetError("the process that launches the nodes has exited")
         return int.from_bytes(answer)
 
     def close(self) -> None:

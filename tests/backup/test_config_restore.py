@@ -132,12 +132,12 @@ def test_users_that_are_left_out_are_named_with_the_remedy(site, backups):
     with site(1, 3) as new:
         with patch.dict(paths._FIXED_ROUTES) as routes:
             del routes[b"/v1/restore/config"]
-            assert f"setting {EVENTS} left out: the node has an older" in new("restore", tuesday).err
+            assert f"setting {EVENTS} left out: the node runs an older" in new("restore", tuesday).err
         assert "left out: --no-users" in new("restore", tuesday, "--no-users").err
         new.order("add", "shop", read=["1"])
         before = new.last.users.account("shop")
         ran = new("restore", tuesday)
-        assert "user prometheus left out: the cluster has users of its own. --users" in ran.err
+        assert "user prometheus left out: the cluster already has users. Use --users" in ran.err
         assert (ran.code, new.users) == (0, ["shop"])
         assert "user shop unchanged" in new("restore", tuesday, "--users").err
         assert (new.users, new.last.users.account("shop")) == (["prometheus", "shop"], before)

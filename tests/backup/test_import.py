@@ -95,7 +95,7 @@ def test_a_pattern_another_bucket_and_a_dry_run(step, tmp_path):
         for words, cause in (
             ([tmp_path], "needs --from-bucket; it has carts"),
             ([tmp_path, "--from-bucket", "cart"], "has no bucket cart; it has carts"),
-            ([tmp_path / "BACKUP", "--match", "a"], "are for a backup"),
+            ([tmp_path / "BACKUP", "--match", "a"], "apply only to a backup"),
         ):
             ran = sadik(step, nodes, "import", *map(str, words))
             assert (ran.code, cause in ran.err) == (2, True)

@@ -98,7 +98,7 @@ def test_suite_catches_a_wrong_resolver(function: str, claim: str, tmp_path: Pat
 
 def test_suite_asks_for_values_of_an_unknown_format() -> None:
     suite = type("Own", (ResolverSuite,), {"name": "own"})()
-    with pytest.raises(pytest.fail.Exception, match="set `values`"):
+    with pytest.raises(pytest.fail.Exception, match="set the class attribute `values`"):
         suite.cases_of(refusing)
     suite.values = [b"a", b"b"]
     assert suite.cases_of(refusing) == [[b"a", b"b"], [b"b", b"a"]]

@@ -198,7 +198,7 @@ def test_several_nodes_are_staged_together(sadik, scripted, action):
     ]
     assert ran.out.count("sadik commit 3") == 1
     ran = sadik(action, "db1", "db2", "db3")
-    assert ran.err == "sadik: the change of db1 is planned, but not that of db2: no such member\n"
+    assert ran.err == "sadik: the change for db1 was planned, but the change for db2 failed: no such member\n"
 
 
 def test_plan_has_a_name_by_which_it_is_committed(sadik, scripted):
@@ -255,7 +255,7 @@ def test_hints_shows_who_is_waited_for(sadik, scripted):
     scripted.on("GET", "/v1/hints", HINTS)
     ran = sadik("hints")
     assert rows(ran.out)[1][:4] == ["n3", "1,200", "337.6", "KiB"]
-    last = "1,200 hints now; since the start: 1,500 stored, 299 delivered, 1 expired, 0 dropped"
+    last = "1,200 hints now; since startup: 1,500 stored, 299 delivered, 1 expired, 0 dropped"
     assert ran.out.splitlines()[-1] == last
 
 

@@ -113,7 +113,7 @@ def test_toml_may_have_headings(tmp_path):
         ("sync = 'never'\n[storage]\nsync = 'always'\n", "key 'sync' appears twice in FILE"),
         ("[tls]\ntls_cert = 'a'\ncert = 'b'\n", "key 'cert' appears twice in FILE"),
         ("sync_interval_ms = 1\nsync-interval-ms = 2\n", "key 'sync-interval-ms' appears twice in FILE"),
-        ("sync = \n", "--config: FILE is not TOML: Invalid value (at line 1, column 8)"),
+        ("sync = \n", "--config: FILE is not valid TOML: Invalid value (at line 1, column 8)"),
         ("seed_node = [7]\n", "seed_node in FILE must be HOST:PORT, not '7'"),
     ],
 )

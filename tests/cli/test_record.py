@@ -100,7 +100,11 @@ def test_the_loss_of_a_node_ends_the_trace_and_keeps_the_file(
     meanwhile(lambda: cluster.kill("n2"))
     try:
         ran = sadik("record", str(tmp_path / "one.csv"), "--node", cluster.nodes["n1"].http)
-        assert (ran.code, "the loss of n2" in ran.out, (tmp_path / "one.csv").exists()) == (0, True, True)
+        assert (ran.code, "the lost connection to n2" in ran.out, (tmp_path / "one.csv").exists()) == (
+            0,
+            True,
+            True,
+        )
         meanwhile(lambda: None)
         ran = sadik(
             "record", str(tmp_path / "other.csv"), "--time", "1ms", "--node", cluster.nodes["n1"].http

@@ -78,7 +78,7 @@ def test_a_busy_node_is_asked_again_and_a_full_one_is_not(scripted, imported):
     scripted.answers["POST", "/v1/lines/3"] = [Answer(507, {"code": "OOM", "detail": "full", "line": 1})]
     ran = imported(FILE)
     assert (ran.code, len(scripted.asked)) == (1, 3)
-    assert "key b: full; the import stopped after 1 key" in ran.err
+    assert "key b: full; the import stopped after at least 1 key" in ran.err
 
 
 def test_a_url_names_user_and_database_and_its_password_is_never_shown(
@@ -141,7 +141,7 @@ def test_a_redis_with_tls_is_checked_and_read(sadik, imported, tmp_path):
     flags = "--tls-cert-file", files.cert, "--tls-key-file", files.key, "--tls-ca-cert-file", ca
     with server("redis-7.0", tmp_path, "--tls-port", port, *flags) as call:
         call("SET", "a", 1)
-        assert "write rediss://" in sadik("import", f"redis://127.0.0.1:{port}").err
+        assert "start the URL with rediss://" in sadik("import", f"redis://127.0.0.1:{port}").err
         assert "is not trusted" in sadik("import", f"rediss://127.0.0.1:{port}").err
         options = f"ssl_ca_certs={ca}&ssl_certfile={files.cert}&ssl_keyfile={files.key}"
         assert sadik("import", f"rediss://127.0.0.1:{port}?{options}").out == "1 key written\n"

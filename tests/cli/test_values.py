@@ -131,7 +131,7 @@ def test_delete_that_deleted_nothing_is_code_1(sadik, scripted):
     assert (ran.code, ran.out) == (1, "")
     assert ran.err.startswith("nothing was deleted. To delete the values, give the --context that")
     ran = sadik("delete", "key", "--context", "OLD")
-    assert (ran.code, "has values that this delete has not seen" in ran.err) == (0, True)
+    assert (ran.code, "has concurrent values that this delete did not cover" in ran.err) == (0, True)
     scripted.on("DELETE", "/v1/kv/0/key", done("NEW"))
     assert sadik("delete", "key") == (0, "NEW\n", "")
 

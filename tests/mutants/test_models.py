@@ -140,7 +140,7 @@ def test_a_scenario_is_recorded_with_a_bug_and_its_page_labels_the_stale_read(tm
     code, told = played("a read is answered too early")
     assert code == 0
     assert "+       2.0  bob: milk" in told
-    assert told.endswith('The bug "a read is answered too early" is planted. The page labels 1 stale read.')
+    assert told.endswith('The bug "a read is answered too early" was injected. The page labels 1 stale read.')
     code, told = played("expiry is not looked at")
     assert (code, "goes the same way" in told, "stale" in told) == (1, True, False)
     code, told = played("Z16")

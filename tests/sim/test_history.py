@@ -96,7 +96,7 @@ def test_a_line_cut_short_by_death_is_left_out_and_a_damaged_one_is_an_error() -
     line = encode_line(OPERATION)
     assert decode_lines([line, line[:-5]]).operations == [OPERATION]
     for damaged in (b'["Operation",{"number":1}]\n', b'["Nobody",{}]\n', line[:30] + b"\n"):
-        with pytest.raises(ValueError, match="line 2 is not a record"):
+        with pytest.raises(ValueError, match="line 2 is not a valid history record"):
             decode_lines([line, damaged])
 
 

@@ -53,5 +53,5 @@ def test_shares_that_are_none_are_refused(shares: tuple[float, ...]) -> None:
 
 @pytest.mark.parametrize("times", [(), (1, -1), (1, float("nan"))])
 def test_times_that_cannot_be_measured_are_refused(times: tuple[float, ...]) -> None:
-    with pytest.raises(InvalidRequest, match="measured times"):
+    with pytest.raises(InvalidRequest, match="measured time"):
         Measured(times)

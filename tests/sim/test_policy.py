@@ -48,7 +48,7 @@ def test_a_client_asks_the_replica_that_its_policy_chooses() -> None:
         return await bed.load(Mixed(), per_s=50, seconds=1, clients=2, through="layout")
 
     assert list(measure(story, steady(nodes=3), policy=Other()).reads.by_node()) == ["n2"]
-    with pytest.raises(InvalidRequest, match="the policy chose 'n2', which is none of"):
+    with pytest.raises(InvalidRequest, match="the policy chose 'n2', which is not one of"):
         measure(story, steady(nodes=5), policy=Other())
 
 

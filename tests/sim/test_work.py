@@ -75,7 +75,7 @@ def test_a_slow_processor_is_a_fault_that_ends() -> None:
         return [slow_ms, await lone_write_ms(bed)]
 
     assert run(story, Costs(operation_us=1000)) == pytest.approx([5, 1], abs=0.05)
-    with pytest.raises(InvalidRequest, match="a cluster whose work takes time"):
+    with pytest.raises(InvalidRequest, match="a cluster with CPU costs"):
         run(story, None)
 
 
@@ -116,9 +116,9 @@ def test_an_experiment_varies_the_speed_of_the_processors() -> None:
     free, usual, slow = table.column("mean_ms")
     assert free < usual < slow
     for wrong in (-1, "fast"):
-        with pytest.raises(InvalidRequest, match="work is a factor"):
+        with pytest.raises(InvalidRequest, match="work must be a factor"):
             Setting(work=wrong)
-    with pytest.raises(InvalidRequest, match="costs are times of 0 or more"):
+    with pytest.raises(InvalidRequest, match="costs must not be negative"):
         Costs(byte_us=float("nan"))
 
 

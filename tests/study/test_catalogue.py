@@ -40,7 +40,7 @@ def test_study_says_what_a_report_needs(name):
 
 
 def test_unknown_study_is_told_those_there_are():
-    with pytest.raises(InvalidRequest, match="there is no study 'balanc'; there are balance, imbalance"):
+    with pytest.raises(InvalidRequest, match="unknown study 'balanc'; the studies are balance, imbalance"):
         find_study("balanc")
 
 

@@ -20,7 +20,7 @@ SITES = b"site,a,b\na,0.4,60\nb,60,0.4\n"
         (["speed=1,2"], "no field 'speed'"),
         (["policy=a,b"], "policy is a Python object"),
         (["r=1,all"], "not 'all'"),
-        (["link=1,2"], "--input gives the sites"),
+        (["link=1,2"], "--input defines the sites"),
     ],
 )
 def test_wrong_words_are_named(words, complaint):

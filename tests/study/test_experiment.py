@@ -47,10 +47,10 @@ def test_a_fast_and_a_fresh_quorum_are_both_unbeaten():
 @pytest.mark.parametrize(
     ("varied", "complaint"),
     [
-        ({"quorum": [1]}, "no field 'quorum'; it has nodes"),
+        ({"quorum": [1]}, "unknown setting 'quorum'; the settings are nodes"),
         ({"r": 1}, r"r takes a list of values, such as r=\[1\]"),
-        ({"r": [1, 1]}, "different names"),
-        ({"r": []}, "needs values"),
+        ({"r": [1, 1]}, "distinct names"),
+        ({"r": []}, "needs one or more values"),
     ],
 )
 def test_a_wrong_experiment_is_refused_before_it_runs(varied, complaint):
@@ -188,10 +188,10 @@ def test_objects_reach_worker_processes_and_are_labelled_by_their_names():
     ("given", "complaint"),
     [
         ({"engine": dict}, "no subclass of sadik.storage.KeyValueEngine"),
-        ({"engine": own_parts()["engine"]()}, "engine is a name or a class, not <"),
+        ({"engine": own_parts()["engine"]()}, "engine must be a name or a class, not <"),
         ({"engine": type("Memory", (own_parts()["engine"],), {})}, "rename the class"),
         ({"hash": bytes}, "must give 16 bytes"),
-        ({"placement": 5}, "placement is a name or a function, not 5"),
+        ({"placement": 5}, "placement must be a name or a function, not 5"),
     ],
 )
 def test_an_object_that_is_no_such_part_is_refused(given, complaint):

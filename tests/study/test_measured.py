@@ -69,10 +69,10 @@ def test_study_of_a_cluster() -> None:
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        (b"", "no node has both written and read"),
+        (b"", "no node has measured both reads and writes"),
         ("é".encode("cp1252"), "not UTF-8 in line 1: save it as UTF-8"),
-        (b"{not metrics", "no metrics"),
-        (b"sadik_replica_seconds_bucket 1\n", "no metrics"),
+        (b"{not metrics", "not contain node metrics"),
+        (b"sadik_replica_seconds_bucket 1\n", "not contain node metrics"),
     ],
 )
 def test_what_is_no_metrics_is_said(text: bytes, complaint: str) -> None:

@@ -64,7 +64,9 @@ def test_clients_of_other_sites_are_spread_and_a_missing_site_is_refused(run) ->
     # With R=2 the clients at a and b take 20 ms, and those at c 60 ms. With R=3 only those at b take 60 ms.
     assert table.column("p50_ms") == pytest.approx([21, 81], abs=1)
     assert any("spread evenly" in note for note in table.notes)
-    with pytest.raises(InvalidRequest, match="requests at the site 'default', and the round trips lack it"):
+    with pytest.raises(
+        InvalidRequest, match="requests at the site 'default', which is missing from the round-trip times"
+    ):
         run([*lines, "7,k,10,1,get,A"])
 
 
@@ -84,11 +86,11 @@ def test_the_command_takes_a_trace_and_round_trips(tmp_path: Path, monkeypatch, 
     told = json.loads(capsys.readouterr().out)
     assert (told["columns"][:3], len(told["rows"])) == (["setting", "r", "p999_ms"], 2)
     for wrong, text in (
-        (["replay"], "name a trace"),
+        (["replay"], "specify a trace"),
         (["replay", "none.csv"], "cannot read none.csv"),
         (["replay", "sites.csv"], "sites.csv: line 1"),
         (["replay", "trace.csv", "--rtt", "none.csv"], "--rtt: cannot read none.csv"),
-        (["replay", "trace.csv", "--vary", "keys=1,2"], "a replay has no keys"),
+        (["replay", "trace.csv", "--vary", "keys=1,2"], "replay has no setting keys"),
         (["balance", "trace.csv"], "only `replay` takes a trace"),
         (["staleness", "--rtt", "sites.csv"], "staleness does not use sites"),
     ):

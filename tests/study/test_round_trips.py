@@ -64,28 +64,28 @@ def test_one_table_in_many_forms(text: str, encoding: str) -> None:
         (b"site,a\na,0\n", "2 to 12 sites"),
         (b"site,a,a\na,0,1\na,1,0\n", "distinct names"),
         (b"site a b\na 0 1\nb 1 0\n", "commas, semicolons or tabs"),
-        (b"site,a,b\na,0,1\n", "a column for 'b', and no such row"),
-        (b"site,a,b\na,0,1\nb,1,0\nc,1,1\n", "a row for 'c', and no such column"),
+        (b"site,a,b\na,0,1\n", "a column for 'b', but no such row"),
+        (b"site,a,b\na,0,1\nb,1,0\nc,1,1\n", "a row for 'c', but no such column"),
         (b"from,to,ms\na,b,5\na,c,5\n", "from b to c is missing"),
         (b"from,to,ms\na,b,5\na,b,6\n", "from a to b has two times, in lines 2 and 3"),
-        (b"from,to,ms\na,b,far\n", r"'far' is no time from 0 to 1500 ms \(line 2\)"),
+        (b"from,to,ms\na,b,far\n", r"'far' is not a time from 0 to 1500 ms \(line 2\)"),
         (b"from,to,ms\na,b,5,5\n", "line 2: 4 cells for 3 columns"),
         (b"from,to,ms\na,,5\n", "line 2: a site has no name"),
-        (b"from,to,min,max\na,b,5,6\n", "need one column 'rtt_ms', and have from, to, min, max"),
-        (b"from,to,one_way_ms\na,b,5\n", "'one_way_ms' is one way"),
-        (b"0,5,7\n5,0,9\n7,9,0\n", "need the names of the sites"),
-        (b'{"a": {"b": 5}}', "are JSON"),
+        (b"from,to,min,max\na,b,5,6\n", "needs exactly one column 'rtt_ms', but has from, to, min, max"),
+        (b"from,to,one_way_ms\na,b,5\n", "'one_way_ms' is a one-way latency"),
+        (b"0,5,7\n5,0,9\n7,9,0\n", "needs the site names"),
+        (b'{"a": {"b": 5}}', "is JSON"),
         (b"site,a,b\na,0,1\na,1,0\n", "two rows for 'a'"),
-        (b"site,a,b\na,0,1,5\nb,1,0\n", "round trips of 'a': 3 cells for 2 sites"),
+        (b"site,a,b\na,0,1,5\nb,1,0\n", "round-trip times of 'a': 3 cells for 2 sites"),
         (b"site,a,b\na,0,\nb,,0\n", "from a to b is missing"),
-        (b"site,a,b\na,0,near\nb,1,0\n", "from a to b: 'near' is no time"),
-        (b"site,a,b\na,0,inf\nb,1,0\n", "from a to b: 'inf' is no time"),
-        (b"site,a,b\na,0,-1\nb,1,0\n", "from a to b: '-1' is no time"),
-        (b"site,a,b\na,0,1501\nb,1,0\n", "from a to b: '1501' is no time from 0 to 1500 ms"),
-        (b"site;a;b\na;0,4;1.200\nb;1;0\n", "of 'a': '1.200' may be a fraction or a thousand"),
-        (b'site,a,b\na,0.4,"1,200"\nb,1,0\n', "of 'a': '1,200' may be a fraction or a thousand"),
+        (b"site,a,b\na,0,near\nb,1,0\n", "from a to b: 'near' is not a time"),
+        (b"site,a,b\na,0,inf\nb,1,0\n", "from a to b: 'inf' is not a time"),
+        (b"site,a,b\na,0,-1\nb,1,0\n", "from a to b: '-1' is not a time"),
+        (b"site,a,b\na,0,1501\nb,1,0\n", "from a to b: '1501' is not a time from 0 to 1500 ms"),
+        (b"site;a;b\na;0,4;1.200\nb;1;0\n", "of 'a': '1.200' is ambiguous"),
+        (b'site,a,b\na,0.4,"1,200"\nb,1,0\n', "of 'a': '1,200' is ambiguous"),
         ("site,a,é\na,0,1\né,1,0\n".encode("cp1252"), "is not UTF-8 in line 1: save it as UTF-8"),
-        (b"PK\x03\x04rest", "are a spreadsheet: save it as CSV"),
+        (b"PK\x03\x04rest", "is a spreadsheet: save it as CSV"),
         (b"\xff\xfe\x00", "UTF-8"),
     ],
 )
@@ -116,7 +116,7 @@ def test_skipped_lines_are_counted() -> None:
 
 @pytest.mark.parametrize("text", ["from,to,km\na,b,400\n", "distance (km),a,b\na,0,400\nb,400,0\n"])
 def test_distances_are_no_times(text):
-    with pytest.raises(InvalidRequest, match=r"km.* is no time"):
+    with pytest.raises(InvalidRequest, match=r"km.* is not a time"):
         read_round_trips(text.encode())
 
 
@@ -138,9 +138,9 @@ def test_a_unit_outside_the_table_applies(table, form, time_ms):
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("Distances in km\n" + PLAIN, "'Distances in km' is no time"),
-        ("One-way latency\n" + PLAIN, "is one way"),
-        ("from,to,MB/s\na,b,1\n", "'MB/s' is no time"),
+        ("Distances in km\n" + PLAIN, "'Distances in km' is not a time"),
+        ("One-way latency\n" + PLAIN, "is a one-way latency"),
+        ("from,to,MB/s\na,b,1\n", "'MB/s' is not a time"),
         ("In microseconds\n" + LIST, "conflicting units"),
     ],
 )
@@ -150,4 +150,4 @@ def test_other_quantities_and_conflicting_units_are_refused(text, said):
 
 
 def test_a_column_that_names_no_time_gets_a_note():
-    assert "'cost' was read as round trips" in skipped_lines(b"from,to,cost\na,b,5\n")[0]
+    assert "'cost' was read as round-trip times" in skipped_lines(b"from,to,cost\na,b,5\n")[0]

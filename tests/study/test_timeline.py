@@ -78,7 +78,7 @@ def test_a_stale_read_has_its_reason(run):
             "missed": shown["requests"][1][0],
             "why": 'The write of "1." by c0 was acknowledged 5.0 ms earlier. '
             "n1 had it. n2 did not get it in this file. n3 got it 4.0 ms after the read began. "
-            "The client asked n2. Fault: nothing passes from n1 to n2.",
+            "The client asked n2. Fault: all messages from n1 to n2 are dropped.",
         },
     ]
 
@@ -172,7 +172,7 @@ def test_ten_thousand_messages_fit_into_five_megabytes_and_no_text_ends_the_scri
 
 
 def test_a_key_that_nobody_asked_for_is_named(run):
-    with pytest.raises(InvalidRequest, match="no request of the key 'card'"):
+    with pytest.raises(InvalidRequest, match="no request for the key 'card'"):
         data_of(run, [b"card"])
 
 
@@ -181,7 +181,7 @@ def test_the_command_writes_the_page_or_names_the_cause(run, tmp_path, capsys):
     assert main(["sim", "view", str(tmp_path / "run.jsonl")]) == 0
     assert (tmp_path / "run.html").read_text() == page_of(run)
     assert main(["sim", "view", str(tmp_path / "run.html")]) == 2
-    assert "line 1 is not a record" in capsys.readouterr().err
+    assert "line 1 is not a valid history record" in capsys.readouterr().err
 
 
 @pytest.mark.deep

@@ -67,9 +67,9 @@ def test_kill_and_restart(shared: Cluster) -> None:
 
 @pytest.mark.deep
 def test_wrong_use_is_named(shared: Cluster) -> None:
-    with pytest.raises(InvalidRequest, match="there is no node 'n4', only n1, n2, n3"):
+    with pytest.raises(InvalidRequest, match="unknown node 'n4'; the nodes are n1, n2, n3"):
         shared.kill("n4")
-    with pytest.raises(InvalidRequest, match="on one side only"):
+    with pytest.raises(InvalidRequest, match="more than one side"):
         shared.split(["n1", "n2"], "n1")
     with pytest.raises(InvalidRequest, match="at least one node"):
         Cluster(0)

@@ -331,7 +331,7 @@ def verify(session: CliSession, directory: str) -> int:
     read = f"{counted(report.logs, 'log')} with {counted(report.keys, 'record')}: nothing is damaged"
     session.show(document, *([] if report.findings else [read]), *_damage_lines(report))
     if report.missing:
-        session.note(f"made without {', '.join(report.missing)}, which were down", "yellow")
+        session.note(f"made without these nodes, which were down: {', '.join(report.missing)}", "yellow")
     return 0 if report.is_intact else 1
 
 

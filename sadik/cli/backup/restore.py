@@ -314,7 +314,10 @@ def half_converted(buckets: BucketRegistry, names: Iterable[bytes] = ()) -> Iter
     for name in names or buckets.by_name:
         if (conversion := buckets.get(name).conversion) is not None and conversion.are_keys_in_spare:
             spare = quoted(spare_of(name))
-            yield f"bucket {quoted(name)} was being converted, and may lack keys: export them from {spare}"
+            yield (
+                f"bucket {quoted(name)} was being converted when the backup was taken, and may be missing "
+                f"keys: export them from {spare}"
+            )
 
 
 def set_buckets(session: CliSession, buckets: BucketRegistry) -> None:
@@ -431,7 +434,7 @@ def _change(
             if kept := [
                 key for key, value in document.items() if (result.get(key) or None) != (value or None)
             ]:
-                text = f"bucket {quoted(name)} does not get the backup's {', '.join(kept)}"
+                text = f"bucket {quoted(name)} is restored without the backup's {', '.join(kept)}"
                 session.note(f"{text}: it has been changed or removed in this cluster", "yellow")
             return
 

@@ -21,7 +21,7 @@ _OBSTACLES: Final = {
     "no secret": "the cluster has no secret. Start its nodes with --secret-file, and restore again",
     "own users": "the cluster already has users. Use --users to add those of the backup",
     "declined": "--no-users is given",
-    "older version": "the node has an older version. Upgrade it, and restore again",
+    "older version": "the node runs an older version. Upgrade it, and restore again",
 }
 
 

@@ -349,9 +349,7 @@ def hints(document: Document, now_ms: int) -> list[RenderableType]:
             rows.add_row(owner["owner"], f"{owner['hints']:,}", size(owner["bytes"]), age)
         parts.append(rows)
     totals = ", ".join(f"{document[name]:,} {name}" for name in ("stored", "delivered", "expired", "dropped"))
-    parts.append(
-        Text(f"{counted(present, 'hint') if present else 'no hints'} now; since the start: {totals}")
-    )
+    parts.append(Text(f"{counted(present, 'hint') if present else 'no hints'} now; since startup: {totals}"))
     return parts
 
 

@@ -205,9 +205,9 @@ def _report(summary: Summary, first_seed: int) -> str:
     lines = count_lines(summary.counts)
     pairs = _pairs(summary)
     hits = [number for faults in pairs.values() for number in faults.values()]
-    lines.append(f"pairs of step and fault reached: {sum(map(bool, hits))} of {len(hits)}")
+    lines.append(f"combinations of protocol step and fault reached: {sum(map(bool, hits))} of {len(hits)}")
     if missed := [step for step, faults in pairs.items() if not any(faults.values())]:
-        lines.append(f"steps that no fault hit: {', '.join(missed)}")
+        lines.append(f"protocol steps that no fault hit: {', '.join(missed)}")
     for law, (seed, text) in sorted(summary.examples.items()):
         lines.append(
             f"law {law} has an allowed exception in {counted(summary.counted[law], 'seed')}, such as {seed}: "
@@ -271,7 +271,7 @@ def _plan(seed: int | None, plan_file: str | None) -> TrialPlan:
     try:
         return decode_trial(read_text(plan_file))
     except ValueError as error:
-        raise click.UsageError(f"--plan: {plan_file} is not a plan: {error}") from None
+        raise click.UsageError(f"--plan: {plan_file} is not a valid plan: {error}") from None
 
 
 COMMANDS: Final[tuple[click.Command, ...]] = (campaign, trial)

@@ -164,7 +164,7 @@ def _omissions(verdicts: list[Verdict]) -> list[str]:
         for cause, count in verdict.causes.items():
             counts.setdefault(cause, {})[verdict.unit.removesuffix("s")] = count
     return [
-        f"Not judged ({', '.join(counted(count, unit) for unit, count in units.items())}): {cause}."
+        f"Not checked ({', '.join((counted(count, unit) for unit, count in units.items()))}): {cause}."
         for cause, units in counts.items()
     ]
 
@@ -175,7 +175,7 @@ def _print_counter_examples(timelines: dict[str, list[str]], unit: str) -> None:
     for model, lines in timelines.items():
         models.setdefault(tuple(lines), []).append(model)
     for timeline, names in models.items():
-        people().print(Text(f"\nAgainst {', '.join(names)} (times in {unit}):", style="bold"))
+        people().print(Text(f"\nCounterexample to {', '.join(names)} (times in {unit}):", style="bold"))
         if len(timeline) > _LINES_SHOWN:
             print(f"({counted(len(timeline) - _LINES_SHOWN, 'earlier operation')}; --json has all)")
         print("\n".join(timeline[-_LINES_SHOWN:]))

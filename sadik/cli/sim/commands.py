@@ -525,7 +525,7 @@ def _plan(seed: int | None, plan_file: str | None, world: dict[str, Any]) -> Pla
     except OSError as error:
         raise click.UsageError(f"--plan: cannot read {plan_file}: {error.strerror}") from None
     except ValueError as error:
-        raise click.UsageError(f"--plan: {plan_file} is not a plan: {error}") from None
+        raise click.UsageError(f"--plan: {plan_file} is not a valid plan: {error}") from None
 
 
 def _scenario_files(paths: Sequence[str]) -> list[str]:

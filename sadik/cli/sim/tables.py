@@ -166,7 +166,7 @@ def _conclusion(document: Document) -> Text:
         return Text("no violation, but the simulation is not deterministic", style="red")
     missing = ", ".join(document["missing"])
     if missing and document["coverage_decides"]:
-        return Text(f"no violation, but never reached: {missing}", style="red")
+        return Text(f"no violation, but these rare states were never reached: {missing}", style="red")
     return Text("no violation", style="green")
 
 
@@ -394,7 +394,7 @@ def _steps(run_plan: Plan) -> RenderableType:
 
 
 def _strong_steps(run_plan: Plan) -> RenderableType:
-    rows = table("exact client", "asks", "way", "commands")
+    rows = table("strong client", "node", "sent as", "commands")
     rows.add_column("at s", justify="right")
     for step in run_plan.exact_steps[:_STEPS_SHOWN]:
         commands = Text("; ".join(step.commands))

@@ -133,7 +133,7 @@ def _post(
 def stopped(error: RemoteError, written: str) -> RemoteError:
     """The error that ends an import after some keys have been written."""
     cause = error.document["detail"].replace("; nothing was done", "")
-    return reworded(error, f"{cause}; the import stopped after {written} or more, and may be run again")
+    return reworded(error, f"{cause}; the import stopped after at least {written}, and can be run again")
 
 
 def reworded(error: RemoteError, detail: str) -> RemoteError:

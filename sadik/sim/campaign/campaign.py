@@ -52,7 +52,9 @@ def try_seed(seed: int) -> Verdict:
     verdict = simulate(draw_trial(seed))
     verdict.cpu_s = time.process_time() - began_s
     if seed % RECHECK_EVERY == 0 and simulate(draw_trial(seed)).hash != verdict.hash:
-        verdict.violations.append(Finding(Law.NO_BUG, "a second run of the seed has other events"))
+        verdict.violations.append(
+            Finding(Law.NO_BUG, "the seed is not deterministic: a second run produced different events")
+        )
     return verdict
 
 

@@ -90,4 +90,4 @@ class PythonClient(Client):
                 return await client.map(key).add(field, int(amount))
             case b"ZINCRBY", key, amount, member:
                 return await client.sorted_set(key).increment(member, float(amount))
-        raise ValueError(f"no method of the Python client is known for {words}")
+        raise ValueError(f"the Python client has no known method for the command {words}")

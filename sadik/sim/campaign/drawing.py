@@ -248,7 +248,7 @@ def decode_trial(text: str) -> TrialPlan:
         ("step", [act.at for act in acts if act.at], STEPS),
     ):
         if unknown := [name for name in names if name not in known]:
-            raise ValueError(f"there is no {what} {unknown[0]!r}; there are {', '.join(known)}")
+            raise ValueError(f"unknown {what} {unknown[0]!r}; choose from {', '.join(known)}")
     return plan
 
 

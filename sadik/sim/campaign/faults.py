@@ -64,13 +64,13 @@ class Faults:
                 if self._machines.is_running(name):
                     continue
                 failure = self._machines.failure(name)
-                self._trial.note(f"{name} has ended by itself: {failure}")
+                self._trial.note(f"{name} exited unexpectedly: {failure}")
                 # Corruption from an earlier episode may show only at the next start.
                 is_corrupt = name in self._damaged_disks and failure.startswith(CorruptRecord.__name__)
                 if name == self._node_with_loss or (is_corrupt and self._may_lose(name)):
                     self._wipe(name)
                 elif name not in self._damaged_disks:
-                    self._trial.report(Law.NO_BUG, f"{name} has ended by itself: {failure}")
+                    self._trial.report(Law.NO_BUG, f"{name} exited unexpectedly: {failure}")
                 self._machines.start(name)
 
     # Shared steps.
@@ -129,7 +129,7 @@ class Faults:
         self._machines.terminate(name)
 
         async def is_running() -> str:
-            return f"{name} does not end on SIGTERM" if self._machines.is_running(name) else ""
+            return f"{name} did not exit on SIGTERM" if self._machines.is_running(name) else ""
 
         if obstacle := await self.operator.wait_for(is_running):
             self._trial.report(Law.NO_TRAP, obstacle)
@@ -231,7 +231,7 @@ class Faults:
             return False
         self._damaged_disks.add(name)
         async with self._reserving(name):
-            self._trial.note(f"the disk's fault is {kind}")
+            self._trial.note(f"injecting the disk fault {kind}")
             await self._machines.strike(
                 kind, name, rng.uniform(0.2, 3) * self._trial.plan.beat_s, rng.getrandbits(30)
             )

@@ -110,7 +110,13 @@ class Ledger:
         for call, seen in self._reads:
             for value in sorted(seen):
                 if value not in self._writes or self._writes[value].refused:
-                    self._report(Law.HONEST, f"{value} is shown by {call}, but {self._writes.get(value)}")
+                    self._report(
+                        Law.HONEST,
+                        (
+                            f"{value} was returned by {call}, but its write was refused or never sent: "
+                            f"{self._writes.get(value)}"
+                        ),
+                    )
         for value, write in self._writes.items():
             # A breach that a sloppy quorum explains must not hide a later one that it does not explain.
             for law, text in dict(reversed(list(self._breaches(value, write)))).items():
@@ -137,20 +143,28 @@ class Ledger:
                 if acknowledged := [call for call in removals if call.end_ms < read.start_ms]:
                     law = self._unless_sloppy(Law.GONE, [read], acknowledged)
                     yield Finding(
-                        law, f"{value} of {write} was removed by {acknowledged[0]}, but is shown by {read}"
+                        law, f"{value} of {write} was removed by {acknowledged[0]}, but is returned by {read}"
                     )
                 elif must_expire_ms < read.start_ms:
                     law = self._unless_sloppy(Law.ENDS, [read], self._renewals[-1:])
-                    yield Finding(law, f"{value} of {write} outlives {self._renewals[-1]}, as {read} shows")
+                    yield Finding(
+                        law,
+                        (
+                            f"{value} of {write} outlived the TTL set by {self._renewals[-1]}: "
+                            f"it is returned by {read}"
+                        ),
+                    )
                 elif missed is not None and missed.end_ms < read.start_ms:
                     law = self._unless_sloppy(Law.GONE, [read], [missed])
-                    yield Finding(law, f"{value} of {write} was gone for {missed}, but is back for {read}")
+                    yield Finding(
+                        law, f"{value} of {write} was absent from {missed}, but reappears in {read}"
+                    )
             elif write.done and write.end_ms < read.start_ms:
                 begun = [call for call in rivals if call.start_ms < read.end_ms]
                 if not (begun or self._may_evict or may_expire_ms <= read.end_ms):
                     is_concurrent = self._has_missed_delete(write, removers)
                     law = Law.ORDER if is_concurrent else self._unless_sloppy(Law.KEPT, [read])
-                    yield Finding(law, f"{value} of {write} is missing for {read}")
+                    yield Finding(law, f"{value} of {write} is missing from {read}")
                 elif missed is None and may_expire_ms > read.end_ms and not self._may_evict:
                     missed = read if all(call.until_ms < read.start_ms for call in (write, *begun)) else None
 

@@ -57,7 +57,7 @@ class MetadataHistory:
         for field, value in values.items():
             changes = [change for change in begun if field in change.values]
             required = [change for change in changes if self._must_show(change, read, is_final=is_final)]
-            explanation = "which nobody has set"
+            explanation = "which no client has set"
             for source in [change for change in changes if change.values[field] == value]:
                 later = next((change for change in required if self._replaces(change, source)), None)
                 if later is None:

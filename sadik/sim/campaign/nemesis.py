@@ -193,7 +193,7 @@ class Nemesis(Faults):
         if not obstacle and repairs:
             obstacle = await self.operator.repair()
         if obstacle:
-            trial.report(Law.NO_TRAP, f"the cluster does not recover: {obstacle}")
+            trial.report(Law.NO_TRAP, f"the cluster did not recover: {obstacle}")
             return False
         trial.note("the cluster has recovered")
         if self._has_late_write and (await self.operator.ask("GET", "/v1/kv/late/key")).status == 404:
@@ -330,12 +330,12 @@ class Nemesis(Faults):
                 reverted = await self.operator.ask(
                     "DELETE", "/v1/layout/stage?force=1", node=self._victim(rng)
                 )
-                return "" if reverted.ok else f"a forced revert fails: {reverted.body[:300]!r}"
+                return "" if reverted.ok else f"a forced revert failed: {reverted.body[:300]!r}"
 
             if obstacle := await self.operator.wait_for(is_blocked):
                 self._trial.report(Law.NO_TRAP, obstacle)
             elif await self.operator.layout_nodes() is None:
-                self._trial.report(Law.NO_TRAP, "a forced revert does not end the rebalancing")
+                self._trial.report(Law.NO_TRAP, "a forced revert did not end the rebalancing")
         return is_committed
 
     async def leave(self, rng: random.Random) -> bool:

@@ -70,7 +70,7 @@ class Operator:
         stalls = _ATTEMPTS if self._trial.plan.pages else 0
         while obstacle := await self.wait_for(self._obstacle):
             # Sites may return one after another, and each failback waits for a round of anti-entropy.
-            if obstacle == "a failback does not end" and (hand_overs := hand_overs - 1) > 0:
+            if obstacle == "a failback has not finished" and (hand_overs := hand_overs - 1) > 0:
                 continue
             rebalancing = await self.ask("GET", "/v1/moves")
             if not rebalancing.ok or rebalancing.document["step"] != "copying":
@@ -89,19 +89,22 @@ class Operator:
                 return text
             status, layout = [await self.ask("GET", path, node=node) for path in ("/v1/status", "/v1/layout")]
             if not (status.ok and layout.ok):
-                return f"{node} does not answer"
+                return f"{node} does not respond"
             if layout.document["step"] != "settled":
-                return f"{node} moves data: {(await self.ask('GET', '/v1/moves', node=node)).body[:300]!r}"
+                return (
+                    f"{node} is still rebalancing: "
+                    f"{(await self.ask('GET', '/v1/moves', node=node)).body[:300]!r}"
+                )
             if down := [entry["node"] for entry in layout.document["nodes"] if not entry["up"]]:
-                return f"{node} takes {down[0]} for down"
+                return f"{node} considers {down[0]} down"
             if status.document["hints"]:
-                return f"{node} keeps hints"
+                return f"{node} still has undelivered hints"
             versions.add(layout.document["version"])
         rebalancing = await self.ask("GET", "/v1/moves", node=node)
         for work in rebalancing.document["work"] if rebalancing.ok else ():
             if work["name"] in ("conversion", "failback"):
-                return f"a {work['name']} does not end"
-        return "" if len(versions) == 1 else f"the nodes have the layouts {sorted(versions)}"
+                return f"a {work['name']} has not finished"
+        return "" if len(versions) == 1 else f"the nodes have different layout versions: {sorted(versions)}"
 
     async def repair(self) -> str:
         """Let all nodes repair at once. Returns the obstacle that remains."""
@@ -110,14 +113,14 @@ class Operator:
     async def _repair_by(self, node: str) -> str:
         async def begin() -> str:
             response = await self.ask("POST", "/v1/repair", {}, node)
-            return "" if response.ok else f"{node} begins no repair: {response.body[:300]!r}"
+            return "" if response.ok else f"{node} did not start a repair: {response.body[:300]!r}"
 
         async def is_running() -> str:
             response = await self.ask("GET", "/v1/repair", node=node)
             is_over = response.ok and not response.document["running"]
             if is_over and not response.document.get("complete", True):
-                return await begin() or f"{node} still lacks data"
-            return "" if is_over else f"the repair by {node} does not end"
+                return await begin() or f"{node} is still missing data"
+            return "" if is_over else f"the repair on {node} has not finished"
 
         if obstacle := await self.wait_for(begin):
             return obstacle

@@ -138,7 +138,7 @@ class TrialPlan:
         """Describe the plan in human-readable lines."""
         times = "shipped" if self.has_shipped_times else "short"
         lines = [
-            f"seed {self.seed}: {self.nodes} nodes, {times} time limits, links of up to {self.link_ms} ms, "
+            f"seed {self.seed}: {self.nodes} nodes, {times} timeouts, links of up to {self.link_ms} ms, "
             f"clocks {self.skew_ms} ms apart, sync {'always' if self.syncs_always else 'interval'}, "
             f"{'drawn' if self.pages else 'shipped'} page sizes"
         ]

@@ -30,7 +30,7 @@ async def run_trial(trial: Trial, machines: Machines) -> None:
     ]
     try:
         if obstacle := await _set_up(trial, machines, nemesis):
-            trial.report(Law.NO_BUG, f"the cluster does not start: {obstacle}")
+            trial.report(Law.NO_BUG, f"the cluster did not start: {obstacle}")
             return
         for workload in workloads:
             await workload.prepare()
@@ -58,7 +58,11 @@ async def _set_up(trial: Trial, machines: Machines, nemesis: Nemesis) -> str:
 
     async def is_refused(bucket: BucketPlan) -> str:
         properties = PLACEMENTS[bucket.placements[0]] | bucket.properties
-        return "" if await operator.set_properties(bucket.name, properties) else f"{bucket} is refused"
+        return (
+            ""
+            if await operator.set_properties(bucket.name, properties)
+            else f"the properties of bucket {bucket} were rejected"
+        )
 
     obstacle = await operator.wait_recovered()
     for bucket in plan.buckets:

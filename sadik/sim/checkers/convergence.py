@@ -19,17 +19,24 @@ def replicas_converge(oracle: Oracle) -> list[Violation]:
     within_ms = oracle.setup.converge_within_ms
     if end.equal_ms < 0:
         violations.append(
-            Violation("C1", f"replicas were still different {oracle.end_ms - end.healed_ms:.0f} ms on")
+            Violation(
+                "C1",
+                (
+                    f"replicas still differed {oracle.end_ms - end.healed_ms:.0f} ms after all faults were "
+                    "healed"
+                ),
+            )
         )
     elif end.equal_ms - end.healed_ms > within_ms:
         text = (
-            f"replicas took {end.equal_ms - end.healed_ms:.0f} ms to become equal, {within_ms:.0f} were given"
+            f"replicas took {end.equal_ms - end.healed_ms:.0f} ms to converge; the limit is {within_ms:.0f} "
+            "ms"
         )
         violations.append(Violation("C1", text))
     for key in oracle.owners:
         held = {node: _comparable_content(oracle, stored) for node, stored in oracle.replicas(key).items()}
         if len(set(held.values())) > 1:
-            text = "primaries hold different sets: " + "; ".join(
+            text = "the primaries hold different version sets: " + "; ".join(
                 f"{node} {_describe_content(content)}" for node, content in held.items()
             )
             violations.append(Violation("C1", text, (), key))
@@ -76,18 +83,23 @@ def _check_core_phase(oracle: Oracle, phase: Phase) -> list[Violation]:
         if phase.start_ms <= operation.start_ms < until_ms
     ]
     if not requests:
-        violations.append(Violation("C2", "nobody asked the core for anything"))
+        violations.append(
+            Violation("C2", "no request was sent to the core (the nodes that were healed first)")
+        )
     last: dict[tuple[bytes, bool], Operation] = {}
     for op in requests:
         if op.node in phase.nodes:
             last[op.key, op.writes] = op
             if op.start_ms > limit_ms and op.outcome != "done":
-                text = f"{name(op)} was {op.outcome} by the core {op.start_ms - phase.start_ms:.0f} ms on"
+                text = (
+                    f"{name(op)} had the outcome {op.outcome} in the healed core, "
+                    f"{op.start_ms - phase.start_ms:.0f} ms after healing"
+                )
                 violations.append(Violation("C2", f"{text}: {op.reason}", (op.number,), op.key))
     for (key, writes), op in last.items():
         if op.outcome != "done" and op.start_ms <= limit_ms:
             what = "write" if writes else "read"
-            text = f"no {what} was seen to succeed in time; the last was {name(op)}: {op.reason}"
+            text = f"no {what} succeeded in time; the last was {name(op)}: {op.reason}"
             violations.append(Violation("C2", text, (op.number,), key))
         elif op.outcome == "done" and not writes:
             violations += _check_core_read(oracle, phase, op)
@@ -110,7 +122,9 @@ def _check_core_read(oracle: Oracle, phase: Phase, read: Operation) -> list[Viol
     if not lost:
         return []
     numbers = (read.number, *(write.number for write in lost))
-    return [Violation("C2", f"{name(read)} of the core does not show {names(lost)}", numbers, read.key)]
+    return [
+        Violation("C2", f"{name(read)} in the healed core does not show {names(lost)}", numbers, read.key)
+    ]
 
 
 def merkle_trees_match_the_data(oracle: Oracle) -> list[Violation]:
@@ -123,7 +137,8 @@ def merkle_trees_match_the_data(oracle: Oracle) -> list[Violation]:
         for root in node.roots:
             if root.rebuilt not in (-1, root.kept):
                 text = (
-                    f"{node.node}'s Merkle root of {root.place} is {root.kept:#x}, rebuilt {root.rebuilt:#x}"
+                    f"{node.node}'s Merkle root of {root.place} is {root.kept:#x}, but rebuilding it gives "
+                    f"{root.rebuilt:#x}"
                 )
                 violations.append(Violation("C3", text))
     return violations

@@ -33,7 +33,7 @@ def deleted_values_stay_deleted(oracle: Oracle) -> list[Violation]:
                 continue
             for where, shown, numbers in _final_views(oracle, key_history, delete):
                 for write in key_history.writes_in(covered & shown):
-                    text = f"{where} shows {name(write)}, which {name(delete)} had covered"
+                    text = f"{where} shows {name(write)}, which {name(delete)} had deleted"
                     violations.append(
                         Violation("T1", text, (write.number, delete.number, *numbers), key_history.key)
                     )
@@ -105,7 +105,7 @@ def _ended_before(key_history: KeyHistory, at_ms: float) -> int:
 
 def _report_flushed(key_history: KeyHistory, shown: int, flush: Flush, where: str) -> Iterator[Violation]:
     for write in key_history.writes_in(shown):
-        text = f"{where} shows {name(write)}, which client {flush.client} had flushed at {flush.node} before"
+        text = f"{where} shows {name(write)}, although client {flush.client} flushed it at {flush.node}"
         yield Violation("T5", text, (write.number,), key_history.key)
 
 
@@ -129,7 +129,10 @@ def values_expire_on_time(oracle: Oracle) -> list[Violation]:
                 # The node read its clock after the request was sent, so the start is a safe bound.
                 if value.expires_at_ms >= 0 and read.start_ms > value.expires_at_ms + skew_ms:
                     over_ms = read.start_ms - value.expires_at_ms
-                    text = f"{name(read)} shows {name(write)}, which was to expire {over_ms:.0f} ms before"
+                    text = (
+                        f"{name(read)} shows {name(write)}, which should have expired {over_ms:.0f} ms "
+                        "earlier"
+                    )
                     violations.append(Violation("T4", text, numbers, key_history.key))
                 if key_history.rewritten or read.newest_only or write.kind == "update":
                     continue
@@ -140,7 +143,10 @@ def values_expire_on_time(oracle: Oracle) -> list[Violation]:
                 before = first_expiries.setdefault(index, (value.expires_at_ms, read))
                 if before[0] != value.expires_at_ms and write.attempts == 1:
                     was = f"{before[0]} in #{before[1].number}"
-                    text = f"the expiry of {name(write)} is {was}, {value.expires_at_ms} in #{read.number}"
+                    text = (
+                        f"the expiry time of {name(write)} is {was}, but {value.expires_at_ms} in "
+                        f"#{read.number}"
+                    )
                     violations.append(Violation("T4", text, (*numbers, before[1].number), key_history.key))
             violations += (
                 _shown_after_expire(oracle, key_history, read)
@@ -171,7 +177,7 @@ def hidden_siblings_stay_hidden(oracle: Oracle) -> list[Violation]:
         ]
         newest = max((timestamp for _, timestamp in stored.entries), default=0)
         if living and all(value.dot[1] != newest for value in stored.values):
-            text = f"{where} holds living values, and not the newest event that it knows of"
+            text = f"{where} holds live values, but not the newest write in its version vector"
             violations.append(Violation("T6", text, (), stored.key))
     return violations
 
@@ -188,7 +194,7 @@ def _shown_after_expire(oracle: Oracle, key_history: KeyHistory, read: Operation
         last = next((expire for expire in expires if 0 <= write.end_ms < expire.start_ms), None)
         # Fallbacks may apply an EXPIRE to an older value, so only strict quorums count.
         if last is not None and is_strict(oracle, write, last) and is_strict(oracle, last, read):
-            text = f"{name(read)} shows {name(write)}, whose time {name(last)} had set, and which was over"
+            text = f"{name(read)} shows {name(write)}, although the TTL set by {name(last)} had elapsed"
             yield Violation("T4", text, (read.number, write.number, last.number), key_history.key)
 
 
@@ -200,21 +206,21 @@ def _shown_after_ttl(key_history: KeyHistory, read: Operation, skew_ms: float) -
             continue
         over_ms = read.start_ms - (write.end_ms + write.ttl_ms)
         if over_ms > 2 * skew_ms:
-            text = f"{name(read)} shows {name(write)}, whose time was over {over_ms:.0f} ms before"
+            text = f"{name(read)} shows {name(write)}, which expired {over_ms:.0f} ms earlier"
             yield Violation("T4", text, (read.number, write.number), key_history.key)
 
 
 def _wrong_expiry(write: Operation, expiry_ms: int, skew_ms: float) -> str | None:
     """Describe how ``expiry_ms`` contradicts the TTL that the write requested; None if it does not."""
     if write.ttl_ms < 0:
-        return None if expiry_ms < 0 else "with an expiry, and none was asked for"
+        return None if expiry_ms < 0 else "with a TTL, although none was requested"
     if expiry_ms < 0:
-        return "without an expiry"
+        return "without its TTL"
     early_ms = write.start_ms + write.ttl_ms - skew_ms - TICK_MS - expiry_ms
     if early_ms > 0:
-        return f"to expire {early_ms:.0f} ms earlier than asked for"
+        return f"expiring {early_ms:.0f} ms earlier than requested"
     if write.outcome == "done":
         late_ms = expiry_ms - (write.end_ms + write.ttl_ms + skew_ms + TICK_MS)
         if late_ms > 0:
-            return f"to expire {late_ms:.0f} ms later than asked for"
+            return f"expiring {late_ms:.0f} ms later than requested"
     return None

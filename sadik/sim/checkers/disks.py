@@ -27,7 +27,7 @@ def corrupt_data_is_not_served(oracle: Oracle) -> list[Violation]:
         for read in key_history.reads:
             for value in read.values:
                 if key_history.writer(value.value) is None and decode_value(value.value) is None:
-                    text = f"{name(read)} shows a value that is damaged: {value.value[:60]!r}"
+                    text = f"{name(read)} returned a corrupt value: {value.value[:60]!r}"
                     violations.append(Violation("S4", text, (read.number,), key_history.key))
     for where, stored, _ in oracle.sets:
         stored_history = oracle.story(stored.key)
@@ -35,13 +35,18 @@ def corrupt_data_is_not_served(oracle: Oracle) -> list[Violation]:
             issued = stored_history is not None and stored_history.writer(sibling.value) is not None
             if not sibling.tombstone and not issued and decode_value(sibling.value) is None:
                 violations.append(
-                    Violation("S4", f"{where} holds a damaged value as a sound one", (), stored.key)
+                    Violation("S4", f"{where} holds a corrupt value and treats it as intact", (), stored.key)
                 )
     for node, sets in oracle.held.items():
         for stored in sets.values():
             if not stored.readable:
                 violations.append(
-                    Violation("S4", f"{node} at the end cannot read a record: not repaired", (), stored.key)
+                    Violation(
+                        "S4",
+                        f"{node} still has an unreadable record at the end: it was not repaired",
+                        (),
+                        stored.key,
+                    )
                 )
     return violations
 
@@ -67,7 +72,8 @@ def errors_are_not_absence(oracle: Oracle) -> list[Violation]:
             ):
                 continue
             text = (
-                f"{name(stale.read)} takes an error of {', '.join(nodes)} for absence of {name(stale.write)}"
+                f"{name(stale.read)} mistook a disk error on {', '.join(nodes)} for the absence of "
+                f"{name(stale.write)}"
             )
             violations.append(Violation("S5", text, (stale.read.number, stale.write.number), stale.story.key))
     return violations
@@ -100,7 +106,7 @@ def no_acknowledgement_after_a_failed_sync(oracle: Oracle) -> list[Violation]:
     The check uses the nodes that stored each write, and the number of reachable healthy nodes.
     """
     return _impossible_acknowledgements(
-        oracle, "S6", "sync_failed", "", ("data", "hints"), "after a sync had failed there"
+        oracle, "S6", "sync_failed", "", ("data", "hints"), "on which an fsync had failed"
     )
 
 
@@ -116,17 +122,17 @@ def a_full_disk_refuses(oracle: Oracle) -> list[Violation]:
         if request.outcome == "done" or not any(word in request.reason for word in DISK_FULL_ERRORS):
             continue
         if not request.writes:
-            text = f"{name(request)} was not answered because a disk was full: {request.reason}"
+            text = f"{name(request)} failed because a disk was full: {request.reason}"
             violations.append(Violation("S7", text, (request.number,), request.key))
         elif not any(
             fault.start_ms <= request.end_ms
             and request.start_ms <= fault.until_ms + oracle.setup.answer_within_ms
             for fault in full
         ):
-            text = f"{name(request)} was not done though there was room: {request.reason}"
+            text = f"{name(request)} failed although the disk had free space again: {request.reason}"
             violations.append(Violation("S7", text, (request.number,), request.key))
         elif len(oracle.setup.nodes) == 1 and request.outcome == "unknown":
-            text = f"{name(request)} met a full disk, and was not plainly refused: {request.reason}"
+            text = f"{name(request)} hit a full disk, but was not cleanly refused: {request.reason}"
             violations.append(Violation("S7", text, (request.number,), request.key))
     return violations
 
@@ -152,7 +158,9 @@ def _impossible_acknowledgements(
                 text = f"{name(write)} was acknowledged by {', '.join(culprits)}, {what}"
                 violations.append(Violation(invariant, text, (write.number,), write.key))
     for write, able in writes_without_quorum(oracle, kind, whole, parts):
-        text = f"{name(write)} was acknowledged, and only {able} nodes were not of those {what}"
+        text = (
+            f"{name(write)} was acknowledged, but only {able} nodes were available besides the nodes {what}"
+        )
         violations.append(Violation(invariant, text, (write.number,), write.key))
     return violations
 

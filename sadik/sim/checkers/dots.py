@@ -25,7 +25,7 @@ def dots_are_unique(oracle: Oracle) -> list[Violation]:
     for key, dot, value, where, numbers in _recorded_dots(oracle):
         before = known.setdefault((key, dot), (value, where, numbers))
         if before[0] != value:
-            text = f"the dot {dot} stands for {before[1]} and for {where}"
+            text = f"the dot {dot} identifies both {before[1]} and {where}"
             violations.append(Violation("D1", text, before[2] + numbers, key))
     return violations
 
@@ -66,11 +66,18 @@ def merge_is_a_join(oracle: Oracle, merge: Merge = versions.merge) -> list[Viola
         for encoded in reversed(sets):
             backward = merge(encoded, backward)
         if forward != backward:
-            text = f"the sets of {', '.join(sets.values())} merge to different sets in different orders"
+            text = (
+                f"the version sets of {', '.join(sets.values())} merge to different results in different "
+                "orders"
+            )
             violations.append(Violation("D6", text, (), key))
         for encoded, where in sets.items():
             if merge(forward, encoded) != forward or merge(encoded, forward) != forward:
-                violations.append(Violation("D6", f"the merge of all has not what {where} has", (), key))
+                violations.append(
+                    Violation(
+                        "D6", f"the merge of all version sets does not include that of {where}", (), key
+                    )
+                )
         if not oracle.settled:
             continue
         required = b""
@@ -84,7 +91,12 @@ def merge_is_a_join(oracle: Oracle, merge: Merge = versions.merge) -> list[Viola
                 and _unexpired_values(oracle, encoded) != _unexpired_values(oracle, required)
             ):
                 violations.append(
-                    Violation("D6", f"{node} at the end has less than all that was seen", (), key)
+                    Violation(
+                        "D6",
+                        f"the final version set of {node} lacks versions that were seen during the run",
+                        (),
+                        key,
+                    )
                 )
     return violations
 

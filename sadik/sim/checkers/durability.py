@@ -37,7 +37,7 @@ def acknowledged_is_durable(oracle: Oracle) -> list[Violation]:
         held = {stored.key: stored for stored in recovery.sets}
         for key_history, write in _promised_writes(oracle, recovery, durable_ms):
             if not _has_write(key_history, held.get(key_history.key), write, recovery, oracle.setup.forgets):
-                text = f"{describe_recovery(recovery)} has not {name(write)}, which it acknowledged before"
+                text = f"{describe_recovery(recovery)} has lost {name(write)}, which it had acknowledged"
                 violations.append(Violation("S1", text, (write.number,), key_history.key))
     return violations
 
@@ -113,7 +113,7 @@ def recovery_is_legal(oracle: Oracle) -> list[Violation]:
             if not stored.key:
                 violations.append(Violation("S2", f"{where} has a record with an empty key"))
             if stored.key in known:
-                violations.append(Violation("S2", f"{where} has a key twice", (), stored.key))
+                violations.append(Violation("S2", f"{where} has a duplicate key", (), stored.key))
             known.add(stored.key)
             for value in stored.values:
                 key_history = oracle.story(stored.key)
@@ -141,6 +141,6 @@ def derived_files_are_not_trusted(oracle: Oracle) -> list[Violation]:
         after = {stored.key: (stored.readable, stored.entries, stored.values) for stored in recovery.sets}
         for key in dict.fromkeys([*before, *after]):
             if before.get(key, (True,))[0] and before.get(key) != after.get(key):
-                text = f"{describe_recovery(recovery)} has something else than before"
+                text = f"{describe_recovery(recovery)} holds different data than before the restart"
                 violations.append(Violation("S3", text, (), key))
     return violations

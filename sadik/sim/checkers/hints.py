@@ -27,17 +27,17 @@ def hints_are_accounted_for(oracle: Oracle) -> list[Violation]:
 def _hint_errors(oracle: Oracle, node: NodeEnd, hints: Hints) -> list[str]:
     errors: list[str] = []
     if min(hints) < 0 or hints.stored != hints.delivered + hints.expired + hints.dropped + hints.present:
-        errors.append(f"the accounts of hints do not add up: {hints}")
+        errors.append(f"the hint counters do not add up: {hints}")
     if hints.present and not any(fault.kind in ENDS and fault.end_ms < 0 for fault in oracle.history.faults):
-        errors.append(f"{hints.present} hints are not delivered though all nodes are back")
+        errors.append(f"{hints.present} hints are undelivered although all nodes are back")
     if hints.expired and not _may_expire(oracle):
-        errors.append(f"{hints.expired} hints expired before their time")
+        errors.append(f"{hints.expired} hints expired too early")
     if (
         hints.dropped
         and not (oracle.history.removed or oracle.moves)
         and not any(_may_drop_hints(fault, node.node) for fault in oracle.history.faults)
     ):
-        errors.append(f"{hints.dropped} hints were dropped, and the disk was never damaged or full")
+        errors.append(f"{hints.dropped} hints were dropped, although the disk was never damaged or full")
     return errors
 
 

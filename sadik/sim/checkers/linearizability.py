@@ -56,8 +56,11 @@ def requests_are_linearizable(oracle: Oracle) -> list[Violation]:
             oracle.undecided += 1
         elif stuck is not None:
             held = ", ".join(f"{key} = {live.value!r}" for key, live in state) or "no key"
-            text = f"no order has a place for #{stuck.number} {'; '.join(stuck.commands)} at {stuck.node}"
-            text += f", which got {stuck.replies}; the longest order ends with {held}"
+            text = (
+                f"not linearizable: no serial order can include #{stuck.number} {'; '.join(stuck.commands)} "
+                f"at {stuck.node}"
+            )
+            text += f", which returned {stuck.replies}; the longest valid order ends with {held}"
             violations.append(Violation("A1", text, (stuck.number,), _keys(stuck)[0].encode()))
     return violations
 

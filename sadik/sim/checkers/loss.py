@@ -56,7 +56,10 @@ def old_deletes_spare_later_writes(oracle: Oracle) -> list[Violation]:
         for delete in key_history.writes_in(key_history.deletes):
             above = key_history.below[key_history.bit[delete.number]] & bit
             if not above and delete.start_ms < write.start_ms and not view.shown:
-                text = f"{name(write)} is lost from {view.where}, perhaps to the older {name(delete)}"
+                text = (
+                    f"{name(write)} is missing from {view.where}, perhaps because of the older delete "
+                    f"{name(delete)}"
+                )
                 violations.append(Violation("T2", text, (write.number, delete.number), key_history.key))
                 break
     return violations
@@ -73,7 +76,7 @@ def refused_writes_are_invisible(oracle: Oracle) -> list[Violation]:
             continue
         for read in key_history.reads:
             for write in key_history.writes_in(key_history.shown[read.number] & key_history.refused):
-                text = f"{name(write)} was refused ({write.reason}), and {name(read)} shows it"
+                text = f"{name(write)} was refused ({write.reason}), but {name(read)} shows it"
                 violations.append(Violation("D3", text, (write.number, read.number), key_history.key))
     for where, stored, _ in oracle.sets:
         stored_history = oracle.story(stored.key)
@@ -83,7 +86,7 @@ def refused_writes_are_invisible(oracle: Oracle) -> list[Violation]:
         shown = stored_history.mask_of(stored)
         for write in stored_history.writes_in(stored_history.refused):
             if shown >> stored_history.bit[write.number] & 1 or not dots.isdisjoint(write.dots):
-                text = f"{name(write)} was refused ({write.reason}), and {where} holds it"
+                text = f"{name(write)} was refused ({write.reason}), but {where} holds it"
                 violations.append(Violation("D3", text, (write.number,), stored.key))
     return violations
 
@@ -120,7 +123,9 @@ def _final_views(oracle: Oracle, key_history: KeyHistory) -> Iterator[_FinalView
         for node, shown in replicas.items():
             yield _FinalView(f"{node} at the end", shown, oracle.end_ms)
     elif replicas:
-        yield _FinalView(f"not one of {', '.join(replicas)}", reduce(or_, replicas.values()), oracle.end_ms)
+        yield _FinalView(
+            f"the union of the replicas {', '.join(replicas)}", reduce(or_, replicas.values()), oracle.end_ms
+        )
     for read in key_history.reads:
         if oracle.is_final(read) and not (read.newest_only and read.values):
             yield _FinalView(name(read), key_history.shown[read.number], read.end_ms, (read.number,))

@@ -66,7 +66,7 @@ def failure_detector_is_accurate(oracle: Oracle) -> list[Violation]:
         shown = ", ".join(
             f"{suspicion.node} by {suspicion.by} at {suspicion.start_ms:.0f}" for suspicion in unjustified[:5]
         )
-        text = f"{len(unjustified)} times a node was taken for down and no fault touched it: {shown}"
+        text = f"a node was suspected {len(unjustified)} times without a fault that explains it: {shown}"
         violations.append(Violation("M2", text))
     for fault in oracle.history.faults:
         until_ms = fault.start_ms + within_ms
@@ -75,7 +75,9 @@ def failure_detector_is_accurate(oracle: Oracle) -> list[Violation]:
         for node in fault.nodes:
             if _is_silent(oracle, fault, node, until_ms):
                 violations += [
-                    Violation("M2", f"{node} was down from {fault.start_ms:.0f}, and {by} took it for up")
+                    Violation(
+                        "M2", f"{node} was down from {fault.start_ms:.0f}, but {by} still considered it up"
+                    )
                     for by in oracle.setup.nodes
                     if by != node
                     and _is_healthy(oracle, by, fault.start_ms, until_ms)
@@ -199,12 +201,18 @@ def membership_never_regresses(oracle: Oracle) -> list[Violation]:
         late_ms = gone.at_ms + oracle.setup.agree_within_ms
         for seen in oracle.history.members:
             if seen.node == gone.node != seen.by and seen.at_ms > late_ms and seen.state != "left":
-                text = f"{gone.node} has left, and is {seen.state} for {seen.by} at {seen.at_ms:.0f}"
+                text = (
+                    f"{gone.node} has left the cluster, but its state is {seen.state} on {seen.by} at "
+                    f"{seen.at_ms:.0f}"
+                )
                 violations.append(Violation("M3", text))
         for node in [] if oracle.history.end is None else oracle.history.end.nodes:
             if node.node != gone.node and gone.node in node.members:
                 violations.append(
-                    Violation("M3", f"{gone.node} left, and is in the layout of {node.node} at the end")
+                    Violation(
+                        "M3",
+                        f"{gone.node} has left the cluster, but is still in the final layout of {node.node}",
+                    )
                 )
     return violations
 
@@ -223,12 +231,18 @@ def actors_and_members_are_unique(oracle: Oracle) -> list[Violation]:
             if other is not run:
                 violations.append(
                     Violation(
-                        "M4", f"actor {actor:#x} is of {_describe_run(other)} and of {_describe_run(run)}"
+                        "M4",
+                        (
+                            f"actor id {actor:#x} was used by both {_describe_run(other)} and "
+                            f"{_describe_run(run)}"
+                        ),
                     )
                 )
     for first, other in _overlapping_runs(oracle.history.runs):
         violations.append(
-            Violation("M4", f"{_describe_run(first)} and {_describe_run(other)} are members at one time")
+            Violation(
+                "M4", f"{_describe_run(first)} and {_describe_run(other)} were members at the same time"
+            )
         )
     return violations
 
@@ -239,11 +253,11 @@ def layout_changes_complete(oracle: Oracle) -> list[Violation]:
     violations: list[Violation] = []
     for node in [] if end is None else end.nodes:
         if not node.settled:
-            text = f"data still moves to version {node.layout_version} of the layout, for {node.node}"
+            text = f"rebalancing to layout version {node.layout_version} has not finished on {node.node}"
             violations.append(Violation("M5", text))
         for change in oracle.history.layout_changes:
             if change.version > node.layout_version:
-                text = f"{node.node} has version {node.layout_version} of the layout at the end, and"
+                text = f"{node.node} has layout version {node.layout_version} at the end, although"
                 text = f"{text} {change.by} had committed version {change.version}"
                 violations.append(Violation("M5", text))
     return violations
@@ -252,7 +266,7 @@ def layout_changes_complete(oracle: Oracle) -> list[Violation]:
 def nodes_hold_only_assigned_keys(oracle: Oracle) -> list[Violation]:
     """M6: at the end a node holds only the keys of which it is a primary."""
     return [
-        Violation("M6", f"{node} holds {key!r}, of which it is no primary", (), key)
+        Violation("M6", f"{node} holds {key!r}, but is not one of its primaries", (), key)
         for node, sets in oracle.held.items()
         for key in sets
         if node not in oracle.owners.get(key, (node,))

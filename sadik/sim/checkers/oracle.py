@@ -315,10 +315,10 @@ def why_not_written(key_history: KeyHistory | None, key: bytes, value: bytes, at
     index = None if key_history is None else key_history.writer(value)
     if key_history is not None and index is not None:
         write = key_history.writes[index]
-        return f"is of {name(write)}, sent later" if write.start_ms > at_ms else None
+        return f"comes from {name(write)}, which was sent later" if write.start_ms > at_ms else None
     writer = decode_value(value)
     if writer is None:
-        return f"is damaged, or none that was ever written ({value[:60]!r})"
+        return f"is corrupt or was never written ({value[:60]!r})"
     if writer.key != key:
         return f"was written to {writer.key!r}"
     return f"names client {writer.client}, seq {writer.seq}, which did not write it"

@@ -48,7 +48,7 @@ def no_job_is_lost(oracle: Oracle) -> list[Violation]:
     for queue in _queues(oracle):
         for job in sorted({job for request in queue.all for job in request.jobs} - queue.pushes.keys()):
             violations.append(
-                Violation("E6", f"a client got {job.decode()}, which nobody has pushed", (), queue.key)
+                Violation("E6", f"a client popped {job.decode()}, which was never pushed", (), queue.key)
             )
         taken = {job for take in queue.takes for job in take.jobs}
         wanted = {job for job, push in queue.pushes.items() if oracle.must_survive(push)} - taken
@@ -57,7 +57,7 @@ def no_job_is_lost(oracle: Oracle) -> list[Violation]:
         )
         for read in queue.finals:
             if len(lost := sorted(wanted - set(read.jobs))) > unanswered:
-                text = f"{read.node} lacks {b', '.join(lost).decode()}; {unanswered} pops had no answer"
+                text = f"{read.node} is missing {b', '.join(lost).decode()}; {unanswered} pops had no reply"
                 violations.append(Violation("E6", text, (), queue.key))
     return violations
 
@@ -70,7 +70,7 @@ def no_job_comes_twice(oracle: Oracle) -> list[Violation]:
             if take.jobs == other.jobs and oracle.all_connected(
                 take.start_ms, max(take.end_ms, other.end_ms)
             ):
-                text = f"clients {take.client} and {other.client} both got {take.jobs[0].decode()}"
+                text = f"clients {take.client} and {other.client} both popped {take.jobs[0].decode()}"
                 violations.append(Violation("E7", text, (), queue.key))
         popped = {take.jobs[0] for take in queue.takes if oracle.must_survive(take)}
         for read in queue.finals:
@@ -106,7 +106,8 @@ def jobs_are_in_the_order_of_time(oracle: Oracle) -> list[Violation]:
             skipped = [job for job in left if is_older(job, take.jobs[0])]
             if skipped and oracle.all_connected(0, take.end_ms):
                 text = (
-                    f"client {take.client} got {take.jobs[0].decode()} before the older {skipped[0].decode()}"
+                    f"client {take.client} popped {take.jobs[0].decode()} before the older "
+                    f"{skipped[0].decode()}"
                 )
                 violations.append(Violation("E8", text, (), queue.key))
     return violations

@@ -30,7 +30,8 @@ def strict_quorums_show_the_last_write(oracle: Oracle) -> list[Violation]:
     violations = [
         Violation(
             "Q1",
-            f"{name(stale.read)} does not show {name(stale.write)}, acknowledged before, by strict quorums",
+            f"{name(stale.read)} does not show the earlier acknowledged {name(stale.write)}, although both "
+            "used strict quorums",
             (stale.read.number, stale.write.number),
             stale.story.key,
         )
@@ -52,7 +53,10 @@ def _reads_of_deleted_values(oracle: Oracle) -> Iterator[Violation]:
             for read in key_history.reads:
                 shown = key_history.writes_in(covered & key_history.shown[read.number])
                 if shown and read.start_ms > delete.end_ms and is_strict(oracle, delete, read):
-                    text = f"{name(read)} shows {name(shown[0])}, which strict quorums had deleted"
+                    text = (
+                        f"{name(read)} shows {name(shown[0])}, which had been deleted, although the delete "
+                        "and the read used strict quorums"
+                    )
                     yield Violation(
                         "Q1", text, (read.number, delete.number, shown[0].number), key_history.key
                     )
@@ -123,7 +127,10 @@ def fallbacks_do_not_count_as_primaries(oracle: Oracle) -> list[Violation]:
         if not need or op.outcome != "done":
             continue
         if (op.primaries or op.fallbacks) and len(op.primaries) < need:
-            text = f"{name(op)} asked for {need} primaries, and {', '.join(op.primaries) or 'none'} answered"
+            text = (
+                f"{name(op)} required {need} primaries, but only these answered: "
+                f"{', '.join(op.primaries) or 'none'}"
+            )
             violations.append(Violation("Q3", text, (op.number,), op.key))
             continue
         primaries = set().union(*oracle.owners_between(op.key, op.start_ms, op.end_ms))
@@ -134,7 +141,10 @@ def fallbacks_do_not_count_as_primaries(oracle: Oracle) -> list[Violation]:
             continue
         reached = _primaries_in_reach(oracle, op)
         if reached is not None and reached < need:
-            text = f"{name(op)} succeeded with {need} primaries, of which {reached} were in reach"
+            text = (
+                f"{name(op)} succeeded although it required {need} primaries and only {reached} were "
+                "reachable"
+            )
             violations.append(Violation("Q3", text, (op.number,), op.key))
     return violations
 
@@ -153,7 +163,10 @@ def acknowledgements_are_of_different_nodes(oracle: Oracle) -> list[Violation]:
         holders = (*write.primaries, *write.fallbacks)
         if len(holders) >= need or oracle.stories[write.key].is_flushed(write):
             continue
-        text = f"{name(write)} was acknowledged, and {', '.join(holders) or 'nobody'} had it, of {need} nodes"
+        text = (
+            f"{name(write)} was acknowledged when it was stored by {', '.join(holders) or 'no node'}, but it "
+            f"required {need} nodes"
+        )
         violations.append(Violation("Q4", text, (write.number,), write.key))
     return violations
 

@@ -90,7 +90,7 @@ def _check_read(
         return
     for invariant, before in (("G1", state.write), ("G2", state.read)):
         if before is not None and not covers(read.context, seen_by(before.context)):
-            text = f"the context of {name(read)} falls short of that of {name(before)}"
+            text = f"the context of {name(read)} does not cover that of {name(before)}"
             yield invariant, text, read.number, before.number
 
 
@@ -132,5 +132,5 @@ def _check_write(
     read = None if state.read is state.excused_read else state.read
     for invariant, before in (("G3", state.write), ("G4", read)):
         if before is not None and not covers(write.context_given, seen_by(before.context)):
-            text = f"{name(write)} hands back less than {name(before)} gave"
+            text = f"the context sent with {name(write)} does not cover the one returned by {name(before)}"
             yield invariant, text, write.number, before.number

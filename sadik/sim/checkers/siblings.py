@@ -19,7 +19,8 @@ def siblings_are_concurrent(oracle: Oracle) -> list[Violation]:
                 violations.append(
                     Violation(
                         "D4",
-                        f"{name(read)} shows {names(history.writes_in(obsolete))} beside what replaced it",
+                        f"{name(read)} shows {names(history.writes_in(obsolete))} together with the write "
+                        "that superseded it",
                         (read.number, *(write.number for write in history.writes_in(obsolete))),
                         history.key,
                     )
@@ -34,7 +35,10 @@ def siblings_are_concurrent(oracle: Oracle) -> list[Violation]:
             continue
         obsolete = stored_history.obsolete(stored_history.mask_of(stored))
         if obsolete:
-            text = f"{where} holds {names(stored_history.writes_in(obsolete))} beside what replaced it"
+            text = (
+                f"{where} holds {names(stored_history.writes_in(obsolete))} together with the write that "
+                "superseded it"
+            )
             numbers = tuple(write.number for write in stored_history.writes_in(obsolete))
             violations.append(Violation("D4", text, numbers, stored.key))
         violations += _duplicate_values(

@@ -87,7 +87,10 @@ def counters_add_up(oracle: Oracle) -> list[Violation]:
                 sums |= {int(add.value) + part for part in sums}
         if shown - least not in sums:
             text = f"{_describe(read)} shows {name.decode()} {shown}: "
-            text += f"{least} surely count, and {len(adds) - len(sure)} more may"
+            text += (
+                f"the certain increments sum to {least}, and {len(adds) - len(sure)} more may have been "
+                "applied"
+            )
             violations.append(Violation("E1", text, (), read.key))
     return violations
 
@@ -108,7 +111,7 @@ def removes_cancel_observed_adds(oracle: Oracle) -> list[Violation]:
             if visible:
                 wrong = f"does not show {name.decode()}, which was added: {_describe(visible[-1])}"
         elif all(element.is_gone(add) for add in element.adds):
-            wrong = f"shows {name.decode()}, which is gone"
+            wrong = f"shows {name.decode()}, which was removed"
         else:
             writers = [add for add in element.adds if add.value == shown]
             last_ms = max((until(writer) for writer in writers), default=-1) + oracle.timestamp_skew_ms
@@ -145,7 +148,7 @@ def refused_adds_are_not_shown(oracle: Oracle) -> list[Violation]:
             if not element or any(add.adds_up or add.value == value for add in adds):
                 continue
             text = (
-                f"{_describe(read)} shows {element.decode()} with {value.decode()!r}, which nobody has added"
+                f"{_describe(read)} shows {element.decode()} with {value.decode()!r}, which no client added"
             )
             violations.append(Violation("E4", text, (), read.key))
     return violations
@@ -187,7 +190,11 @@ def add_replies_are_serializable(oracle: Oracle) -> list[Violation]:
                 for request in requests
             )
             name = f"{key.decode()} {element.decode()}".strip()
-            violations.append(Violation("E5", f"clients that added to {name} were told {replies}", (), key))
+            violations.append(
+                Violation(
+                    "E5", f"the clients that added to {name} got inconsistent replies: {replies}", (), key
+                )
+            )
     return violations
 
 

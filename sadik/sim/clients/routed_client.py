@@ -90,7 +90,9 @@ class RoutedClient(Cluster):
         if not replicas or (chosen := self._policy.choose(list(replicas))) is None:
             return super()._choose(operation)
         if chosen not in replicas:
-            raise InvalidRequest(f"the policy chose {chosen!r}, which is none of {', '.join(replicas)}")
+            raise InvalidRequest(
+                f"the policy chose {chosen!r}, which is not one of the replicas {', '.join(replicas)}"
+            )
         return self._pools[replicas[chosen]]
 
     async def _ask(self, pool: Pool, group: Sequence[Operation], until: float) -> None:

@@ -104,12 +104,14 @@ class StrongBucketChecks:
                 step = StrongStep(CLIENTS, 0, nodes[turn % len(nodes)], "pipeline", (command,))
                 while (request := (await client.take(step))[0]).outcome != "done":
                     if self._cluster.loop.now_s > until_s:
-                        self._findings.add("A3", f"{request.node} does not serve {command}: {request.reason}")
+                        self._findings.add(
+                            "A3", f"{request.node} failed to serve {command}: {request.reason}"
+                        )
                         return
                     await asyncio.sleep(_POLL_S)
 
         if commands:
-            await self._cluster.wait_for([work := self._spawn(client, read())], "keys are read", 60)
+            await self._cluster.wait_for([work := self._spawn(client, read())], "all keys are read", 60)
             work.result()
 
     async def wait_until_converged(self) -> None:
@@ -131,7 +133,9 @@ class StrongBucketChecks:
         """Report keys that were stored as hints or without their leader, and count rare states."""
         for key in self._cluster.witness.copies:
             if key.startswith(b"{"):
-                self._findings.add("A4", f"{key.decode()} was stored as a hint, or without its owner")
+                self._findings.add(
+                    "A4", f"{key.decode()} was stored as a hint, or without going through its leader"
+                )
         for request in self._journal.history.exact:
             self._sometimes.see("exact outcome unknown", int(request.outcome == "unknown"))
             if request.watched:
@@ -146,13 +150,13 @@ class StrongBucketChecks:
         """Yield the reasons why some replica is not yet a voter that has caught up with its leader."""
         buckets = self._buckets()
         if len(buckets) < len(self._cluster.up()) or self._cluster.is_moving():
-            yield "the layout still changes, or a node does not know the exact bucket"
+            yield "the layout is still changing, or a node does not know the strongly consistent bucket"
             return
         for partition, wanted in enumerate(next(iter(buckets.values())).wanted):
             live = [buckets[name] for name in wanted if name in buckets]
             terms = [role for bucket in live if isinstance(role := bucket.routes()[partition], Term)]
             if len(terms) != 1:
-                yield f"partition {partition} has {len(terms)} owners among {', '.join(wanted)}"
+                yield f"partition {partition} has {len(terms)} leaders among {', '.join(wanted)}"
             else:
                 yield from _lagging_replicas(live, terms[0], partition)
 
@@ -172,9 +176,9 @@ class StrongBucketChecks:
             # A node repairs a damaged record only after a read.
             readable = {value for value in values.values() if value is not None}
             if values.keys() != {*wanted}:
-                yield f"{label} is at {', '.join(values)}, and belongs to {', '.join(wanted)}"
+                yield f"{label} is stored on {', '.join(values)}, but belongs on {', '.join(wanted)}"
             elif len(readable) != 1:
-                yield f"{label} has {len(readable)} values"
+                yield f"{label} has {len(readable)} different values"
             elif len(versions.decode(readable.pop())[1]) > 1:
                 yield f"{label} has siblings"
 
@@ -184,10 +188,10 @@ def _lagging_replicas(replicas: Sequence[StrongBucket], term: Term, partition: i
     for replica in replicas:
         hard_state, label = replica.hard_state, f"{replica.me} in partition {partition}"
         if not isinstance(replica.roles[partition], Term | Following):
-            yield f"{label} has no owner"
+            yield f"{label} has no leader"
         elif hard_state.conditions[partition] != INTACT:
             yield f"{label} is {CONDITIONS[hard_state.conditions[partition]]}"
         elif len(voters) != 1 or (replica.me, hard_state.incarnation) not in voters[0]:
-            yield f"{label} is not among the voters, or these change"
+            yield f"{label} is not a voter, or the set of voters is still changing"
         elif hard_state.cursors[partition].position != term.cursor.position:
-            yield f"{label} is behind its owner"
+            yield f"{label} lags behind its leader"

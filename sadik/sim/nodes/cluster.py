@@ -262,7 +262,7 @@ class SimCluster:
         deadline_s = self.loop.now_s + within_s
         while not condition():
             if self.loop.now_s >= deadline_s:
-                raise NotInTime(f"not within {within_s} s: {what}")
+                raise NotInTime(f"timed out after {within_s} s waiting until {what}")
             await asyncio.sleep(_POLL_S)
 
     async def wait_for(self, works: Collection[asyncio.Task[Any]], what: str, within_s: float) -> None:
@@ -273,7 +273,7 @@ class SimCluster:
         """
         late = (await asyncio.wait(works, timeout=within_s))[1] if works else ()
         if late:
-            raise NotInTime(f"not within {within_s} s: {what}")
+            raise NotInTime(f"timed out after {within_s} s waiting until {what}")
 
     # Start and stop.
 
@@ -307,15 +307,17 @@ class SimCluster:
             return not self.is_moving() and self.is_agreed()
 
         self.start()
-        await self.wait_until(have_met, "the nodes meet", 60)
-        await self.wait_until(lambda: first.node.members.present() >= {*names}, "all are members", 60)
+        await self.wait_until(have_met, "the nodes have discovered each other", 60)
+        await self.wait_until(lambda: first.node.members.present() >= {*names}, "all nodes are members", 60)
         if self.shape.nodes > 1:
             await self.act(first, lambda node: _join_all(node, self.shape))
-        await self.wait_until(have_layout, "all have the layout", 60)
+        await self.wait_until(have_layout, "all nodes have the layout", 60)
         # The other nodes have joined with all of their processes.
         if self.shape.processes and (count := self.shape.processes[0]) > 1:
             await self.act(first, lambda node: node.members.commits.divide(node.members.me, count))
-            await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "no data moves", 60)
+            await self.wait_until(
+                lambda: self.is_agreed() and not self.is_moving(), "rebalancing has finished", 60
+            )
         properties = BucketProperties(n=self.shape.n, r=self.shape.r or None, w=self.shape.w or None)
         if properties != BucketProperties():
             properties = msgspec.structs.replace(properties, slots=self.shape.slots or msgspec.UNSET)
@@ -324,24 +326,26 @@ class SimCluster:
                 lambda: all(
                     machine.node.buckets.get(BUCKET).properties == properties for machine in self.up()
                 ),
-                "all know the bucket",
+                "all nodes know the bucket",
                 60,
             )
         if self.shape.exact_n:
             await self.act(first, lambda node: _make_strong(node, self.shape.exact_n))
-            await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "no data moves", 60)
+            await self.wait_until(
+                lambda: self.is_agreed() and not self.is_moving(), "rebalancing has finished", 60
+            )
         if self.shape.crowd:
             await self.act(first, lambda node: _create_idle_buckets(node, self.shape.crowd), 600)
             await self.wait_until(
                 lambda: len({machine.node.buckets.digest() for machine in self.up()}) == 1,
-                "all know the crowd",
+                "all nodes know the filler buckets",
                 600,
             )
 
     async def act(self, node: SimNode, work: Callable[[FullNode], Any], within_s: float = 30) -> Any:
         """Run an operator's coroutine in a node's process, and return its result."""
         task = self.loop.spawn(node.process, work(node.node), "operator")
-        await self.wait_for([task], f"what {node.name} was told to do", within_s)
+        await self.wait_for([task], f"the operator's command on {node.name} has finished", within_s)
         return task.result()
 
     async def stop(self) -> None:
@@ -349,7 +353,9 @@ class SimCluster:
         for node in self.nodes.values():
             if node.alive:
                 node.stop()
-        await self.wait_until(lambda: not any(node.alive for node in self.nodes.values()), "the end", 60)
+        await self.wait_until(
+            lambda: not any(node.alive for node in self.nodes.values()), "all nodes have stopped", 60
+        )
 
 
 def _sync_time_source(time_s: float | Callable[[], float], rng: random.Random) -> Callable[[], float]:
@@ -385,7 +391,7 @@ async def _create_idle_buckets(node: FullNode, count: int) -> None:
         answered = asyncio.Event()
         node.batches.submit(batch, [batch.count], partial(_on_answered, answered))
         await answered.wait()
-        assert set(batch.status[: batch.count]) == {columns.OK}, "the crowd was not written"
+        assert set(batch.status[: batch.count]) == {columns.OK}, "cannot write the filler buckets"
 
 
 def _on_answered(answered: asyncio.Event, batch: columns.Batch, runs: Sequence[int]) -> None:

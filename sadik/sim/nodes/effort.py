@@ -100,7 +100,9 @@ class TurnCounter:
         if before <= TOUCHED_MAX < self._total:
             ranked = sorted(self._touched.items(), key=lambda item: -item[1])
             shown = ", ".join(f"{number} {name}" for name, number in ranked)
-            self._report(f"one turn of {self._process.name} touches {shown}: {_callers(sys._getframe(1))}")
+            self._report(
+                f"one event loop turn of {self._process.name} touches {shown}: {_callers(sys._getframe(1))}"
+            )
 
 
 class CountingDict(dict[Key, Value]):

@@ -118,7 +118,7 @@ class SimNode(Machine):
 
     @property
     def node(self) -> FullNode:
-        assert self.serving is not None, f"{self.name} does not serve"
+        assert self.serving is not None, f"node {self.name} is not serving"
         return self.serving.node
 
     @property

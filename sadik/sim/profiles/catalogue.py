@@ -411,7 +411,7 @@ def draw_plan(
     """
     chosen = PROFILES[profile]
     if nodes and nodes < chosen.nodes_min:
-        raise ValueError(f"profile {profile} needs {chosen.nodes_min} nodes")
+        raise ValueError(f"profile {profile} needs at least {chosen.nodes_min} nodes")
     rng = random.Random(f"{profile}/{seed}")
     shape = replace(
         chosen.shape,

@@ -60,7 +60,7 @@ class FinalRequests:
             for number, key in enumerate(keys):
                 await _retry(_rotated(numbers, number), partial(self._update, client, int(key[1:])))
 
-        await self._run_client(1, "the core is used", use)
+        await self._run_client(1, "the healed core has served its requests", use)
         phase.end_ms = true_ms(self._cluster.loop)
 
     async def use_every_node(self) -> None:
@@ -72,10 +72,10 @@ class FinalRequests:
             for number in self._serving_numbers():
                 if not await _retry([number], partial(self._update, client, 1000 + number)):
                     reason = self._history.operations[-1].reason
-                    text = f"{self._names[number]} serves nobody after everything was healed: {reason}"
+                    text = f"{self._names[number]} serves no requests after all faults were healed: {reason}"
                     self._findings.add("C2", text)
 
-        await self._run_client(2, "everybody is used", use)
+        await self._run_client(2, "every node has served a request", use)
 
     async def read_everything(self) -> None:
         """Read every key from all of its live primaries. The nodes take turns.
@@ -94,7 +94,7 @@ class FinalRequests:
         async def read(client: SimClient) -> None:
             for number, key in enumerate(keys):
                 if not await _retry(_rotated(nodes, number), partial(once, client, key)):
-                    self._findings.add("C2", f"{key!r} could not be read after everything was healed")
+                    self._findings.add("C2", f"{key!r} could not be read after all faults were healed")
 
         await self._run_client(0, "all keys are read", read)
 
@@ -110,10 +110,10 @@ class FinalRequests:
             for key, number in product(range(KEYS), self._serving_numbers()):
                 if not await _retry([number], partial(once, client, key)):
                     reason = self._history.changes[-1].reason
-                    text = f"{self._names[number]} does not show t{key} after everything was healed: {reason}"
+                    text = f"{self._names[number]} cannot read t{key} after all faults were healed: {reason}"
                     self._findings.add("C2", text)
 
-        await self._run_client(4, "counters and collections are looked at", look)
+        await self._run_client(4, "all counters and collections are read", look)
 
     async def browse_queues(self) -> None:
         """Read all queues through every node."""
@@ -128,10 +128,10 @@ class FinalRequests:
                 if not await _retry([number], partial(once, client, key)):
                     last = self._history.queued[-1]
                     self._findings.add(
-                        "C2", f"{last.node} shows no queue after everything was healed: {last.reason}"
+                        "C2", f"{last.node} cannot read a queue after all faults were healed: {last.reason}"
                     )
 
-        await self._run_client(4, "queues are looked at", browse)
+        await self._run_client(4, "all queues are read", browse)
 
     async def list_everything(self) -> None:
         """Check that SCAN lists exactly the keys that MGET finds.
@@ -153,9 +153,9 @@ class FinalRequests:
             if before is None or listed is None or after is None:
                 return
             for key in sorted((before & after) - listed):
-                self._findings.add("C2", f"SCAN at {self._names[node]} leaves out {key!r}, which is there")
+                self._findings.add("C2", f"SCAN at {self._names[node]} omits {key!r}, which exists")
             for key in sorted(key for key in listed - (before | after) if not key.startswith(PREFIX)):
-                self._findings.add("C2", f"SCAN at {self._names[node]} shows {key!r}, which is not there")
+                self._findings.add("C2", f"SCAN at {self._names[node]} lists {key!r}, which does not exist")
 
         await self._run_client(3, "all keys are listed", compare)
 

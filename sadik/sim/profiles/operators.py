@@ -163,7 +163,7 @@ class Operators:
                 # Revert first: staged changes may conflict, and rebalancing to the lost node would never end.
                 await self._carry_out(Rearrangement(0, "revert"), self._cluster.loop.now_s)
             await asyncio.sleep(_PAUSE_S)
-        raise NotInTime(f"not within {_REMOVAL_TIMEOUT_S} s: the layout is without {name}")
+        raise NotInTime(f"timed out after {_REMOVAL_TIMEOUT_S} s waiting until {name} has left the layout")
 
     async def _carry_out(self, planned: Rearrangement, at_s: float) -> None:
         await asyncio.sleep(at_s - self._cluster.loop.now_s)

@@ -179,7 +179,7 @@ class World:
         try:
             await cluster.wait_until(
                 lambda: not (cluster.hints() or cluster.in_flight() or cluster.differences(rot=True)),
-                "all is repaired and answered",
+                "all replicas have converged and all requests are answered",
                 self._converge_within_s,
             )
         except NotInTime as error:
@@ -234,7 +234,9 @@ class World:
         await self._nemesis.run(plan.disturbances)
         await night
         await changes
-        await self.cluster.wait_for(works, "clients come to an end", _OVERTIME_FACTOR * plan.horizon_s + 30)
+        await self.cluster.wait_for(
+            works, "the clients have finished", _OVERTIME_FACTOR * plan.horizon_s + 30
+        )
         for work in works:
             # A bug of the simulator shows here.
             work.result()
@@ -264,10 +266,12 @@ class World:
         healed_ms = self.now_ms()
         self.trace.note("healed")
         try:
-            await cluster.wait_until(self._restart_and_check_ready, "all nodes serve and know it", READY_S)
+            await cluster.wait_until(
+                self._restart_and_check_ready, "all nodes serve and see each other as up", READY_S
+            )
         except NotInTime as error:
             down = [f"{node.name}: {node.failure}" for node in cluster.nodes.values() if not node.up]
-            self.findings.add("C2", f"{error}; down are {down}, layouts {cluster.layouts()}")
+            self.findings.add("C2", f"{error}; nodes down: {down}, layouts: {cluster.layouts()}")
             return healed_ms, -1
         return healed_ms, self.now_ms()
 
@@ -315,7 +319,7 @@ class World:
             self.history.add(Fault("crash", now_ms, now_ms, (node.name,)))
             return
         if not node.failure.startswith("CorruptRecord") or not corrupt:
-            self.findings.add("X", f"{node.name} has ended by itself: {node.failure}")
+            self.findings.add("X", f"{node.name} exited unexpectedly: {node.failure}")
         self.sometimes.see("damaged disk refused")
         self._adopt_empty_disk(node)
 
@@ -436,7 +440,7 @@ class World:
             if versions.merge(held, hint.set) != held:
                 key = address_of(hint.name)[1]
                 self.findings.add(
-                    "H1", f"{node.name} drops a hint of {key!r} that {target.name} has not taken"
+                    "H1", f"{node.name} dropped a hint of {key!r} that {target.name} had not stored"
                 )
                 continue
             engine: Any = target.node.engine
@@ -444,7 +448,8 @@ class World:
             if versions.merge(safe, hint.set) != safe:
                 key = address_of(hint.name)[1]
                 self.findings.add(
-                    "H1", f"{node.name} drops a hint of {key!r} that {target.name} has in memory alone"
+                    "H1",
+                    (f"{node.name} dropped a hint of {key!r} that {target.name} had not yet synced to disk"),
                 )
 
     def _note_members(self, node: SimNode) -> None:
@@ -496,7 +501,7 @@ class World:
         if record.exc_info and record.exc_info[1] is not None:
             self.findings.add("X", f"{record.getMessage()}: {record.exc_info[1]!r}")
         elif record.levelno >= logging.ERROR and self.plan.shape.exact_n:
-            self.findings.add("X", f"{record.name} logs an error: {record.getMessage()}")
+            self.findings.add("X", f"{record.name} logged an error: {record.getMessage()}")
         if self.trace.has_sink:
             process = PROCESS.get(self.loop.harness)
             self.trace.tell("log", f"{process.name.partition('.')[0]}: {record.getMessage()}")

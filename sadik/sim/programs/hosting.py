@@ -59,7 +59,7 @@ class ProgramMachine(Machine):
         ready = self.ready
         await asyncio.wait([ready, self.ended], return_when=asyncio.FIRST_COMPLETED)
         if not ready.done():
-            raise Unavailable(f"{self.name} has crashed while it started")
+            raise Unavailable(f"{self.name} crashed during startup")
         ready.result()
 
     async def _run(self, program: Program) -> None:

@@ -72,7 +72,9 @@ def simulate(
     if inspect.iscoroutine(story):
         story.close()
     if not callable(story):
-        raise InvalidRequest("simulate takes an async function of the world: pass story, not story()")
+        raise InvalidRequest(
+            "simulate takes an async function that receives the world: pass story, not story()"
+        )
     if type(seed) is not int:
         raise InvalidRequest(f"seed must be an integer, not {seed!r}")
     world = World(seed, _checked("rtt_ms", rtt_ms))
@@ -154,7 +156,7 @@ class World:
         if self._failed.done():
             raise self._failed.result()
         if not task.done():
-            raise SimulationError(f"the story has not ended after timeout_s={timeout_s:g} of virtual time")
+            raise SimulationError(f"the story did not finish within timeout_s={timeout_s:g} of virtual time")
         return task.result()
 
     def _on_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -190,7 +192,9 @@ class World:
         wanted = self._names_of(side), self._names_of(other)
         ending = [cut for cut in self._cuts if not wanted[0] or cut[:2] == wanted]
         if wanted[0] and not ending:
-            raise InvalidRequest("no cut has these arguments; heal() ends all cuts")
+            raise InvalidRequest(
+                "no active cut matches these arguments; heal() without arguments ends all cuts"
+            )
         for cut in ending[:1] if wanted[0] else ending:
             self._cuts.remove(cut)
             for fault in cut[2]:
@@ -205,7 +209,7 @@ class World:
         known = {*self._machines, *self._sites.values()} - {""}
         if unknown := sorted(names - known):
             raise InvalidRequest(
-                f"no node or site is called {unknown[0]!r}; there are: {', '.join(sorted(known))}"
+                f"unknown node or site {unknown[0]!r}; the names are: {', '.join(sorted(known))}"
             )
         return names
 
@@ -238,7 +242,7 @@ class World:
             site: By default the ``zone`` of the program's node.
         """
         if not callable(program):
-            raise InvalidRequest("start takes an async function, which each restart calls again")
+            raise InvalidRequest("start takes an async function, which is called again at each restart")
         machine = self._free_machine(name, site)
 
         async def run_program() -> None:
@@ -265,7 +269,9 @@ class World:
         """
         machines = [machine for machine in self._named(self._names_of(side)) if machine.program is not None]
         if not machines:
-            raise InvalidRequest("only a node or program that has not stopped by itself can be restarted")
+            raise InvalidRequest(
+                "nothing to restart: a node or program that has exited by itself cannot be restarted"
+            )
         for machine in machines:
             if machine.alive:
                 machine.kill()
@@ -298,7 +304,7 @@ class World:
             every_s, lasting_s: The mean pause before a fault, and its mean length.
         """
         if unknown := [kind for kind in kinds if kind not in KINDS]:
-            raise InvalidRequest(f"the kinds of faults are {', '.join(KINDS)}, not {unknown[0]!r}")
+            raise InvalidRequest(f"unknown fault kind {unknown[0]!r}; the kinds are {', '.join(KINDS)}")
         if not _checked("every_s", every_s) + _checked("lasting_s", lasting_s):
             raise InvalidRequest("every_s or lasting_s must be above 0")
         rng = random.Random(self._rng.getrandbits(64))
@@ -314,7 +320,7 @@ class World:
                 name, host, self._loop, self._network, self._trace, SimFiles()
             )
         if (machine := self._machines[name]).alive:
-            raise InvalidRequest(f"{name} is running already; stop or crash it first")
+            raise InvalidRequest(f"{name} is already running; stop or crash it first")
         self._assign_site(machine, site)
         return machine
 

@@ -10,37 +10,37 @@ from collections.abc import Mapping
 from typing import Final
 
 RARE: Final[Mapping[str, str]] = {
-    "three siblings": "a read showed three values or more",
-    "hint during restart": "a node was killed while it kept hints for others",
-    "torn tail": "a node found a torn end in its log",
-    "forwarded write after a split": "a node that does not hold a key passed a write on, after a split",
-    "hint kept": "a write was kept for a node that was away",
-    "hint delivered": "it was brought there",
+    "three siblings": "a read returned three or more siblings",
+    "hint during restart": "a node was killed while it held hints for other nodes",
+    "torn tail": "a node found a torn write at the end of its log",
+    "forwarded write after a split": "a non-replica forwarded a write after a network partition",
+    "hint kept": "a hint was stored for an unreachable node",
+    "hint delivered": "a hint was delivered",
     "read repaired": "a read found replicas that differed",
-    "exchange repaired": "Merkle trees found what differed",
+    "exchange repaired": "anti-entropy found and repaired a difference",
     "unknown outcome": "a client was told that a write may have been applied",
     "refused": "a client was told that nothing was done",
     "sloppy quorum": "a fallback counted in a quorum",
-    "stale by a sloppy quorum": "a read missed an acknowledged write, which sloppy quorums let be (Q2)",
+    "stale by a sloppy quorum": "a read missed an acknowledged write, which sloppy quorums allow (Q2)",
     "crash in a disk operation": "a node died in the middle of a write or sync",
-    "expired": "a value was not there any more when it was read",
+    "expired": "a value had expired when it was read",
     "tombstone read": "a read showed a deleted key's context",
-    "new actor after a loss": "a node that had lost something went on under another actor",
-    "damaged disk refused": "a node would not start on a damaged disk, and got an empty one",
-    "resurrection tried": "a wiped, old or copied disk joined again",
-    "connection broken in flight": "a request was under way when its connection broke",
-    "node lost for good": "a node never came back, and the others went on",
-    "stale read noticed": "a session was shown less than it had seen, and asked again or said so",
-    "delete forgotten": "no node had any trace left of a deleted key",
-    "clock behind": "a node's clock was behind what it had stamped",
-    "layout changed": "an operator's change of the layout was committed",
-    "layout reverted": "an operator took back a change of the layout",
-    "layout change refused": "an operator was told that the layout cannot change so, or not now",
-    "exact outcome unknown": "a client of the exact bucket did not learn whether its request was applied",
-    "watched key unchanged": "a transaction with WATCH ran in the exact bucket",
-    "watched key changed": "EXEC in the exact bucket found that a watched key had changed",
-    "second voter lost": "another node lost its data once the voters of the exact bucket were whole again",
-    "order undecided": "the search for an order of some exact requests gave up",
+    "new actor after a loss": "a node that had lost data continued under a new actor id",
+    "damaged disk refused": "a node refused to start on a damaged disk, and was given an empty one",
+    "resurrection tried": "a node rejoined with a wiped, outdated or copied disk",
+    "connection broken in flight": "a request was in flight when its connection broke",
+    "node lost for good": "a node was lost permanently, and the other nodes kept serving",
+    "stale read noticed": "a session detected a stale read, and retried or reported it",
+    "delete forgotten": "all nodes purged the tombstone of a deleted key",
+    "clock behind": "a node's clock was behind a timestamp that it had issued",
+    "layout changed": "a layout change was committed",
+    "layout reverted": "a layout change was reverted",
+    "layout change refused": "a layout change was refused as invalid or premature",
+    "exact outcome unknown": "a client did not learn the outcome of a strongly consistent request",
+    "watched key unchanged": "a transaction with WATCH ran in the strongly consistent bucket",
+    "watched key changed": "EXEC in the strongly consistent bucket found that a watched key had changed",
+    "second voter lost": "a second voter lost its data, after the consensus group had replaced the first",
+    "order undecided": "a linearizability search reached its limit",
 }
 """The meaning of each rare state, by name. A profile lists those that its campaigns must reach."""
 
@@ -62,6 +62,6 @@ class RareStateCounts:
 
     def see(self, name: str, times: int = 1) -> None:
         """Count a state. Its name must be in ``RARE``, or begin with ``fault``."""
-        assert name in RARE or name.startswith("fault "), f"{name!r} is not declared"
+        assert name in RARE or name.startswith("fault "), f"the rare state {name!r} is not declared in RARE"
         if times:
             self.counts[name] += times

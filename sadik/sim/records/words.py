@@ -306,7 +306,7 @@ def fault_words(kind: FaultKind, nodes: Sequence[str], others: Sequence[str] = (
     who, whom = " ".join(nodes), " ".join(others)
     match kind:
         case "split":
-            return f"nothing passes from {who} to {whom}"
+            return f"all messages from {who} to {whom} are dropped"
         case "slow":
             return f"messages from {who} to {whom} are slow" if whom else f"{who} is slow: {detail}"
         case "clog":
@@ -373,7 +373,7 @@ def _describe_strong(message: Message) -> str:
 
 def _name_of_code(words: Sequence[str], number: int) -> str:
     if number >= len(words):
-        raise ProtocolError(f"the number {number} has no meaning here")
+        raise ProtocolError(f"unknown code {number} in a message")
     return words[number]
 
 

@@ -42,9 +42,11 @@ class Bottleneck:
         if self.mbit_per_s is not None and not (
             type(self.mbit_per_s) in (int, float) and self.mbit_per_s > 0
         ):
-            raise InvalidRequest(f"bandwidth is a number of Mbit/s above 0, not {self.mbit_per_s!r}")
+            raise InvalidRequest(f"bandwidth must be a number of Mbit/s above 0, not {self.mbit_per_s!r}")
         if type(self.loss) not in (int, float) or not 0 <= self.loss <= LOSS_MAX:
-            raise InvalidRequest(f"loss is a share from 0 to {LOSS_MAX}, such as 0.01, not {self.loss!r}")
+            raise InvalidRequest(
+                f"loss must be a fraction from 0 to {LOSS_MAX}, such as 0.01, not {self.loss!r}"
+            )
 
 
 class BottleneckLatency:

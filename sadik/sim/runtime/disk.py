@@ -82,7 +82,7 @@ class Inode:
         """Overwrite bytes in both the visible and the durable content."""
         end = offset + len(data)
         if end > len(self.content):
-            raise ValueError(f"damage up to {end} in a file of {len(self.content)} bytes")
+            raise ValueError(f"cannot damage bytes up to offset {end} in a file of {len(self.content)} bytes")
         self.write(offset, data)
         if reached := data[: max(0, len(self.durable) - offset)]:
             Write(offset, reached).apply(self.durable)

@@ -94,7 +94,7 @@ class FaultScript:
 
     def inject(self, fault: Fault) -> None:
         if fault.kind not in KINDS:
-            raise ValueError(f"there is no operation {fault.kind!r} to fail")
+            raise ValueError(f"cannot inject a failure into the unknown disk operation {fault.kind!r}")
         self._faults.append(fault)
 
     def clear_faults(self) -> None:
@@ -102,7 +102,7 @@ class FaultScript:
 
     def crash_before(self, number: int, taken: int) -> None:
         if number < self.counted:
-            raise ValueError(f"operation {number} has run; {self.counted} is the next one")
+            raise ValueError(f"disk operation {number} has already run; the next one is {self.counted}")
         self._crash_number, self._crash_taken = number, taken
 
     def revive(self) -> None:

@@ -40,7 +40,8 @@ def check_engine(name: str, engines: PartGroup = ENGINES) -> None:
     opener_of(name, engines)
     if name != "log" and not _is_key_value_engine(engines.load(name)):
         raise InvalidRequest(
-            f"the simulator runs log and subclasses of sadik.storage.KeyValueEngine, and {name!r} is neither"
+            "the simulator supports only the log engine and subclasses of sadik.storage.KeyValueEngine, "
+            f"not {name!r}"
         )
 
 

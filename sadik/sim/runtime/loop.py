@@ -155,13 +155,13 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
     async def create_server(  # type: ignore[override]
         self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int, **options: Any
     ) -> Any:
-        assert self.streams is not None, "a world without a network"
+        assert self.streams is not None, "this simulation has no network"
         return await self.streams.listen(protocol_factory, host, port)
 
     async def create_connection(  # type: ignore[override]
         self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int, **options: Any
     ) -> Any:
-        assert self.streams is not None, "a world without a network"
+        assert self.streams is not None, "this simulation has no network"
         return await self.streams.connect(protocol_factory, host, port)
 
     # Calls that a simulation forbids.
@@ -187,7 +187,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         _refuse("a real socket")
 
     async def getaddrinfo(self, *args: Any, **named: Any) -> NoReturn:
-        _refuse("a look-up of names")
+        _refuse("a DNS lookup")
 
     async def _make_subprocess_transport(self, *args: Any, **named: Any) -> NoReturn:
         _refuse("a subprocess")
@@ -200,7 +200,9 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
 
 
 def _refuse(what: str) -> NoReturn:
-    raise SimulationError(f"{what} in a simulated world: only the event loop's own calls run in virtual time")
+    raise SimulationError(
+        f"{what} is not possible in a simulation: only the event loop's own calls run in virtual time"
+    )
 
 
 def _unwind(work: Any) -> None:

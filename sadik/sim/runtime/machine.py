@@ -56,7 +56,7 @@ class Machine:
 
     def _begin_run(self) -> None:
         """Create the process of a new run."""
-        assert not self.process.alive, f"{self.name} runs already"
+        assert not self.process.alive, f"{self.name} is already running"
         self.runs += 1
         self.is_paused = False
         self.process = Process(f"{self.name}.{self.runs}", self.host)

@@ -210,7 +210,8 @@ class Scheduler(ABC):
             self.turns += 1
             if self.turns > self._turns_max:
                 raise SimulationError(
-                    f"time stands still at {self.now_s:.6f}: something of {runnable} runs for ever"
+                    f"livelock at virtual time {self.now_s:.6f}: a task of {runnable} runs forever without "
+                    "letting time advance"
                 )
             if len(runnable) > 1:
                 chosen = int(self._random() * len(runnable))
@@ -251,7 +252,7 @@ class Scheduler(ABC):
                     self._turns_max = self.turns + RUNAWAY_TURNS
                 self._make_ready(process, handle)
         if not runnable:
-            raise SimulationError("everything waits for ever")
+            raise SimulationError("deadlock: all tasks are waiting, and no timer is pending")
 
     @abstractmethod
     def _report(self, callback: Any, error: BaseException) -> None:

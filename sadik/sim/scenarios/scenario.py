@@ -110,7 +110,7 @@ def parse(text: str) -> Scenario:
     for number, line in enumerate(text.splitlines(), 1):
         if line[:1].isspace() and line.strip():
             if scenario.lines[-1:] != [None]:
-                raise ScenarioError(number, "an indented line is output, and no command is above it")
+                raise ScenarioError(number, "an indented line is expected output, but no command precedes it")
             output.append(line[len(INDENT) :] if line.startswith(INDENT) else line.lstrip())
         else:
             scenario.lines.append(line.rstrip())
@@ -146,11 +146,11 @@ def cluster_of(words: list[str]) -> tuple[list[str], str, dict[str, Any]]:
         else:
             names.append(word)
     if not 1 <= len(names) <= NODES_MAX or len(set(names)) < len(names):
-        raise InvalidRequest(f"a cluster has 1 to {NODES_MAX} nodes, each with a name of its own")
+        raise InvalidRequest(f"a cluster needs 1 to {NODES_MAX} nodes with distinct names")
     sites = options.get("sites", [])
     zones = options.setdefault("zones", len(sites))
     if sites and not len(set(sites) - {""}) == len(sites) == zones <= len(names):
-        raise InvalidRequest("sites takes different names, one for each zone, and each site needs a node")
+        raise InvalidRequest("sites must list one distinct name per zone, and each site needs a node")
     return names, order, options
 
 
@@ -161,7 +161,7 @@ def _option(name: str, value: str) -> tuple[str, object]:
     if f"{name}_ms" in known:
         return f"{name}_ms", milliseconds_of(name, value)
     if name not in known:
-        raise InvalidRequest(f"there is no option {name!r}")
+        raise InvalidRequest(f"unknown option {name!r}")
     return name, int(value) if value.isdigit() else value
 
 

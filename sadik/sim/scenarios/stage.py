@@ -92,7 +92,9 @@ def play(scenario: Scenario, history: History | None = None) -> list[list[str]]:
     """
     commands = scenario.commands
     if not commands or not commands[0].text.startswith("cluster "):
-        raise ScenarioError(commands[0].line if commands else 1, "a scenario begins with: cluster NODE...")
+        raise ScenarioError(
+            commands[0].line if commands else 1, "a scenario must begin with: cluster NODE..."
+        )
     first, *rest = commands
     loop = VirtualLoop(_ConstantRandom(0))
     loop.now_s += FORMED_S
@@ -187,7 +189,9 @@ class Stage:
         quiet: dict[str, Any] = {"exchange_interval_ms": _HOUR_MS, "sync": "interval"}
         spares = int(options.get("spares", 0))
         if not 0 <= spares < len(names):
-            raise InvalidRequest(f"spares={spares}: some of the {len(names)} nodes hold data")
+            raise InvalidRequest(
+                f"spares={spares} must be at least 0 and less than the number of nodes, {len(names)}"
+            )
         shape = Shape(**(quiet | options), nodes=len(names) - spares)
         self._aliases, self._names.hasher = names, shape.hasher
         self._trace = _FrameListener(loop.time)
@@ -243,7 +247,7 @@ class Stage:
         verb, *words = line.split()
         act = getattr(self, f"_do_{verb.replace('-', '_')}", None)
         if act is None:
-            raise InvalidRequest(f"there is no command {verb!r}")
+            raise InvalidRequest(f"unknown command {verb!r}")
         waits: Coroutine[Any, Any, None] | None = act(words)
         if waits is not None:
             await waits
@@ -361,7 +365,7 @@ class Stage:
     def _do_split(self, words: list[str]) -> None:
         mark = next((sign for sign in ("|", ">") if sign in words), "")
         if not mark:
-            raise InvalidRequest("split A | B, or split A > B")
+            raise InvalidRequest("usage: split A | B, or split A > B")
         index = words.index(mark)
         left, right = self._named_nodes(words[:index]), self._named_nodes(words[index + 1 :])
         for senders, receivers in ((left, right), (right, left))[: 2 if mark == "|" else 1]:
@@ -381,7 +385,7 @@ class Stage:
         if len(words) == 4 and words[1] == "at":
             node = self._node(words[0])
             if words[2] not in Kind.__members__ or not words[3].isdigit():
-                raise InvalidRequest("kill A at KIND NUMBER, as in: kill A at SETS 2")
+                raise InvalidRequest("usage: kill A at KIND NUMBER, as in: kill A at SETS 2")
             self._dies_at[node.name] = (Kind[words[2]], int(words[3]))
             return
         for node in self._named_nodes(words, up=True):
@@ -396,11 +400,13 @@ class Stage:
         for node in nodes:
             node.start()
         await self._cluster.wait_until(
-            lambda: all(node.up or node.failure for node in nodes), "the start", SETTLE_S
+            lambda: all(node.up or node.failure for node in nodes),
+            "each node has started or failed",
+            SETTLE_S,
         )
         for node in nodes:
             if node.failure:
-                self._print_line(f"{self._names.node(node.name)} does not start: {node.failure}")
+                self._print_line(f"{self._names.node(node.name)} failed to start: {node.failure}")
 
     def _do_wipe(self, words: list[str]) -> None:
         for node in self._named_nodes(words, up=False):
@@ -476,7 +482,7 @@ class Stage:
 
     def _do_listen(self, words: list[str]) -> None:
         if not words or any(word not in _KINDS_BY_TOPIC for word in words):
-            raise InvalidRequest(f"listen to {', '.join(_KINDS_BY_TOPIC)}")
+            raise InvalidRequest(f"listen takes one or more of {', '.join(_KINDS_BY_TOPIC)}")
         self._shown_kinds = frozenset().union(*(_KINDS_BY_TOPIC[word] for word in words))
 
     def _do_show(self, words: list[str]) -> None:
@@ -512,7 +518,7 @@ class Stage:
         for name, known in self._names.nodes.items():
             if known == alias:
                 return self._cluster.nodes[name]
-        raise InvalidRequest(f"there is no node {alias!r}")
+        raise InvalidRequest(f"unknown node {alias!r}")
 
     def _named_nodes(self, aliases: list[str], up: bool | None = None) -> list[SimNode]:
         if not aliases:

@@ -22,9 +22,9 @@ from sadik.sim.history import History, Operation, decode_lines
 
 Kind = Literal["read", "write", "cas", "append"]
 
-_CAUSE_UPDATED: Final = "the key expires, or has other commands than plain reads and writes"
+_CAUSE_UPDATED: Final = "the key has a TTL, or commands other than reads and writes"
 _CAUSE_RETRIED: Final = "a write of the key was sent twice, and may count twice"
-_CAUSE_FLUSHED: Final = "a flush began before the answer"
+_CAUSE_FLUSHED: Final = "a flush began before the reply arrived"
 _CAUSE_TYPED: Final = "the key is a counter, a collection or a queue"
 
 
@@ -107,7 +107,7 @@ def read_run(text: str) -> History:
         lines.pop()
     setups = [number for number, line in enumerate(lines, 1) if line.startswith(b'["Setup"')]
     if len(setups) > 1:
-        raise InvalidRequest(f"line {setups[1]} begins a second run; a run file has one Setup")
+        raise InvalidRequest(f"line {setups[1]} begins a second run; a run file must have only one Setup")
     try:
         return decode_lines(lines)
     except ValueError as error:
@@ -186,7 +186,7 @@ def of_run(history: History) -> Accesses:
 
 def without_effect(count: int) -> list[str]:
     """The note that ``count`` refused requests and unanswered reads are left out; none for 0."""
-    return [f"Refused requests and reads without an answer are left out: {count:,}."] if count else []
+    return [f"Refused requests and unanswered reads were ignored: {count:,}."] if count else []
 
 
 def _check_requests(history: History) -> None:
@@ -194,12 +194,14 @@ def _check_requests(history: History) -> None:
     for request in requests:
         name = f"{'operation' if isinstance(request, Operation) else 'exact request'} {request.number}"
         if request.outcome == "done" and request.end_ms < request.start_ms:
-            raise InvalidRequest(f"{name} is done, and has no end_ms at or after its start_ms")
+            raise InvalidRequest(f"{name} has the outcome done, but no end_ms at or after its start_ms")
         if isinstance(request, ExactRequest):
             watch = [f"GET {request.watched[0]}"] if request.watched else []
             for command in [*(request.commands or [""]), *watch]:
                 if not model.knows(command):
-                    raise InvalidRequest(f"{name} has the command {command!r}, which the model does not know")
+                    raise InvalidRequest(
+                        f"{name} has the command {command!r}, which the checker's model does not support"
+                    )
         elif (
             request.writes
             and request.value is None

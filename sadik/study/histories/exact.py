@@ -67,7 +67,7 @@ def example(group: RequestGroup) -> list[ExactRequest]:
     It has all writes up to the failure, and the earlier reads only if the failure needs them.
     """
     stuck = group.stuck
-    assert stuck is not None, "the group is broken"
+    assert stuck is not None, "the group must not be linearizable"
     begun = [request for request in group.requests if request.start_ms <= stuck.end_ms]
     until = [
         request if request.end_ms <= stuck.end_ms else replace(request, outcome="unknown", replies=None)

@@ -52,18 +52,20 @@ def read_history(data: bytes) -> Accesses:
     text = text_of(data).replace("\r\n", "\n")
     if re.match(r'\s*\[\s*"', text):
         history = of_run(read_run(text))
-        history.notes += ["The last line is cut short, and is left out."] * is_cut_short(text)
+        history.notes += ["The last line is truncated and was ignored."] * is_cut_short(text)
     elif re.match(r'[\s\[]*\{\s*"[^"\n]*"\s*:\s*["\d\[{n]', text):
-        raise InvalidRequest("has JSON objects; the history of another store must be EDN, or Jepsen's log")
+        raise InvalidRequest(
+            "contains JSON objects; the history of another store must be EDN or a Jepsen log"
+        )
     elif re.match(r"(?:\s|;[^\n]*\n|[\[(]|#[\w./-]+)*+\{", text):
         history = _pair_events(list(_edn_events(text)))
     else:
         events = list(_log_events(text))
         history = _pair_events(events)
         if others := sum(bool(line.strip()) for line in text.split("\n")) - len(events):
-            history.notes.append(f"Lines of the log that are no operations are left out: {others:,}.")
+            history.notes.append(f"Log lines that are not operations were ignored: {others:,}.")
     if not (history.accesses or history.exact or history.gaps):
-        raise InvalidRequest("has no reads or writes of a run file, of Jepsen or of Porcupine")
+        raise InvalidRequest("contains no reads or writes in run file, Jepsen or Porcupine format")
     return history
 
 
@@ -90,7 +92,7 @@ def _parse_edn(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
             # A comment, or the tag of a record.
             continue
         if token == '"' or (token in "])}" and (not open_forms or _CLOSING[open_forms[-1][0]] != token)):
-            raise InvalidRequest(f"line {line} has a {token} without its partner")
+            raise InvalidRequest(f"line {line} has an unmatched {token}")
         if token in "])}":
             opening, began, form = open_forms.pop()
             if opening == "{":
@@ -115,7 +117,7 @@ def _edn_events(text: str) -> Iterator[Event]:
             yield line, form
         elif form != []:
             # A vector around the maps is empty here, because its maps were yielded one by one.
-            raise InvalidRequest(f"line {line} begins something that is no map of an operation")
+            raise InvalidRequest(f"line {line} begins a form that is not an operation map")
 
 
 def _log_events(text: str) -> Iterator[Event]:
@@ -147,12 +149,18 @@ def _pair_events(events: list[Event]) -> Accesses:
         client, outcome = event[":process"], event.get(":type")
         at = times[index] if times else index
         if outcome not in (":invoke", ":ok", ":fail", ":info"):
-            raise InvalidRequest(f"line {line} has the :type {outcome}, not :invoke, :ok, :fail or :info")
+            raise InvalidRequest(
+                f"line {line} has the :type {outcome}; expected :invoke, :ok, :fail or :info"
+            )
         if (outcome == ":invoke") == (client in waiting):
-            state = "still waits for an answer" if client in waiting else "has invoked nothing"
+            state = (
+                "invokes an operation while its previous one is pending"
+                if client in waiting
+                else "completes an operation that it never invoked"
+            )
             raise InvalidRequest(f"line {line}: process {client} {state}")
         if at < latest.get(client, -inf):
-            raise InvalidRequest(f"line {line}: the :time of process {client} goes back")
+            raise InvalidRequest(f"line {line}: the :time of process {client} decreases")
         latest[client] = at
         if outcome == ":invoke":
             waiting[client] = (line, at, event)
@@ -160,7 +168,7 @@ def _pair_events(events: list[Event]) -> Accesses:
         began, start, asked = waiting.pop(client)
         for name in (":f", ":key"):
             if event.get(name, asked.get(name)) != asked.get(name):
-                raise InvalidRequest(f"line {line} answers line {began}, and has another {name}")
+                raise InvalidRequest(f"line {line} completes line {began}, but has a different {name}")
         if outcome != ":fail":
             calls.append(
                 _Invocation(began, start, asked, *((at, event) if outcome == ":ok" else (inf, None)))
@@ -171,7 +179,7 @@ def _pair_events(events: list[Event]) -> Accesses:
     _check_consistent_forms(counting, accesses)
     notes = without_effect(sum(event[":type"] == ":invoke" for _, event in clients) - len(counting))
     if len(events) > len(clients):
-        notes.append(f"Lines of the nemesis are left out: {len(events) - len(clients):,}.")
+        notes.append(f"Nemesis lines were ignored: {len(events) - len(clients):,}.")
     return Accesses(sorted(accesses, key=lambda access: access.start), bool(times), notes=notes)
 
 
@@ -233,10 +241,12 @@ def _access(call: _Invocation) -> Access:
     key, given, answer = asked.get(":key", "register"), asked.get(":value"), completion.get(":value")
     value: Any = answer if kind == "read" else given
     if kind != "read" and answer not in (None, given) and (kind == "cas" or given is None):
-        raise InvalidRequest(f"line {line} has a {asked[':f']} whose answer has another :value")
+        raise InvalidRequest(f"line {line} has a {asked[':f']} whose completion has a different :value")
     if call.has_pair:
         if not _is_pair(value) or value[0] != asked[":value"][0]:
-            raise InvalidRequest(f"line {line} asks for a key, and its answer has no [key value] of that key")
+            raise InvalidRequest(
+                f"line {line} names a key, but its completion has no [key value] for that key"
+            )
         key, value = value
     if kind == "cas" and not _is_pair(value):
         raise InvalidRequest(f"line {line} has a :cas without [old new]")
@@ -263,18 +273,18 @@ def _check_consistent_forms(calls: list[_Invocation], accesses: list[Access]) ->
     """Refuse a history whose operations use keys or values in inconsistent forms."""
     lines = {call.has_pair or ":key" in call.asked: call.line for call in reversed(calls)}
     if len(lines) > 1:
-        raise InvalidRequest(f"line {lines[True]} names a key, and line {lines[False]} names none")
+        raise InvalidRequest(f"line {lines[True]} names a key, but line {lines[False]} does not")
     if not any(_is_collection(call.values[1]) for call in calls):
         for call in calls:
             if _is_collection(call.values[0]):
                 hint = "" if call.has_pair else "; a read of a key is invoked with [key nil]"
-                raise InvalidRequest(f"line {call.line} reads a collection, and no line writes one{hint}")
+                raise InvalidRequest(f"line {call.line} reads a collection, but no line writes one{hint}")
     if any(access.value and access.value.startswith(b":") for access in accesses):
         return
     for access in accesses:
         if access.seen and access.seen[0].startswith(b":"):
             word = access.seen[0].decode()
-            raise InvalidRequest(f"line {access.number} finds the keyword {word}; an absent key must be nil")
+            raise InvalidRequest(f"line {access.number} reads the keyword {word}; an absent key must be nil")
 
 
 def _is_collection(form: Any) -> bool:

@@ -25,13 +25,13 @@ _SHRINKING_STEPS: Final = 20_000
 _EXCERPT_MARGIN_MS: Final = 50
 _ACROSS_KEYS: Final = ("monotonic writes", "writes follow reads", "causal")
 
-_CAUSE_REPEATED: Final = "the values of the key do not name their writes"
+_CAUSE_REPEATED: Final = "the key's values do not identify their writes"
 _CAUSE_UPDATED: Final = "the key has a :cas or an :append"
-_CAUSE_NO_ORDER: Final = "no order of the exact requests of the key was found"
+_CAUSE_NO_ORDER: Final = "the strongly consistent requests of the key could not be linearized"
 _CAUSE_UNWRITTEN: Final = "the value was never written"
 _CAUSE_TOO_LONG: Final = f"the history has more than {WRITES_MAX:,} writes"
 _CAUSE_UNTIMED: Final = "some lines have no :time in nanoseconds"
-_CAUSE_GAVE_UP: Final = "the search for an order has reached its limit"
+_CAUSE_GAVE_UP: Final = "the linearizability search reached its limit"
 
 Breaks = Callable[[Sequence[Access]], bool]
 

@@ -58,7 +58,7 @@ def maintain_to_the_end(engine: Engine) -> None:
         engine.sync()
         if not more:
             return
-    raise AssertionError("background work never ends")
+    raise AssertionError("the engine's background work never finishes")
 
 
 def good_batch() -> dict[str, Any]:
@@ -189,7 +189,7 @@ class EngineSuite:
     def reopen(self, open_engine: Opener) -> Opener:
         """Like ``open_engine``, but skips the test if the engine is not persistent."""
         if not self.persistent:
-            pytest.skip("the engine keeps nothing over a close")
+            pytest.skip("the engine is not persistent")
         return open_engine
 
     @pytest.fixture
@@ -674,7 +674,7 @@ class EngineSuite:
         assert engine.durable_ticket < first
         second = engine.put(digest(2), b"n", b"v")
         request.run()
-        assert engine.durable_ticket < first, "nothing is promised before the engine is told"
+        assert engine.durable_ticket < first, "a write must not count as durable before sync_done is called"
         engine.sync_done(request, None)
         assert first <= engine.durable_ticket < second
         request = engine.sync_begin()
@@ -881,7 +881,7 @@ class EngineSuite:
         with subprocess.Popen(_command(self.name, directory, program), stdout=subprocess.PIPE) as process:
             try:
                 assert process.stdout is not None
-                assert b"30\n" in process.stdout, "the process has ended early"
+                assert b"30\n" in process.stdout, "the writing process exited early"
             finally:
                 process.kill()
         engine = reopen()

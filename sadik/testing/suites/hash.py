@@ -106,7 +106,9 @@ class HashSuite:
         for offset, column in enumerate(found.T):
             excess = numpy.bincount(column, minlength=256) - KEYS / 256
             # Chi-squared with 255 degrees of freedom has the mean 255 and the deviation 22.6.
-            assert (excess**2).sum() / (KEYS / 256) < 430, f"byte {offset} of the digests is uneven"
+            assert (excess**2).sum() / (KEYS / 256) < 430, (
+                f"byte {offset} of the digests is not uniformly distributed"
+            )
 
     @pytest.mark.parametrize("family", FAMILIES)
     @checks(Rule.ENTROPY)

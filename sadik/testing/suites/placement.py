@@ -79,7 +79,9 @@ class PlacementSuite:
         changes = [LayoutChange("join", node.node) for node in _nodes(5)[1:]]
         for change in changes + [LayoutChange("leave", node.node) for node in _nodes(4)]:
             layout = _changed(layout, change)
-            assert layout.held()[0].all(), f"a node holds nothing after the {change.action} of {change.node}"
+            assert layout.held()[0].all(), (
+                f"a node has no partitions after the {change.action} of {change.node}"
+            )
 
     @checks(Rule.PURE)
     def test_every_process_computes_the_same(self) -> None:

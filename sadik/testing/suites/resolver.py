@@ -77,7 +77,7 @@ class ResolverSuite:
             for siblings in islice(permutations(values, count), _CASES_MAX)
         ]
         if not cases:
-            pytest.fail(f"set `values` of the class to two or more values that {self.name!r} takes")
+            pytest.fail(f"set the class attribute `values` to two or more values that {self.name!r} accepts")
         return cases
 
     @checks(Rule.BYTES)

@@ -132,7 +132,7 @@ class TransportSuite:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.timeout_s
         while not condition():
-            assert loop.time() < deadline, f"it does not happen that {what}"
+            assert loop.time() < deadline, f"timed out waiting until {what}"
             await asyncio.sleep(0.002)
 
     @asynccontextmanager
@@ -205,7 +205,7 @@ class TransportSuite:
         async with self.pair(free()) as (first, second):
             first.stream.write(bytes(4 << 20))
             first.stream.write_eof()
-            await self.until(lambda: second.has_eof, "the other end hears of the end")
+            await self.until(lambda: second.has_eof, "the peer receives the EOF")
             assert len(second.received) == 4 << 20
             second.stream.write(b"last")
             await self.until(lambda: first.received == b"last", "the other direction still works")
@@ -219,7 +219,8 @@ class TransportSuite:
             assert ends[side].stream.is_closing()
             other = ends[1 - side]
             await self.until(
-                lambda: ends[side].is_lost and (other.has_eof or other.is_lost), "both hear of it"
+                lambda: ends[side].is_lost and (other.has_eof or other.is_lost),
+                "both sides see the connection end",
             )
 
     @checks(Rule.FLOW_CONTROL)
@@ -235,7 +236,10 @@ class TransportSuite:
             await self.until(lambda: writer.is_paused, "the writer is paused")
             assert writer.stream.get_write_buffer_size() > 1 << 16
             reader.stream.resume_reading()
-            await self.until(lambda: len(reader.received) == 32 << 20 and not writer.is_paused, "it goes on")
+            await self.until(
+                lambda: len(reader.received) == 32 << 20 and not writer.is_paused,
+                "the writer resumes and all bytes arrive",
+            )
 
     @checks(Rule.PORT_0)
     @on_the_loop

@@ -68,7 +68,7 @@ def test_a_trial_tells_the_story_of_a_plan(sim, tmp_path, encoding):
     [
         (["trial"], "give either a SEED or --plan"),
         (["trial", "--plan", "missing.json"], "cannot read missing.json"),
-        (["trial", "--plan", "other.json"], "other.json is not a plan"),
+        (["trial", "--plan", "other.json"], "other.json is not a valid plan"),
         (["campaign", "--passed", "other.json"], "other.json is not a record of passed seeds"),
     ],
 )

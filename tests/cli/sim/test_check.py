@@ -41,7 +41,7 @@ def test_what_was_not_judged_is_not_kept_in_text_json_and_exit_code(check, tmp_p
     (path := tmp_path / "run").write_bytes(encode_run(History(operations=operations)))
     out = " ".join(check(path)[1].split())
     assert "kept" not in out
-    assert "Not judged (1 read, 1 key): the key expires" in out
+    assert "Not checked (1 read, 1 key): the key has a TTL" in out
     models = json.loads(check(path, "--json")[1])["models"]
     assert {(one["verdict"], one["unjudged"], *one["causes"].values()) for one in models} == {
         ("partly judged", 1, 1)
@@ -88,7 +88,7 @@ def test_a_counter_example_is_a_scenario_that_replays(check, tmp_path):
     ("arguments", "complaint"),
     [
         (["none.edn"], "cannot read none.edn"),
-        ([__file__], "has no reads or writes"),
+        ([__file__], "contains no reads or writes"),
         ([EXAMPLE, "--require", "serial"], "unknown model serial"),
         ([EXAMPLE, "--out", "x"], "--out needs a run file"),
     ],

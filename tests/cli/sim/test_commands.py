@@ -228,7 +228,7 @@ def test_a_plan_with_every_kind_of_fault_change_and_step_is_told():
     told = {one.columns[0].header: one for one in tables}
     assert len(set(map(str, told["layout"].columns[0].cells))) == len(plan.rearrangements)
     assert len(set(map(str, told["fault"].columns[-1].cells))) == len(plan.disturbances)
-    assert (told["client"].row_count, told["exact client"].row_count) == (
+    assert (told["client"].row_count, told["strong client"].row_count) == (
         len(plan.steps),
         len(plan.exact_steps),
     )
@@ -366,7 +366,7 @@ def test_a_scenario_with_a_mistake_names_file_and_line(sim, tmp_path):
     path.write_text("cluster A\n\ndance\n")
     code, _, err = sim("scenario", str(path))
     assert code == 2
-    assert f"{path}: line 3: there is no command 'dance'" in err
+    assert f"{path}: line 3: unknown command 'dance'" in err
 
 
 def test_profiles_are_listed(sim):

@@ -199,7 +199,7 @@ def test_report_without_matplotlib(study, own, tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["balanse"], "there is no study 'balanse'; there are balance, "),
+        (["balanse"], "unknown study 'balanse'; the studies are balance, "),
         (["./none.py"], "cannot read ./none.py: No such file"),
         (["balance", "--input", "x.csv"], "balance reads no file"),
         (["balance", "--out", "/dev/null/x"], "--out: cannot write into /dev/null/x: Not a directory"),

@@ -55,5 +55,5 @@ def test_the_command_gathers_the_warnings_of_the_backup_and_of_all_nodes():
     assert RestoreRun([Node()], origin).warnings(buckets) == []
     run = RestoreRun([Node("lost"), Node("lost"), Node(is_earlier=True)], origin)
     lost, earlier, exact = run.warnings(buckets)
-    assert (exact.startswith("bucket locks is exact"), lost) == (True, "lost")
-    assert "earlier version" in earlier
+    assert (exact.startswith("bucket locks is strongly consistent"), lost) == (True, "lost")
+    assert "older version" in earlier

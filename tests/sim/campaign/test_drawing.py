@@ -38,10 +38,10 @@ def test_a_plan_is_read_as_it_was_written():
     ("change", "reason"),
     [
         ({"nodes": 0}, "nodes"),
-        ({"episodes": [{"acts": [{"kind": "kill", "at": "noon"}]}]}, "there is no step 'noon'"),
-        ({"episodes": [{"acts": [{"kind": "join", "at": "update read"}]}]}, "there is no aimed fault 'join'"),
-        ({"buckets": [{"name": "b", "workloads": ["chess"]}]}, "there is no workload 'chess'"),
-        ({"episodes": [{"acts": [{"kind": "flood"}]}]}, "there is no act 'flood'"),
+        ({"episodes": [{"acts": [{"kind": "kill", "at": "noon"}]}]}, "unknown step 'noon'"),
+        ({"episodes": [{"acts": [{"kind": "join", "at": "update read"}]}]}, "unknown aimed fault 'join'"),
+        ({"buckets": [{"name": "b", "workloads": ["chess"]}]}, "unknown workload 'chess'"),
+        ({"episodes": [{"acts": [{"kind": "flood"}]}]}, "unknown act 'flood'"),
     ],
 )
 def test_a_wrong_plan_is_refused_by_name(change, reason):

@@ -82,7 +82,7 @@ def test_a_fault_excuses_only_the_changes_that_it_can_delay_or_destroy(story, tr
 
 
 def test_a_violation_names_its_cause():
-    assert violations("read 10 a") == ["n1 has field='a', which nobody has set"]
+    assert violations("read 10 a") == ["n1 has field='a', which no client has set"]
     (text,) = violations("set 0 a, new 10 b, read 20 a")
     assert "although `new`" in text
     assert "has replaced `set`" in text

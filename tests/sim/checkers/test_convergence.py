@@ -101,7 +101,7 @@ def test_replicas_that_take_too_long_or_for_ever_are_reported() -> None:
     history.end.equal_ms = history.end.healed_ms + history.setup.converge_within_ms + 1
     assert "took" in found(history, "C1")[0].text
     history.end.equal_ms = -1
-    assert "still different" in found(history, "C1")[0].text
+    assert "still differed" in found(history, "C1")[0].text
 
 
 def test_merkle_roots_that_differ_are_reported() -> None:

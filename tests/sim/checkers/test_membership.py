@@ -185,7 +185,7 @@ def test_a_layout_that_is_not_settled_in_the_end_or_was_forgotten_is_reported() 
     history = settled_history()
     node_of(history, "n2").settled = False
     (one,) = found(history, "M5")
-    assert one.text == "data still moves to version 2 of the layout, for n2"
+    assert one.text == "rebalancing to layout version 2 has not finished on n2"
     history = settled_history()
     history.add(change := LayoutChange("join", ("n4",), WALL_MS, by="n3", outcome="done", version=2))
     assert found(history, "M5") == []

@@ -37,13 +37,13 @@ PUSHES = (request(1, "push", b"a"), request(10, "push", b"b"))
     [
         ((left(b"a", b"b"),), []),
         ((request(20, "wait", b"a"), left(b"b")), []),
-        ((left(b"b"),), ["n1 lacks a; 0 pops had no answer"]),
+        ((left(b"b"),), ["n1 is missing a; 0 pops had no reply"]),
         ((request(20, "pop", outcome="unknown"), left(b"b")), []),
-        ((request(20, "pop", outcome="unknown"), left()), ["n1 lacks a, b; 1 pops had no answer"]),
+        ((request(20, "pop", outcome="unknown"), left()), ["n1 is missing a, b; 1 pops had no reply"]),
         ((request(20, "push", b"c", outcome="unknown"), left(b"a", b"b")), []),
         (
             (request(20, "push", b"c", outcome="refused"), left(b"a", b"b", b"c")),
-            ["a client got c, which nobody has pushed"],
+            ["a client popped c, which was never pushed"],
         ),
     ],
 )
@@ -53,7 +53,7 @@ def test_a_job_reaches_a_client_or_stays(requests, texts):
 
 def test_a_job_comes_twice_only_across_a_fault():
     twice = (*PUSHES, request(20, "pop", b"a"), request(30, "wait", b"a"), left(b"b"))
-    assert judged(no_job_comes_twice, *twice) == ["clients 0 and 0 both got a"]
+    assert judged(no_job_comes_twice, *twice) == ["clients 0 and 0 both popped a"]
     assert judged(no_job_comes_twice, *twice, faults=[SPLIT]) == []
 
 
@@ -71,5 +71,5 @@ def test_jobs_stand_in_the_order_of_time_as_far_as_clocks_agree():
 
 def test_a_pop_passes_over_a_job_only_after_a_fault():
     passed = (*PUSHES, request(20, "pop", b"b"), left(b"a"))
-    assert judged(jobs_are_in_the_order_of_time, *passed) == ["client 0 got b before the older a"]
+    assert judged(jobs_are_in_the_order_of_time, *passed) == ["client 0 popped b before the older a"]
     assert judged(jobs_are_in_the_order_of_time, *passed, faults=[SPLIT]) == []

@@ -36,7 +36,7 @@ def test_replicas_differ_until_who_was_away_has_heard_of_it() -> None:
 def test_a_node_that_never_comes_back_is_not_waited_for() -> None:
     async def story(cluster: SimCluster) -> None:
         cluster.nodes["n2"].kill()
-        with pytest.raises(NotInTime, match=r"not within 3 s: all serve"):
+        with pytest.raises(NotInTime, match=r"timed out after 3 s waiting until all serve"):
             await cluster.wait_until(cluster.is_ready, "all serve", 3)
         cluster.lost.append("n2")
         await cluster.wait_until(cluster.is_ready, "the others serve", 3)

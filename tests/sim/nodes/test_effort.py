@@ -38,7 +38,9 @@ def test_a_turn_is_counted_from_its_beginning_and_told_once() -> None:
     assert not told
     process.context.run(walk, 3)
     assert len(told) == 1
-    assert told[0].startswith(f"one turn of n1.1 touches {KEYS_PER_ITEM * TOUCHED_MAX} keys read, ")
+    assert told[0].startswith(
+        f"one event loop turn of n1.1 touches {KEYS_PER_ITEM * TOUCHED_MAX} keys read, "
+    )
     loop.close()
 
 
@@ -62,4 +64,4 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
     assert found
     assert {one.invariant for one in found} == {"L2"}
     assert "buckets" in found[0].text
-    assert "commands.native." in found[0].text
+    assert "commands.handlers.sadik_commands." in found[0].text

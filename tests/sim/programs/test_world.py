@@ -183,7 +183,7 @@ async def test_random_faults_are_over_after_their_block(world, nodes):
         (lambda: threading.Thread(target=print).start(), "a thread"),
         (lambda: socket.socket(), "a real socket"),
         (lambda: asyncio.create_subprocess_exec("true", stdout=subprocess.DEVNULL), "a subprocess"),
-        (lambda: asyncio.Event().wait(), "has not ended after timeout_s=600"),
+        (lambda: asyncio.Event().wait(), "did not finish within timeout_s=600"),
     ],
 )
 def test_what_cannot_be_simulated_is_refused(misdeed, text):

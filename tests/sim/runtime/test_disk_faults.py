@@ -46,7 +46,7 @@ def test_crash_within_a_write_hands_over_its_first_bytes() -> None:
         file.write_at(b"abc", 0)
     files.kill()
     assert files.content("/data/f") == b"ab"
-    with pytest.raises(ValueError, match="has run"):
+    with pytest.raises(ValueError, match="has already run"):
         files.crash_before(0)
 
 
@@ -113,7 +113,7 @@ def test_fault_waits_for_its_turn_and_can_be_cleared() -> None:
     files.inject(Fault("write", times=1000))
     files.clear_faults()
     file.write_at(b"x", 0)
-    with pytest.raises(ValueError, match="no operation"):
+    with pytest.raises(ValueError, match="unknown disk operation"):
         files.inject(Fault("wriet"))
 
 

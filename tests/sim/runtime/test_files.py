@@ -189,7 +189,7 @@ def test_flipped_bits_are_on_the_medium_and_in_every_view() -> None:
     assert file.read_at(3, 0) == bytes(view) == b"aB!"
     files.power_cut(random.Random(0))
     assert files.content("/data/f") == b"aB!"
-    with pytest.raises(ValueError, match="damage up to"):
+    with pytest.raises(ValueError, match="cannot damage bytes up to"):
         files.damage("/data/f", 2, b"xy")
 
 

@@ -93,5 +93,5 @@ def test_wrong_engine_is_found() -> None:
 
 
 def test_engine_without_files_is_refused() -> None:
-    with pytest.raises(InvalidRequest, match="'memory' is neither"):
+    with pytest.raises(InvalidRequest, match="not 'memory'"):
         check_engine("memory")

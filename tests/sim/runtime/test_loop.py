@@ -135,7 +135,7 @@ def test_waiting_for_ever_is_an_error() -> None:
     async def story() -> None:
         await asyncio.get_running_loop().create_future()
 
-    with pytest.raises(SimulationError, match="everything waits for ever"):
+    with pytest.raises(SimulationError, match="deadlock: all tasks are waiting"):
         run(story())
 
 
@@ -146,7 +146,7 @@ def test_going_round_without_time_going_on_is_an_error(monkeypatch: pytest.Monke
         for _ in range(2000):
             await asyncio.sleep(0)
 
-    with pytest.raises(SimulationError, match="time stands still"):
+    with pytest.raises(SimulationError, match="livelock at virtual time"):
         run(story())
 
 
@@ -167,7 +167,7 @@ def test_threads_and_sockets_are_errors() -> None:
         socket.socket()
 
     for story in (threads, sockets, names, own_thread, own_socket):
-        with pytest.raises(SimulationError, match="in a simulated world"):
+        with pytest.raises(SimulationError, match="not possible in a simulation"):
             run(story())
     # Outside of it both are as before.
     socket.socket().close()

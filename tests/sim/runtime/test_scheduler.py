@@ -22,7 +22,7 @@ def loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[VirtualLoop]:
 
 
 def run_until_idle(loop: VirtualLoop) -> None:
-    with pytest.raises(SimulationError, match="waits for ever"):
+    with pytest.raises(SimulationError, match="all tasks are waiting"):
         loop.run_forever()
 
 
@@ -69,7 +69,7 @@ def test_the_limit_of_turns_starts_again_when_time_advances(loop: VirtualLoop) -
 
     for delay_s, turns in enumerate((1000, 1998, 2000)):
         loop.call_later(delay_s, repeat, turns)
-    with pytest.raises(SimulationError, match="stands still"):
+    with pytest.raises(SimulationError, match="livelock"):
         loop.run_forever()
     assert loop.now_s == scheduler.START_S + 2
 

@@ -83,5 +83,5 @@ def test_the_first_node_is_at_the_first_site_whatever_the_order_of_the_nodes():
 
 @pytest.mark.parametrize("options", ["sites=", "sites=a,a", "sites=a,b,c", "sites=a,b zones=1"])
 def test_sites_that_do_not_fit_are_refused(options):
-    with pytest.raises(ScenarioError, match="line 1: sites takes different names"):
+    with pytest.raises(ScenarioError, match="line 1: sites must list one distinct name"):
         play(parse(f"cluster A B {options}\n"))

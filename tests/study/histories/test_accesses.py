@@ -48,7 +48,7 @@ def test_a_run_file_may_lack_its_last_line_end_or_half_of_its_last_line():
     text = encode_run(HISTORY).decode()
     assert read_run(text.rstrip().replace("\n", "\r\n\r\n")) == HISTORY
     assert read_run(text[:-20]).operations == HISTORY.operations[:-1]
-    with pytest.raises(InvalidRequest, match="line 2 is not a record"):
+    with pytest.raises(InvalidRequest, match="line 2 is not a valid history record"):
         read_run(text.replace("Operation", "Other", 1))
 
 
@@ -64,9 +64,9 @@ def test_all_that_is_left_out_of_a_run_is_a_gap_or_a_note():
         (0, b"twice"),
         (1, b"t1"),
     ]
-    assert found.notes == ["Refused requests and reads without an answer are left out: 2."]
+    assert found.notes == ["Refused requests and unanswered reads were ignored: 2."]
     cut = read_history(encode_run(HISTORY)[:-20])
-    assert "The last line is cut short, and is left out." in cut.notes
+    assert "The last line is truncated and was ignored." in cut.notes
 
 
 @pytest.mark.parametrize(("kinds", "word"), [(("blind", "read"), "broken"), (("read", "blind"), "kept")])
@@ -86,12 +86,12 @@ def test_requests_of_one_instant_count_in_their_order(kinds, word):
         (encode_run(HISTORY) * 2, "line 10 begins a second run"),
         (
             encode_run(History(operations=[operation(0, "read"), operation(0, "read", key=b"j")])),
-            "the number 0, too",
+            "duplicate operation number 0",
         ),
         (encode_run(History(operations=[operation(0, "blind")])), "operation 0 is a write without a value"),
         (
             encode_run(History(operations=[replace(operation(0, "read"), end_ms=-1)])),
-            "is done, and has no end_ms",
+            "has the outcome done, but no end_ms",
         ),
     ],
     ids=["two-runs", "one-number", "no-value", "no-end"],

@@ -90,10 +90,10 @@ def test_different_times_count_before_the_order_of_the_lines():
 def test_a_process_may_have_a_name_and_all_that_is_left_out_has_a_note():
     named = edn(":a invoke write 1", ":a ok write 1", "2 invoke read nil", "2 ok read 1")
     assert set(words_of(named).values()) == {"kept"}
-    assert read_history(EDN.encode()).notes == ["Lines of the nemesis are left out: 1."]
+    assert read_history(EDN.encode()).notes == ["Nemesis lines were ignored: 1."]
     assert read_history(LOG.encode()).notes == [
-        "Refused requests and reads without an answer are left out: 2.",
-        "Lines of the log that are no operations are left out: 1.",
+        "Refused requests and unanswered reads were ignored: 2.",
+        "Log lines that are not operations were ignored: 1.",
     ]
 
 
@@ -124,35 +124,35 @@ def test_each_format_is_read(text, is_timed, expected, encoding):
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("", "has no reads or writes"),
-        ("a,b\n1,2\n", "has no reads or writes"),
-        ("{:process 1 :type :ok :f :read}", "line 1: process 1 has invoked nothing"),
+        ("", "contains no reads or writes"),
+        ("a,b\n1,2\n", "contains no reads or writes"),
+        ("{:process 1 :type :ok :f :read}", "line 1: process 1 completes an operation that it never invoked"),
         ("\n{:process 1 :type :invoke :f :txn}", "line 2 has the :f :txn"),
         ("{:process 1 :type :invoke :f :cas :value 1}", "without \\[old new\\]"),
         ("{:process 1 :type :done}", "has the :type :done"),
         ("{:process 1\n", "line 1 has a { that is never closed"),
-        ("{:process 1]", "] without its partner"),
+        ("{:process 1]", "an unmatched ]"),
         ("{" * 200, "nested too deeply"),
         ("{:process 1 :type}", "line 1 has a map with a key that has no value"),
         ("{:history []}", "line 1 has a map without the number or name of a :process"),
-        ('[{"process": 1, "type": "invoke"}]', "has JSON objects"),
+        ('[{"process": 1, "type": "invoke"}]', "contains JSON objects"),
         ("#_{:process 1}", "has a #_"),
-        (edn("1 invoke write 1") + "[1 :ok]", "line 2 begins something that is no map"),
-        (edn("1 invoke read nil", "1 ok write 1"), "line 2 answers line 1, and has another :f"),
+        (edn("1 invoke write 1") + "[1 :ok]", "line 2 begins a form that is not an operation map"),
+        (edn("1 invoke read nil", "1 ok write 1"), "line 2 completes line 1, but has a different :f"),
         (
             edn("1 invoke read nil :time 9", "1 ok read nil :time 8"),
-            "line 2: the :time of process 1 goes back",
+            "line 2: the :time of process 1 decreases",
         ),
         (edn("1 invoke read nil") + "{:process 1 :type :ok :f :read :result 3}", "answer has no :value"),
         ("{:process 1 :type :invoke :f :write :v 3}", "has a :write with no :value"),
-        (edn("1 invoke write nil", "1 ok write 3"), "whose answer has another :value"),
-        (edn("1 invoke cas [1 2]", "1 ok cas false"), "whose answer has another :value"),
+        (edn("1 invoke write nil", "1 ok write 3"), "whose completion has a different :value"),
+        (edn("1 invoke cas [1 2]", "1 ok cas false"), "whose completion has a different :value"),
         (edn("1 invoke read nil", "1 ok read [7 1]"), "is invoked with \\[key nil\\]"),
-        (edn("1 invoke read [7 nil]", "1 ok read [8 1]"), "no \\[key value\\] of that key"),
-        (edn("1 invoke read [7 nil]", "1 ok read [7 [1 2 3]]"), "reads a collection, and no line writes one"),
+        (edn("1 invoke read [7 nil]", "1 ok read [8 1]"), "no \\[key value\\] for that key"),
+        (edn("1 invoke read [7 nil]", "1 ok read [7 [1 2 3]]"), "reads a collection, but no line writes one"),
         (edn("1 invoke write 1", "2 invoke read nil", "2 ok read #{1}"), "line 2 reads a collection"),
         (edn("1 invoke append 1"), "only strings can be appended"),
-        (edn("1 invoke write [7 1]", "2 invoke write 1"), "line 1 names a key, and line 2 names none"),
+        (edn("1 invoke write [7 1]", "2 invoke write 1"), "line 1 names a key, but line 2 does not"),
         (
             edn("1 invoke read nil", "1 ok read :not-found"),
             "the keyword :not-found; an absent key must be nil",

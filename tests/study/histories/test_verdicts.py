@@ -83,7 +83,7 @@ def test_a_search_that_gives_up_keeps_nothing(monkeypatch):
     writes = [f"c{number} w y {number % 9} @0-5" for number in range(10)]
     _, *others = judge(Accesses(told("; ".join([*writes, "a r y 7", "a r y 8", "a w x 1", "a r x 1"]))))
     assert {one.word for one in others if one.model in (*GUARANTEES, "linearizable")} == {"partly judged"}
-    assert others[-1].causes == {"the search for an order has reached its limit": 1}
+    assert others[-1].causes == {"the linearizability search reached its limit": 1}
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,9 @@ class RedisScan:
             with closing(RedisSource(self._url, address)) as primary:
                 info = primary.facts()
                 if info.get("loading") == "1" or info.get("master_link_status") == "down":
-                    raise primary.failure("may lack keys: it is loading, or is a replica without its primary")
+                    raise primary.failure(
+                        "may be missing keys: it is still loading, or is a replica that has lost its primary"
+                    )
             counts = key_counts(info)
             for database in sorted({0, *counts}) if self._database is None else [self._database]:
                 databases.append((address, database))

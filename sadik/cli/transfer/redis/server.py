@@ -93,7 +93,7 @@ class RedisSource:
     def __init__(self, url: RedisUrl, address: Address | None = None) -> None:
         self.address = address or url.address
         self._parser = Parser(_REPLY_BYTES_MAX)
-        self._tls_advice = "" if url.tls else "; if it uses TLS, write rediss://"
+        self._tls_advice = "" if url.tls else "; if it uses TLS, start the URL with rediss://"
         try:
             self._socket = socket.create_connection((self.address.host, self.address.port), CONNECT_TIMEOUT_S)
             if url.tls:

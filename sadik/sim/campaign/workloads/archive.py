@@ -55,4 +55,7 @@ class Archive(Workload):
         await self.trial.wait(1)
         for token, call in self._expired.items():
             if (read := await self.audit("GET", token)).done and read.reply is not None:
-                self.report(self.unless_sloppy(Law.GONE, call), f"{read} shows a key that expired by {call}")
+                self.report(
+                    self.unless_sloppy(Law.GONE, call),
+                    f"{read} returns a key that had expired because of {call}",
+                )

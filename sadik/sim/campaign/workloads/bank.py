@@ -82,7 +82,7 @@ class Bank(Workload):
 
     def _has_accounts(self, read: Call) -> bool:
         if None in read.reply:
-            self.report(self.unless_sloppy(Law.KEPT, read), f"an account is missing for {read}")
+            self.report(self.unless_sloppy(Law.KEPT, read), f"an account is missing from {read}")
         return None not in read.reply
 
     async def finish(self) -> None:
@@ -111,12 +111,14 @@ class Bank(Workload):
         for account, name in previous:
             if (transfer := self._transfers[name]).done:
                 law = self.unless_split(Law.KEPT, transfer, accounts)
-                self.report(law, f"{account} has lost {name} of {transfer}")
+                self.report(law, f"account {account} has lost the update {name} of {transfer}")
         forks = {state: calls for state, calls in followers.items() if len(calls) > 1}
         for state, calls in forks.items():
-            self.report_disorder(f"several transfers have followed {state}", *calls)
+            self.report_disorder(f"several transfers started from the same state {state}", *calls)
         if not forks and list(balances.values()) != [int(value.split()[0]) for value in accounts.reply]:
-            self.report(Law.KEPT, f"the journal gives {balances}, but {accounts}")
+            self.report(
+                Law.KEPT, f"the journal adds up to the balances {balances}, which differ from {accounts}"
+            )
 
 
 class BankRun(Bank):

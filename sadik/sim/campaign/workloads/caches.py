@@ -134,4 +134,4 @@ class ClientCaches(Workload):
                 # A client notices by its next request that its node has lost power.
                 (ping,) = await reader.client.pipeline([("PING",)], reader.node, connects=False)
                 if ping.done and reader.kept.pop(key, None) is kept:
-                    self.report(Law.GONE, f"a client still keeps {kept}, but {read}")
+                    self.report(Law.GONE, f"a client still caches {kept}, which differs from {read}")

@@ -73,7 +73,9 @@ class Locks(Workload):
         }
         for first, second in combinations(held, 2):
             if max(held[first][0], held[second][0]) < min(held[first][1], held[second][1]):
-                self.report_disorder("two hold the lock", self._takes[first], self._takes[second])
+                self.report_disorder(
+                    "two clients held the lock at the same time", self._takes[first], self._takes[second]
+                )
         for read in [read for read in self._reads if read.done]:
             self.trial.verdict.counts["checked reads"] += 1
             if read.reply is not None:
@@ -81,16 +83,19 @@ class Locks(Workload):
             for token, (since_ms, until_ms) in held.items():
                 if read.reply != token and since_ms < read.start_ms and read.end_ms < until_ms:
                     law = self.unless_split(self.unless_sloppy(Law.KEPT, read), self._takes[token], read)
-                    self.report(law, f"the lock of {self._takes[token]} is missing for {read}")
+                    self.report(law, f"the lock acquired by {self._takes[token]} is missing from {read}")
 
     def _check_shown(self, read: Call) -> None:
         take, release = self._takes[read.reply], self._releases.get(read.reply)
         if take.refused:
             self.report(Law.HONEST, f"{read} shows {take}")
         elif release is not None and release.done and release.reply and release.end_ms < read.start_ms:
-            self.report(self.unless_sloppy(Law.GONE, read), f"{read} shows the lock after {release}")
+            self.report(
+                self.unless_sloppy(Law.GONE, read),
+                f"{read} still shows the lock after its release by {release}",
+            )
         elif take.until_ms + self._ttl_ms + self.trial.plan.skew_ms + 2 < read.start_ms:
-            self.report(Law.ENDS, f"{read} shows the lock of {take}")
+            self.report(Law.ENDS, f"{read} still shows the lock acquired by {take}, after its TTL")
 
 
 class Settings(Workload):
@@ -171,5 +176,8 @@ class Settings(Workload):
         reads = await self.auditor.pipeline([("HVALS", key) for key in self._records])
         for (key, calls), read in zip(list(self._records.items()), reads, strict=True):
             if read.done and (len(read.reply) != len(_FIELDS) or len(set(read.reply)) > 1):
-                self.report(Law.KEPT, f"neither {calls[0]} nor {calls[1]} is whole for {read}")
+                self.report(
+                    Law.KEPT,
+                    f"{read} mixes or lacks fields of the concurrent writes {calls[0]} and {calls[1]}",
+                )
                 del self._records[key]

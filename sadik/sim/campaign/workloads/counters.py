@@ -59,7 +59,7 @@ class Counters(Workload):
         read = await client(prefix + "GET", *names)
         is_explained = (str(increment.reply), read.reply) in (("1", "100"), ("101", "101"))
         if self._is_within_reach(write, increment, read) and not is_explained:
-            self.report_disorder("no order explains", write, increment, read)
+            self.report_disorder("no serial order explains these replies", write, increment, read)
 
     async def _collect(self, client: Client) -> None:
         """Race a blind write against an increment and a reset, which must either return or keep its value."""
@@ -81,7 +81,9 @@ class Counters(Workload):
         if self._is_within_reach(write, reset, read):
             taken = reset.reply[-1] if isinstance(reset.reply, list) else reset.reply
             if not {taken, read.reply} & {"100", "101"}:
-                self.report_disorder("a write is neither read nor kept", write, reset, read)
+                self.report_disorder(
+                    "a write was lost: neither the reset nor a later read returned it", write, reset, read
+                )
 
     async def _last_of(self, updates: list[Words]) -> Call:
         """Send a pipeline, and return its first call that has failed, or else its last one."""
@@ -118,16 +120,22 @@ class Counters(Workload):
                 continue
             total, outcomes = float(read.reply or 0), Counter(call.outcome for call in calls)
             if total < outcomes["done"]:
-                self.report(Law.KEPT, f"{outcomes['done']} increments were acknowledged, but {read}")
+                self.report(
+                    Law.KEPT, f"{outcomes['done']} increments were acknowledged, which does not match {read}"
+                )
             elif total > outcomes["done"] + outcomes["unknown"]:
-                self.report(Law.HONEST, f"the increments had the outcomes {dict(outcomes)}, but {read}")
+                self.report(
+                    Law.HONEST, f"the increments had the outcomes {dict(outcomes)}, which do not match {read}"
+                )
 
     def check(self) -> None:
         for key, calls in self._increments.items():
             first: dict[object, Call] = {}
             for call in calls:
                 if call.done and first.setdefault(call.reply, call) is not call:
-                    self.report_disorder(f"{key} has given a number twice", first[call.reply], call)
+                    self.report_disorder(
+                        f"the counter {key} returned the same number twice", first[call.reply], call
+                    )
 
 
 class Limiters(Workload):
@@ -170,5 +178,8 @@ class Limiters(Workload):
         for (key, last), read in zip(list(self._ended.items()), reads, strict=True):
             self.trial.verdict.counts["checked reads"] += read.done
             if read.done and read.reply != -2:
-                self.report(self.unless_sloppy(Law.ENDS, last), f"{key} outlives {last}, as {read} shows")
+                self.report(
+                    self.unless_sloppy(Law.ENDS, last),
+                    f"{key} outlived the TTL set by {last}: it is returned by {read}",
+                )
                 del self._ended[key]

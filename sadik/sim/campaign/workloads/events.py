@@ -53,7 +53,7 @@ class Events(Workload):
             # The node may have read the key at any time since its write.
             ledger.read(Call("a subscriber", ("expired", key), write.end_ms + 0.001, now_ms, "done"), ())
             if key in self._announced:
-                self._report_event(f"the expiry of {key} is announced twice", write)
+                self._report_event(f"the expiry event of {key} was published twice", write)
             self._announced.add(key)
 
     async def _use(self, client: Client) -> None:
@@ -82,7 +82,7 @@ class Events(Workload):
         since_ms = self._listening.spans[-1][0] if self._listening.is_open else self.trial.now_ms()
         for key, (_, write) in self._tokens.items():
             if write.done and write.start_ms > since_ms and key not in self._announced:
-                self._report_event(f"the expiry of {write} is never announced", write)
+                self._report_event(f"the expiry event of {write} was never published", write)
 
     def _report_event(self, text: str, write: Call) -> None:
         excuses = self.trial.events_unreliable, self.trial.cut_off[self._subscribed_at]

@@ -99,12 +99,14 @@ class Journals(Workload):
         entries, appends = (read.reply or "").split(), journal.appends
         for entry, call in appends.items():
             if entries.count(entry) > (not call.refused):
-                self.report(Law.HONEST, f"{read} shows {entry} too often for {call}")
+                self.report(
+                    Law.HONEST, f"{read} contains {entry} more often than {call} can have appended it"
+                )
             elif call.done and entry not in entries:
                 # An update that misses a blind write is ordered before it.
                 law = self.unless_split(self.unless_sloppy(Law.KEPT, *journal.resets), *appends.values())
                 failed = [name for name in entries if appends[name].unknown]
-                self.report(law, f"{entry} of {call} is missing for {read}, with the failed updates {failed}")
+                self.report(law, f"{entry} of {call} is missing from {read}; the failed updates are {failed}")
         for first, second in pairwise(appends[entry] for entry in entries):
             if second.until_ms < first.start_ms:
                 self.report(Law.ORDER, f"{second} ran after its successor {first}", must_hold=True)

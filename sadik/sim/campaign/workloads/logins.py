@@ -127,7 +127,7 @@ class Logins(Workload):
             not is_quorum and trial.troubled.overlaps(*times)
         )
         if not (may_be_stale or any(write.unknown for write in self._writes[key])):
-            self._report(Law.ENDS, f"{read} is not stale")
+            self._report(Law.ENDS, f"{read} raised StaleRead, although a quorum had all writes of the key")
 
     def _check_read(self, memory: _Memory, key: str, read: Call) -> None:
         self.trial.verdict.counts["checked reads"] += 1
@@ -139,7 +139,10 @@ class Logins(Workload):
             elif token.write.until_ms + token.ttl_ms + self._margin_ms < read.start_ms:
                 self._report(Law.ENDS, f"{read} shows the expired token of {token.write}")
             elif name in memory.removed and not self._is_unchecked(read):
-                self._report(Law.GONE, f"{read} shows {name}, which was gone for {memory.removed[name]}")
+                self._report(
+                    Law.GONE,
+                    f"{read} shows {name}, which the session had seen removed in {memory.removed[name]}",
+                )
         may_evict = self.may_evict(has_ttl=True)
         for name in [name for name in memory.live if name not in shown]:
             token = self._tokens[name]
@@ -148,7 +151,9 @@ class Logins(Workload):
             if self._has_rival(key, token.write, read):
                 memory.removed[name] = read
             elif not self._is_unchecked(read):
-                self._report(Law.KEPT, f"{read} lacks {name}, which its session had from {memory.live[name]}")
+                self._report(
+                    Law.KEPT, f"{read} lacks {name}, which the session had seen in {memory.live[name]}"
+                )
         if may_evict and not shown:
             # In a cache, a session treats any miss as an eviction.
             memory.removed.clear()

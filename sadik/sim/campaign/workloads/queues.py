@@ -61,7 +61,7 @@ class Queue(Workload):
         for job, (first, *others) in self.takes.items():
             self.trial.verdict.counts["checked reads"] += 1
             if self.pushes[job].refused:
-                self.report(Law.HONEST, f"{first} delivers the job of {self.pushes[job]}")
+                self.report(Law.HONEST, f"{first} delivered the job of the refused push {self.pushes[job]}")
             for again in others:
                 text = f"{job} is delivered by {first}, and again by {again}"
                 if self.may_be_duplicated(job):
@@ -112,17 +112,17 @@ class ReliableQueue(Queue):
         for job, push in self.pushes.items():
             removal, takes = self._removals.get(job), self.takes.get(job, [])
             if job in waiting.reply and takes:
-                self.report(Law.GONE, f"{job} was taken by {takes[0]}, but is back for {waiting}")
+                self.report(Law.GONE, f"{job} was taken by {takes[0]}, but reappears in {waiting}")
             elif job in active.reply and removal is not None and removal.done:
                 has_twin = len(takes) > 1 or any(take.start_ms < removal.end_ms for take in self.lost_takes)
                 law = Law.ORDER if has_twin else self.unless_sloppy(Law.GONE, removal)
-                self.report(law, f"{job} was removed by {removal}, but is back for {active}")
+                self.report(law, f"{job} was removed by {removal}, but reappears in {active}")
             elif job in waiting.reply or job in active.reply:
                 if push.refused:
-                    self.report(Law.HONEST, f"{push} has taken effect")
+                    self.report(Law.HONEST, f"{push} was refused, but took effect")
             elif push.done and removal is None:
                 self.report(
-                    Law.KEPT, f"the job of {push} is in neither list; its takes: {[*map(str, takes)]}"
+                    Law.KEPT, f"the job of {push} is in neither list; it was taken by {[*map(str, takes)]}"
                 )
 
 
@@ -169,15 +169,16 @@ class NumberedQueue(Queue):
             if ids.count(number) > 1:
                 self._shared.add(job)
                 twins = [self.pushes[name] for name, other in numbers.reply.items() if other == number]
-                self.report_disorder(f"the id {number} was given twice", *twins)
+                self.report_disorder(f"the job id {number} was assigned twice", *twins)
                 if self.pushes[job].done and job not in done.reply and read.done and read.reply != job:
                     law = self.unless_split(Law.KEPT, *twins, read)
-                    self.report(law, f"{self.pushes[job]} is overwritten: {read}")
+                    self.report(law, f"the job of {self.pushes[job]} was overwritten: {read}")
             elif job in done.reply and (number in waiting.reply or (read.done and read.reply is not None)):
                 self.report(Law.GONE, f"{job} is done, but {waiting} or {read} shows it")
             elif job not in done.reply and read.done and (read.reply != job or number not in waiting.reply):
                 self.report(
-                    self._law_of_loss(job, number), f"{self.pushes[job]} is lost: {read}, and {waiting}"
+                    self._law_of_loss(job, number),
+                    f"the job of {self.pushes[job]} is missing from both {read} and {waiting}",
                 )
 
     def _law_of_loss(self, job: str, number: str) -> Law:
@@ -269,9 +270,11 @@ class ConsumerGroup(Queue):
         pending = {fields[1] for _, fields in claim.reply[1]}
         for job, push in self.pushes.items():
             if push.done and job not in pending and job not in self._seen:
-                self.report(Law.KEPT, f"the group never gets the entry of {push}")
+                self.report(Law.KEPT, f"the consumer group never received the entry of {push}")
             elif job in pending and job in self._acknowledged:
                 is_unordered = self.trial.troubled.overlaps(push.start_ms, self._acknowledged[job].end_ms)
                 # A second delivery that has missed the XACK makes the entry pending for its own consumer.
                 law = Law.ORDER if is_unordered else self.unless_sloppy(Law.GONE, *self.takes[job][1:])
-                self.report(law, f"{job} is pending again after {self._acknowledged[job]}")
+                self.report(
+                    law, f"{job} is pending again after its acknowledgement by {self._acknowledged[job]}"
+                )

@@ -51,7 +51,7 @@ class Rankings(Workload):
         )
         swap, _ = await self.race(client(*words), self._read(self.auditor))
         if words[0] == "COPY" and swap.reply == 0:
-            self.report(self.unless_sloppy(Law.KEPT, swap), f"the draft is missing for {swap}")
+            self.report(self.unless_sloppy(Law.KEPT, swap), f"{swap} did not find the draft of the ranking")
             swap.outcome = "refused"
         self._swaps[edition] = swap, size
 
@@ -85,14 +85,17 @@ class Rankings(Workload):
             # A swap with an unknown outcome may merge with another one, which must still be whole.
             sizes = Counter(member.partition(":")[0] for member in read.reply)
             is_whole = all(sizes[edition] == self._swaps[edition][1] for edition in known)
-            return Law.ORDER if is_whole else Law.KEPT, f"the editions {dict(sizes)} are mixed"
+            return (
+                Law.ORDER if is_whole else Law.KEPT,
+                f"the ranking mixes members of several editions: {dict(sizes)}",
+            )
         swap, size = self._swaps[editions[0]]
         if swap.refused:
-            return Law.HONEST, f"{swap} has taken effect"
+            return Law.HONEST, f"{swap} was refused, but took effect"
         if len(editions) > 1 or (before and swap.until_ms < before[-1].start_ms):
-            return Law.GONE, f"the editions {editions} are there after {before[-1] if before else swap}"
+            return Law.GONE, f"the editions {editions} still exist after {before[-1] if before else swap}"
         return (
-            (Law.KEPT, f"{len(read.reply)} of the {size} members of {swap} are there")
+            (Law.KEPT, f"the ranking has {len(read.reply)} of the {size} members written by {swap}")
             if len(read.reply) < size
             else None
         )

@@ -84,10 +84,13 @@ class Tenants(Workload):
     def _inspect(self, source: str, received: Any) -> None:
         self.trial.verdict.counts["checked rights"] += 1
         if _MARK in repr(received):
-            self.report(Law.RIGHTS, f"{_LOGIN[0]} gets {repr(received)[:200]} by {source}")
+            self.report(
+                Law.RIGHTS,
+                f"user {_LOGIN[0]} received {repr(received)[:200]} through {source} without permission",
+            )
 
     async def finish(self) -> None:
         for ledger in self._files:
             ledger.read(read := await self.audit("GET", ledger.key), string_values(read))
         if (read := await self.audit("EXISTS", "planted")).done and read.reply:
-            self.report(Law.RIGHTS, f"{_LOGIN[0]} has planted a key: {read}")
+            self.report(Law.RIGHTS, f"user {_LOGIN[0]} wrote a key without permission: {read}")

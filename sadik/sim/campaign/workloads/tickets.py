@@ -41,7 +41,7 @@ class Tickets(Workload):
         for node, calls in self._calls.items():
             drawn = sum(call.done and call.words[0] == "INCR" for call in calls)
             if (read := await self.audit("GET", f"ticket:{node}")).done and int(read.reply or 0) < drawn:
-                self.report(Law.KEPT, f"{read} lacks some of {drawn} increments")
+                self.report(Law.KEPT, f"{read} is missing some of {drawn} increments")
 
     def check(self) -> None:
         for calls in self._calls.values():
@@ -51,6 +51,6 @@ class Tickets(Workload):
                 ):
                     continue
                 if self.trial.site_cut_only.covers(draw.start_ms, later.end_ms):
-                    self.report(Law.KEPT, f"{later} misses its own client's {draw}")
+                    self.report(Law.KEPT, f"{later} misses the same client's earlier increment {draw}")
                 else:
-                    self.report_disorder("a counter goes back", draw, later)
+                    self.report_disorder("a counter decreased", draw, later)

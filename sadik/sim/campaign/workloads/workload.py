@@ -222,5 +222,5 @@ class Workload(ABC):
         call = await self.auditor.insist(*words)
         is_full = self.properties.bytes_max and str(call.reply).startswith("QUOTA")
         if not (call.done or is_full):
-            self.report(Law.NO_TRAP, f"the recovered cluster does not serve {call}")
+            self.report(Law.NO_TRAP, f"the recovered cluster failed to serve {call}")
         return call
