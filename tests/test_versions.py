@@ -1,4 +1,4 @@
-"""This build has a version that no release has had, and CHANGELOG.md lists each release."""
+"""This build has a version that no release has had, and CHANGELOG.md lists each release since 0.4.0."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from tests.system.versions import ROOT, UPGRADED_IN_TURN, UPGRADED_TOGETHER, unp
 
 HEADINGS = re.findall(r"^## (.*)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
 RELEASE = re.compile(r"(\d+\.\d+\.\d+) \(commit (\w+)\)")
+EARLIER_RELEASES = re.compile(r"numbered (\S+): the first \(commit (\w+)\) and the second \(commit (\w+)\)")
 
 
 def releases() -> dict[str, str]:
@@ -33,6 +34,9 @@ def test_the_upgrade_from_the_latest_release_is_tested() -> None:
 
 
 def test_each_release_is_listed_with_the_version_that_it_reports(tmp_path: Path) -> None:
+    upgrading = (ROOT / "docs" / "upgrading.md").read_text()
+    version, *commits = EARLIER_RELEASES.search(upgrading).groups()
+    listed = releases() | dict.fromkeys(commits, version)
     for commit in UPGRADED_IN_TURN + UPGRADED_TOGETHER:
         unpack(commit, tmp_path, "sadik/__init__.py")
-        assert f'\n__version__ = "{releases()[commit]}"\n' in (tmp_path / "sadik/__init__.py").read_text()
+        assert f'\n__version__ = "{listed[commit]}"\n' in (tmp_path / "sadik/__init__.py").read_text()
