@@ -72,7 +72,7 @@ EVENT_LOOP_FILES = (
     "members/commits.py",
     "members/membership.py",
     "node/background.py",
-    "node/takeover/handing_over.py",
+    "node/takeover/graceful_shutdown.py",
     "features/backups/checkpoints.py",
     "features/backups/copies.py",
     "features/backups/restoring.py",

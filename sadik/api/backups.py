@@ -31,7 +31,7 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
         entropy=entropy,
         worker=worker,
         throttle=Throttle(node.admission),
-        conversions=node.pauses.mark,
+        conversions=node.pauses.conversion_tag,
     )
     restoring = RestoreService(
         me=NodeId(node.identity.node_id),

@@ -81,7 +81,7 @@ class FullNode(Node):
 
     def _make_collector(self, delivery: RecordDelivery) -> CollectionCollector:
         self.expiry_confirmer = ExpiryConfirmer(self.batches, self.store)
-        self._reviver = Reviver(self.store, delivery.share)
+        self._reviver = Reviver(self.store, delivery.replicate)
         self.store.on_ended.subscribe(self._reviver.on_ended)
         return CollectionCollector(
             self.store,

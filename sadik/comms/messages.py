@@ -121,7 +121,7 @@ class Kind(IntEnum):
     """The sender is about to close its links.
 
     The reply confirms that no request of the receiver waits for the sender
-    (``node/takeover/handing_over.py``).
+    (``node/takeover/graceful_shutdown.py``).
     """
     PROCESS = 56
     """An operator's command for a process of the same node (``features/processes/local_processes.py``)."""

@@ -1,7 +1,7 @@
 """Detects that this node is degraded, so that it can leave coordination to other replicas.
 
 A node is degraded if its disk rejects writes, its memory is full, its clock is off, or it is about to stop
-(``node/takeover/handing_over.py``).
+(``node/takeover/graceful_shutdown.py``).
 
 A degraded node still serves as a replica as far as it can, and the other replicas make up the quorum. But the
 writes that it coordinates fail. So it demotes itself (``node/takeover``), and notifies the other nodes. It

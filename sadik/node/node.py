@@ -72,16 +72,16 @@ from sadik.node.rebalancing.copying import PartitionFetcher
 from sadik.node.rebalancing.refills import Refill
 from sadik.node.rebalancing.service import RebalancingService
 from sadik.node.repair.anti_entropy.comparison import ExchangeProgress
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
-from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.anti_entropy.local_replica import LocalReplica
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.delivery import RecordDelivery
-from sadik.node.repair.hints.handoff import HintReplay
+from sadik.node.repair.hints.handoff import HintedHandoff
 from sadik.node.repair.hints.lifetime import HintLifetime
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import push
 from sadik.node.replica.service import ReplicaService
-from sadik.node.takeover.handing_over import HandOver
+from sadik.node.takeover.graceful_shutdown import GracefulShutdown
 from sadik.node.takeover.service import Takeover
 from sadik.node.throttle import AdmissionController, Throttle
 from sadik.node.usage import UsageMeter
@@ -94,7 +94,7 @@ READ_BYTES_MAX = 16 * 1024 * 1024
 _HORIZON_ALONE = (1 << 64) - 1
 """The horizon of a single-node cluster. No other replica exists, so any clock entry may be pruned."""
 _REFILL = "refill"
-"""The name of the stored value that preserves ``Exchanges.is_empty`` across a restart."""
+"""The name of the stored value that preserves ``AntiEntropy.is_empty`` across a restart."""
 
 
 class Node:
@@ -278,7 +278,7 @@ class Node:
             age_ms=config.peers.hint_age_ms,
             horizon_ms=config.limits.horizon_ms,
         )
-        self.replay = HintReplay(
+        self.replay = HintedHandoff(
             hints,
             oversized=self.oversized,
             push=delivery.push_hints,
@@ -289,7 +289,7 @@ class Node:
         )
         self.collector = self._make_collector(delivery)
         self.scans = FullScans(store, self.collector)
-        self._local_replica = ExchangeStore(
+        self._local_replica = LocalReplica(
             self.engine,
             self.buckets.get,
             self.trees,
@@ -298,7 +298,7 @@ class Node:
             without_purgeable=self.collector.without_purgeable,
             hasher=self.buckets.hasher,
         )
-        self.exchange: Exchanges = Exchanges(
+        self.exchange: AntiEntropy = AntiEntropy(
             self._local_replica,
             me=self.id,
             push=partial(push, peers),
@@ -307,10 +307,10 @@ class Node:
             entropy=self.entropy,
             interval_ms=config.peers.exchange_interval_ms,
             # Nodes that disagree on buckets hide different values, so anti-entropy waits for gossip.
-            facts=self.buckets.summary.digest,
+            buckets_digest=self.buckets.summary.digest,
             hints=hints,
             copies=self.buckets.copies,
-            secure=lambda: self.sync.secure(store.ticket_last),
+            sync_data=lambda: self.sync.secure(store.ticket_last),
             throttle=Throttle(self.admission),
             refill=self._refill,
             accept_lost_regions=lambda: accept_lost_regions(
@@ -332,7 +332,7 @@ class Node:
             stored=self.cluster_state.stored,
             store=self.cluster_state.store,
         )
-        self.hand_over = HandOver(self.batches, self.takeover, self._features, members, peers, config)
+        self.hand_over = GracefulShutdown(self.batches, self.takeover, self._features, members, peers, config)
         self.add_workers(self.replay, self.exchange)
 
     def _build_rebalancing(self) -> None:
@@ -402,7 +402,7 @@ class Node:
             store=self.store,
             hints=self.hints,
             exchange=self.exchange,
-            moves=self.moves,
+            rebalancing=self.moves,
             barrier=self.barrier,
             has_cleared=self.collector.has_cleared,
             sync=self.sync_all,
@@ -633,7 +633,7 @@ class Node:
     def _on_switch(self, before: Bucket, bucket: Bucket) -> None:
         """Reset the state that depends on digests, after a conversion has rehashed a bucket's keys."""
         self.store.observer.clear()
-        self.collector.walk_again()
+        self.collector.restart_first_scan()
         self.proofs.suspend()
         if self.store.trees is not None:
             self.trees.add_bucket(self.engine, bucket)
@@ -656,7 +656,7 @@ class Node:
         # whose tombstone this node would purge.
         is_rebalanced = self.moves.is_over()
         up = (*view.up, is_rebalanced)
-        horizon = self._horizon.look(up, self.clock.wall_ms(), self.exchange.whole_rounds, waiting=waiting)
+        horizon = self._horizon.advance(up, self.clock.wall_ms(), self.exchange.full_rounds, waiting=waiting)
         is_alone, proofs = view.holds_alone and is_rebalanced, self.members.proofs
         proofs.note_alone(is_alone, self.store.bound.written)
         proofs.raise_horizon(self._horizon.rounded_up)

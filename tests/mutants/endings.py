@@ -11,7 +11,7 @@ from sadik.features.collections.collector import CollectionCollector
 from sadik.features.collections.revival import Reviver
 from sadik.kernels import replica, typed, versions
 from sadik.node.data.fence import FencedBackdating
-from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from tests.mutants.mutant import replaced, wrapped_handlers
 
 
@@ -21,7 +21,7 @@ def an_outdated_expiry_removes_elements() -> Iterator[None]:
     a later expiry, it does not fetch them."""
     with (
         replaced(CollectionCollector, "_has_replicas", lambda self, bucket: False),
-        replaced(Exchanges, "note_gap", lambda self, bucket: None),
+        replaced(AntiEntropy, "note_gap", lambda self, bucket: None),
     ):
         yield
 

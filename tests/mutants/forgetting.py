@@ -18,7 +18,7 @@ from sadik.node.garbage_collection import collector
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.participant import ProofParticipant
 from sadik.node.rebalancing.service import RebalancingService
-from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.storage.engine import STORED, ReadBatch
 from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
 
@@ -99,13 +99,13 @@ def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
 def deletes_are_forgotten_when_the_last_node_is_back() -> Iterator[None]:
     """The horizon moves on as soon as all nodes are up. A node that was away for long has not heard of some
     deletes yet. The others forget these deletes, and the node brings the values back."""
-    look = Horizon.look
+    look = Horizon.advance
 
     def hasty(self: Horizon, up: Any, now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
         self._catch_up_ms = 0
         return look(self, up, now_ms, rounds)
 
-    with replaced(Horizon, "look", hasty), replaced(RebalancingService, "is_over", lambda self: True):
+    with replaced(Horizon, "advance", hasty), replaced(RebalancingService, "is_over", lambda self: True):
         yield
 
 
@@ -151,7 +151,7 @@ async def _done(*arguments: Any) -> str:
 def a_proof_waits_for_no_exchange() -> Iterator[None]:
     """A proof takes empty hints for equal replicas. A replica that got neither the delete nor a hint keeps
     the value."""
-    with replaced(Exchanges, "hops", 0):
+    with replaced(AntiEntropy, "hops", 0):
         yield
 
 

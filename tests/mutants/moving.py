@@ -20,7 +20,7 @@ from sadik.node.keyspace import property_changes
 from sadik.node.rebalancing import service as moves
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copying import PartitionFetcher
-from sadik.node.repair.hints.handoff import HintReplay
+from sadik.node.repair.hints.handoff import HintedHandoff
 from tests.mutants.mutant import mutant, overridden, replaced
 
 _LOST = ("Q1", "D2", "D6", "C1", "C2", "T1", "Q4")
@@ -205,7 +205,7 @@ def deletes_are_forgotten_once_a_layout_is_settled() -> Iterator[None]:
 def hints_go_to_a_node_that_has_left() -> Iterator[None]:
     """Scylla#20558. A hint is delivered to its owner, which is no replica any more. The present replicas
     never get the write."""
-    send = HintReplay._send
+    send = HintedHandoff._send
 
     async def stubborn(self: Any, to: Any, parcel: Any) -> Any:
         primaries_of = self._primaries_of
@@ -215,7 +215,7 @@ def hints_go_to_a_node_that_has_left() -> Iterator[None]:
         finally:
             self._primaries_of = primaries_of
 
-    with replaced(HintReplay, "_send", stubborn):
+    with replaced(HintedHandoff, "_send", stubborn):
         yield
 
 

@@ -190,7 +190,7 @@ def deletes_are_forgotten_while_a_node_is_away() -> Iterator[None]:
         self.stamp = timestamp_at(max(0, now_ms - self._horizon_ms))
         return self.stamp
 
-    with replaced(Horizon, "look", look):
+    with replaced(Horizon, "advance", look):
         yield
 
 

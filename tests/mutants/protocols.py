@@ -36,7 +36,8 @@ PROTOCOLS = {
         "node/keyspace/failback.py node/takeover/site_failover.py "
         "node/takeover/service.py::enable_site_failover,_on_failover_write,ready_to_return,"
         "finish_failback,_apply_marks "
-        "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing_inputs.py::skipped "
+        "node/keyspace/pauses.py::pause_and_replicate,_hold_or_release "
+        "node/coordinator/routing_inputs.py::skipped "
         "node/quorums/selection.py::joint_quorums,serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "
         "node/coordinator/test_routes.py",

@@ -13,7 +13,7 @@ from sadik.node.garbage_collection import collector
 from sadik.node.repair.anti_entropy.comparison import MerkleComparison
 from sadik.node.repair.hints import owners
 from sadik.node.repair.hints import store as hints
-from sadik.node.repair.hints.handoff import HintReplay
+from sadik.node.repair.hints.handoff import HintedHandoff
 from sadik.node.repair.hints.lifetime import HintLifetime
 from sadik.node.repair.hints.records import Hint, decode
 from sadik.node.repair.hints.store import HintStore
@@ -27,7 +27,7 @@ def hints_of_an_earlier_run_stay() -> Iterator[None]:
     """riak_core#154, riak_kv#847. A node restarts with hints on its disk, and delivers only hints that are
     newer than the restart. So a key has a replica less than all nodes believe, and old data is delivered much
     later."""
-    start, due = HintReplay.start, HintReplay._due
+    start, due = HintedHandoff.start, HintedHandoff._due
 
     def remember(self: Any) -> None:
         self.earlier = set(self._store.owners())
@@ -36,7 +36,7 @@ def hints_of_an_earlier_run_stay() -> Iterator[None]:
     def later(self: Any) -> list[Any]:
         return [one for one in due(self) if one.owner not in self.earlier]
 
-    with replaced(HintReplay, "start", remember), replaced(HintReplay, "_due", later):
+    with replaced(HintedHandoff, "start", remember), replaced(HintedHandoff, "_due", later):
         yield
 
 
@@ -44,7 +44,7 @@ def hints_of_an_earlier_run_stay() -> Iterator[None]:
 def hints_wait_for_the_exchange_timer() -> Iterator[None]:
     """riak_kv#1706. Hints are delivered only when the timer of exchange runs out, after a quarter of an
     hour."""
-    reachable, on_view = HintReplay._is_reachable, HintReplay.on_view
+    reachable, on_view = HintedHandoff._is_reachable, HintedHandoff.on_view
 
     def note(self: Any, view: View) -> None:
         before = self._up
@@ -56,7 +56,7 @@ def hints_wait_for_the_exchange_timer() -> Iterator[None]:
         since_ns = getattr(self, "since", {}).get(owner, 0)
         return reachable(self, owner) and self._clock.monotonic_ns() - since_ns > _AAE_TIMER_NS
 
-    with replaced(HintReplay, "on_view", note), replaced(HintReplay, "_is_reachable", late):
+    with replaced(HintedHandoff, "on_view", note), replaced(HintedHandoff, "_is_reachable", late):
         yield
 
 
@@ -93,28 +93,28 @@ def a_corrupt_hint_goes_without_an_account() -> Iterator[None]:
 @mutant("H1", caught_by=("H1", "D2", "C1", "T1"), profiles=("flapping", "fallbacks"))
 def hints_go_without_an_answer() -> Iterator[None]:
     """A hint is removed when it has been sent, not when its owner has it on disk."""
-    ask = HintReplay._ask
+    ask = HintedHandoff._ask
 
     async def sent(self: Any, walk: Any, node: NodeId, items: list[Item]) -> bytes:
         await ask(self, walk, node, items)
         walk.failed = ""
         return bytes(len(items))
 
-    with replaced(HintReplay, "_ask", sent):
+    with replaced(HintedHandoff, "_ask", sent):
         yield
 
 
 @mutant("H1", caught_by=("H1", "D2", "C1", "T1", "M6"), profiles=("fallbacks",))
 def hints_go_to_the_wrong_node() -> Iterator[None]:
     """A hint is delivered to the next node in the layout, not to its owner."""
-    ask = HintReplay._ask
+    ask = HintedHandoff._ask
 
     async def next_one(self: Any, walk: Any, node: NodeId, items: list[Item]) -> bytes:
         names = sorted(self._layout)
         other = names[(names.index(node) + 1) % len(names)]
         return await ask(self, walk, other, items)
 
-    with replaced(HintReplay, "_ask", next_one):
+    with replaced(HintedHandoff, "_ask", next_one):
         yield
 
 

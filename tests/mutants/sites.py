@@ -81,7 +81,7 @@ def _no_hint_where(is_forgotten: Callable[[ReplicaRequest], bool]) -> Iterator[N
 def the_refill_of_a_cache_gives_a_site_away() -> Iterator[None]:
     """A node that has dropped a cache counts as empty. Another site serves its ``w=local`` buckets, and lacks
     their latest writes."""
-    with replaced(Takeover, "before_drop", lambda self, caches: None):
+    with replaced(Takeover, "before_cache_drop", lambda self, caches: None):
         yield
 
 

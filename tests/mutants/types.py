@@ -18,7 +18,7 @@ from sadik.node.data.observer import WriteObserver
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection import collector
 from sadik.node.quorums import selection
-from sadik.node.repair.hints.handoff import HintReplay
+from sadik.node.repair.hints.handoff import HintedHandoff
 from tests.mutants.mutant import mutant, replaced
 
 
@@ -46,7 +46,7 @@ def an_increment_is_written_again_though_it_counts() -> Iterator[None]:
 def hints_of_elements_go_nowhere() -> Iterator[None]:
     """The delivery of hints knows only keys. Hints for elements of collections are counted as delivered, and
     dropped."""
-    ask = HintReplay._ask
+    ask = HintedHandoff._ask
 
     async def keys_alone(self: Any, to: Any, node: NodeId, items: list[Item]) -> bytes:
         is_key = [key_bytes(name) == len(name) for _, name, _ in items]
@@ -54,7 +54,7 @@ def hints_of_elements_go_nowhere() -> Iterator[None]:
         status = iter(await ask(self, to, node, keys) if keys else b"")
         return bytes(next(status) if own else 0 for own in is_key)
 
-    with replaced(HintReplay, "_ask", keys_alone):
+    with replaced(HintedHandoff, "_ask", keys_alone):
         yield
 
 

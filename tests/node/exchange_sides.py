@@ -24,10 +24,10 @@ from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.anti_entropy.comparison import ExchangeProgress, MerkleComparison, PageCopier
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
+from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.node.repair.anti_entropy.messages import Begin, decode_exchange_request
 from sadik.node.repair.anti_entropy.responder import ExchangeResponder
-from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.throttle import AdmissionController, Throttle
 from sadik.sim.runtime.outside import SeededEntropy
@@ -141,7 +141,7 @@ class Side:
         self.layout = 7
         self.facts = b"facts"
         self.without_purgeable: Callable[[bytes, bytes], bytes] = lambda name, stored: stored
-        self.local_replica = ExchangeStore(
+        self.local_replica = LocalReplica(
             self.engine,
             self.buckets.get,
             self.trees,
@@ -360,10 +360,10 @@ class ExchangeCluster:
         self.calls: list[tuple[NodeId, NodeId]] = []
         self.on_call: Callable[[NodeId], None] = lambda node: None
         self.sides = {name: Side(number) for number, name in enumerate(self.names)}
-        self.services: dict[NodeId, Exchanges] = {}
+        self.services: dict[NodeId, AntiEntropy] = {}
         self.hints = Hints()
         for number, (name, side) in enumerate(self.sides.items()):
-            self.services[name] = Exchanges(
+            self.services[name] = AntiEntropy(
                 side.local_replica,
                 me=name,
                 push=self._push,
@@ -373,9 +373,9 @@ class ExchangeCluster:
                 interval_ms=interval_ms,
                 pause_ms=0,
                 copies=side.buckets.copies,
-                facts=lambda side=side: side.facts,
+                buckets_digest=lambda side=side: side.facts,
                 hints=self.hints,
-                secure=partial(asyncio.sleep, 0),
+                sync_data=partial(asyncio.sleep, 0),
                 throttle=Throttle(AdmissionController(HandClock(), lambda: 0)),
                 refill=lambda *exchange: None,
                 accept_lost_regions=partial(_accept_loss, side.engine),

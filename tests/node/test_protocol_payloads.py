@@ -115,7 +115,7 @@ def test_questions_of_an_exchange_have_the_fields_of_the_document(question: type
     assert f"| {number} | {question.__name__} | {fields(question)} | {answer} |" in CONTROL
     assert messages.EQUAL == 0
     assert messages.DIFFERENT == 1
-    assert messages.UNBUILT == messages.MOVED == 2
+    assert messages.UNBUILT == messages.CHANGED == 2
     assert messages.UNREADABLE == 3
 
 

@@ -106,7 +106,7 @@ async def test_repair_follows_the_changes_of_buckets_and_of_the_store():
         assert node.trees.part_built() == 0
 
         told = (
-            spy(node.collector, "walk_again"),
+            spy(node.collector, "restart_first_scan"),
             spy(node.proofs, "suspend"),
             spy(node.members, "local_change"),
         )

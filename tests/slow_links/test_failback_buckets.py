@@ -95,7 +95,7 @@ async def lose(sites, names, fault="kill"):
 @contextmanager
 def hand_overs(sites, refused=()):
     """Record the time, node and bucket of each hand-over. Those of the ``refused`` buckets fail."""
-    begun, replicated = [], WritePauses.replicated
+    begun, replicated = [], WritePauses.pause_and_replicate
 
     def record(pauses, request, repairing):
         (name,) = (name for name, node in running(sites).items() if node.pauses is pauses)
@@ -104,7 +104,7 @@ def hand_overs(sites, refused=()):
             raise Unavailable("a node does not confirm")
         return replicated(pauses, request, repairing)
 
-    with patch.object(WritePauses, "replicated", record):
+    with patch.object(WritePauses, "pause_and_replicate", record):
         yield begun
 
 

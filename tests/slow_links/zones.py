@@ -6,8 +6,8 @@ import asyncio
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from sadik.node.repair.anti_entropy.rounds import Exchanges
-from sadik.node.repair.hints.handoff import HintReplay
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
+from sadik.node.repair.hints.handoff import HintedHandoff
 from tests.commands.nodes import OK, Error
 from tests.slow_links.sites import at_distance
 
@@ -57,8 +57,8 @@ class Counting:
 def backlog():
     """Keep sites from catching up, as a large backlog does."""
     with (
-        patch.object(HintReplay, "_due", lambda self: []),
-        patch.object(Exchanges, "_run_round", lambda *_, **__: asyncio.sleep(0.1)),
+        patch.object(HintedHandoff, "_due", lambda self: []),
+        patch.object(AntiEntropy, "_run_round", lambda *_, **__: asyncio.sleep(0.1)),
     ):
         yield
 

@@ -65,7 +65,7 @@ class _PinnedCheckpoint:
     Attributes:
         part: The name of the log's directory.
         path: The directory to which all file names are relative.
-        conversions: The value of ``WritePauses.mark`` when the checkpoint began.
+        conversions: The value of ``WritePauses.conversion_tag`` when the checkpoint began.
         contents: The small files, by name. It is empty while the checkpoint is pending.
         files: The files that the backup must download with ``read``, by name.
         used_ns: The time of the last request, from which the lease runs.
@@ -98,7 +98,7 @@ class Checkpoints:
     Args:
         directory: The data directory.
         parts: The logs, by the names of their directories.
-        conversions: ``WritePauses.mark``.
+        conversions: ``WritePauses.conversion_tag``.
     """
 
     def __init__(

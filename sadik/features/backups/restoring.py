@@ -120,7 +120,7 @@ class RestoreService:
                 "the backup is of another cluster, so keys that were deleted since an earlier restore may "
                 "come back"
             )
-        elif lost := await self._proofs.unsure_since(made_ms):
+        elif lost := await self._proofs.ambiguous_losses_since(made_ms):
             warnings.append(
                 f"all replicas of some keys have lost data since the backup ({', '.join(lost)}), so keys "
                 "that were deleted since may come back"

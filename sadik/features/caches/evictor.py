@@ -280,7 +280,7 @@ class Evictor(BackgroundWorker):
                 self._caches[name] = _CacheState(buckets[name], hand)
             else:
                 self._key_count -= self._caches[name].key_count
-                self._pauses.brake(self._caches.pop(name).bucket, is_on=False)
+                self._pauses.throttle_writes(self._caches.pop(name).bucket, is_on=False)
         self._active, self._has_changed = dict(self._caches), False
         self._recency.keeps_frequent = any(
             policy_of(bucket.properties).endswith("lfu") for bucket in buckets.values()
@@ -456,6 +456,6 @@ class Evictor(BackgroundWorker):
         elif now_ns - cache.paused_ns > _PAUSE_NS:
             cache.ceiling = math.inf
         cache.ceiling = min(cache.ceiling, max(stored, cache.share) + margin)
-        self._pauses.brake(bucket, is_on=cache.evicting_replicas > 0 and stored > cache.ceiling)
+        self._pauses.throttle_writes(bucket, is_on=cache.evicting_replicas > 0 and stored > cache.ceiling)
         if bucket.is_write_throttled:
             cache.headroom_until_ns = now_ns + _HEADROOM_NS

@@ -80,7 +80,7 @@ class Exclusions:
         exchange, number = core.exchange, core.batches.view.number
         if number != self._checked_view:
             self._checked_view, self._earlier_round = number, exchange.rounds_begun
-        if exchange.last_with_live <= self._earlier_round:
+        if exchange.last_round_with_live_peers <= self._earlier_round:
             if not exchange.statistics().running:
                 exchange.repair(None)
             raise Unavailable(f"node {core.id} is comparing its data with the other nodes")
@@ -118,7 +118,7 @@ class Exclusions:
         core = self._core
         if not (names := [name for name in names if not core.buckets.get(name).is_strong]):
             return
-        core.takeover.before_drop(names)
+        core.takeover.before_cache_drop(names)
         core.exchange.is_empty = True
         for name in names:
             core.exchange.note_gap(name)

@@ -457,7 +457,7 @@ class Conversions(Feature):
         others = self._members.present() - {conversion.driver, self._me}
         # A node that has just joined may only lack its link to the driver.
         if self._members.view.me >= 0 or conversion.driver not in self._members.present():
-            await self._pauses.tell(name, others)
+            await self._pauses.sync_metadata(name, others)
             if self._conversion_of(name) == conversion:
                 self._buckets.convert(name, conversion.cancelled())
 
@@ -556,7 +556,7 @@ class Conversions(Feature):
 
     async def _propose_phase(self, name: bytes, conversion: Conversion) -> dict[NodeId, PauseReply]:
         """Have all members confirm a phase. Raises ``Unavailable`` if one is down or has cancelled."""
-        replies = await self._pauses.tell(name, self._require_all_members(conversion.absent))
+        replies = await self._pauses.sync_metadata(name, self._require_all_members(conversion.absent))
         self._check_unchanged(name, conversion)
         return replies
 
@@ -566,6 +566,6 @@ class Conversions(Feature):
             node for node in self._members.present() | {self._me} if node == self._me or self._is_up(node)
         ]
         try:
-            await self._pauses.tell(name, nodes)
+            await self._pauses.sync_metadata(name, nodes)
         except Unavailable as error:
             log.info("the phase of a conversion spreads by gossip: %s", error)

@@ -27,7 +27,7 @@ from sadik.members.rebalancing_reports import RebalancingReports
 from sadik.members.view import Targets, View
 from sadik.node.data.store import Store
 from sadik.node.keyspace.listing import BucketLister, Partitions, partitions_of_bucket
-from sadik.node.keyspace.pauses import outlast_switch
+from sadik.node.keyspace.pauses import wait_for_switch
 
 _PAGE_KEYS: Final = 1000
 
@@ -58,7 +58,7 @@ class KeyCounter:
         Cost: one round trip, plus a listing of the underrepresented partitions.
         """
         while True:
-            await outlast_switch(self._buckets, bucket)
+            await wait_for_switch(self._buckets, bucket)
             if self._view().alone:
                 return self.keys_here(bucket)
             order = self._buckets.key_order(bucket)

@@ -40,7 +40,7 @@ from sadik.members.plan import LayoutPlan
 from sadik.members.rebalancing_reports import changes_of, missing_majority
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.coordinator.routing_inputs import Topology
-from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.hints.store import HintStore
 
 log = logging.getLogger("sadik.administration")
@@ -67,7 +67,7 @@ class Administration:
         peers: Peers,
         buckets: BucketRegistry,
         hints: HintStore,
-        exchange: Exchanges,
+        exchange: AntiEntropy,
         overview: RebalancingOverview,
         stops: StopClaims,
         wait_hints: Callable[[float], Awaitable[bool]],

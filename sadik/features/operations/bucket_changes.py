@@ -67,7 +67,7 @@ class BucketChanges(PropertyChanges):
         The buckets are flushed concurrently, so they share their fsyncs.
         """
         for name in buckets:
-            await pauses.outlast_switch(self._buckets, name)
+            await pauses.wait_for_switch(self._buckets, name)
         # If one bucket would be refused, none is flushed.
         with self._pauses.writing(buckets):
             for bucket in buckets:

@@ -139,7 +139,7 @@ class Collector:
         ]
         self._write([(entry, remaining) for entry, remaining in pruned if remaining != entry.value], now_ms)
 
-    def walk_again(self) -> None:
+    def restart_first_scan(self) -> None:
         """Restart the first scan, because the digests of some keys have changed."""
         self.is_first_scan, self.is_scanning = True, False
 

@@ -14,7 +14,7 @@ from sadik.kernels import versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.pruning import is_proven
 from sadik.node.data.store import Store
-from sadik.node.garbage_collection.sifting import sift
+from sadik.node.garbage_collection.sweep_filter import select_candidates
 from sadik.node.ranges import LAST_DIGEST
 from sadik.storage.engine import Entry, by_space
 
@@ -78,7 +78,9 @@ class TombstoneSweeper:
             partial(engine.scan_packed, self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
         )
         gone: list[Entry] = []
-        wanted = sift(page, engine, self._store.buckets, self._store.proven_max, self._strong, self._hiding)
+        wanted = select_candidates(
+            page, engine, self._store.buckets, self._store.proven_max, self._strong, self._hiding
+        )
         readable = [entry for entry in engine.entries(wanted) if entry.value]
         for space, entries in by_space(readable).items():
             bucket = self._store.buckets.of(entries[0].name)

@@ -6,7 +6,7 @@ the stale nodes must get those writes before they serve again.
 
 **States.** The marked nodes that are fit, and for which no hints wait, are *returning*. The one with the
 lowest name runs the hand-over, in the same steps as a planned change of the bucket's home. Each step is a
-round of PAUSE calls (``WritePauses.replicated``):
+round of PAUSE calls (``WritePauses.pause_and_replicate``):
 
 1. The returning nodes run anti-entropy.
 2. The running nodes hold the bucket's writes briefly, and drain those in flight.
@@ -87,7 +87,7 @@ class Failback(BackgroundWorker):
     async def _hand_over(self, request: PauseRequest) -> str:
         """Run one hand-over. Returns the reason for a failure, or ``""``."""
         try:
-            async with self._pauses.replicated(request, request.returning):
+            async with self._pauses.pause_and_replicate(request, request.returning):
                 log.info("%s caught up with the site that stood in", ", ".join(request.returning))
         except SadikError as error:
             return str(error)

@@ -11,7 +11,7 @@ from typing import Final
 
 from sadik.env.backoff import Backoff
 from sadik.node.background import BackgroundWorker
-from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.takeover.service import Takeover
 
 _SETTLE_S: Final = 1.0
@@ -23,7 +23,7 @@ _RETRIES: Final = Backoff(1000, 15_000)
 class FallbackSiteRepair(BackgroundWorker):
     """At a fallback site, runs anti-entropy with all live replicas whenever the available nodes change."""
 
-    def __init__(self, takeover: Takeover, exchange: Exchanges) -> None:
+    def __init__(self, takeover: Takeover, exchange: AntiEntropy) -> None:
         super().__init__("stand-in repair")
         self._takeover, self._exchange = takeover, exchange
         self._changed = asyncio.Event()

@@ -34,7 +34,7 @@ from sadik.node.data.items import HashedKey, digest_in_bucket
 from sadik.node.data.store import Store
 from sadik.node.data.trees import digest_range
 from sadik.node.keyspace.messages import BucketPage, ListingGaps, ScanReply, ScanRequest
-from sadik.node.keyspace.pauses import outlast_switch
+from sadik.node.keyspace.pauses import wait_for_switch
 from sadik.node.quorums import selection
 from sadik.node.ranges import partition_ranges
 from sadik.node.repair.anti_entropy.messages import pack, unpack
@@ -142,7 +142,7 @@ class BucketLister:
             Unavailable: No replica of the next partition can be reached. With ``asks_all``, a replica that
                 has lost data does not count.
         """
-        await outlast_switch(self._buckets, bucket)
+        await wait_for_switch(self._buckets, bucket)
         position = position_in(self._buckets.get(bucket), cursor)
         keys, following = await self.page_at(bucket, position, count, only, asks_all=asks_all)
         # A conversion may have made the cursor stale meanwhile.
@@ -157,7 +157,7 @@ class BucketLister:
             raise InvalidRequest("count must be at least 1")
         deadline_ns = 0
         while True:
-            await outlast_switch(self._buckets, bucket)
+            await wait_for_switch(self._buckets, bucket)
             conversion, view = self._buckets.get(bucket).conversion, self._batches.view
             try:
                 page = await self._page(bucket, position, min(count, COUNT_MAX), only, asks_all=asks_all)

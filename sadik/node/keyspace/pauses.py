@@ -30,7 +30,7 @@ from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 from sadik.node.keyspace.messages import PauseReply, PauseRequest
-from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.usage import UsageMeter
 from sadik.storage.service import SyncService
@@ -64,7 +64,7 @@ class WritePauses(Feature):
         sync: SyncService,
         peers: Peers,
         hints: HintStore,
-        exchange: Exchanges,
+        exchange: AntiEntropy,
         meter: UsageMeter,
         timeout_ms: int,
         running: Callable[[], set[NodeId]],
@@ -116,14 +116,14 @@ class WritePauses(Feature):
         """Return when a paused bucket has changed."""
         await self._changed.setdefault(name, asyncio.Event()).wait()
 
-    def brake(self, bucket: Bucket, *, is_on: bool) -> None:
+    def throttle_writes(self, bucket: Bucket, *, is_on: bool) -> None:
         """Pause the writes of this node's own clients to a cache, or end that pause."""
         if is_on != bucket.is_write_throttled:
             bucket.is_write_throttled = is_on
             self._buckets.update_pause(bucket)
             self.on_bucket(bucket.name)
 
-    def mark(self) -> str:
+    def conversion_tag(self) -> str:
         """Return a tag that changes with each conversion. Raises ``Unavailable`` while one pauses writes."""
         with self.writing(self._buckets.paused):
             converted = [bucket for bucket in self._buckets.by_name.values() if bucket.conversion]
@@ -147,14 +147,16 @@ class WritePauses(Feature):
     # For the node that changes a bucket.
 
     async def hold(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
-        """Hold a bucket's writes until the next ``tell`` or the lease's end. Running commands continue.
+        """Hold a bucket's writes on some nodes, until ``sync_metadata`` or until the lease expires.
+
+        Commands that are already running continue.
 
         Raises:
             Unavailable: A node does not answer. The other nodes have answered.
         """
         return await self._ask_all(nodes, PauseRequest(name, holds=True))
 
-    async def tell(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
+    async def sync_metadata(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
         """Exchange a bucket's metadata with some nodes, and end their holds.
 
         During the pause of a conversion, each node replies only when its requests have ended. Raises as
@@ -169,7 +171,9 @@ class WritePauses(Feature):
         )
 
     @asynccontextmanager
-    async def replicated(self, request: PauseRequest, repairing: Collection[NodeId]) -> AsyncIterator[None]:
+    async def pause_and_replicate(
+        self, request: PauseRequest, repairing: Collection[NodeId]
+    ) -> AsyncIterator[None]:
         """Run a block while a bucket is paused, and all running nodes have replicated its writes.
 
         The nodes get the bucket's new metadata before writes resume. This is the hand-over between sites,
@@ -305,7 +309,7 @@ def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
     return Unavailable(f"node {node} does not confirm: {str(error).partition(';')[0]}")
 
 
-async def outlast_switch(buckets: BucketRegistry, name: bytes) -> None:
+async def wait_for_switch(buckets: BucketRegistry, name: bytes) -> None:
     """Wait until a conversion has switched to the bucket's new key digests on all nodes.
 
     Raises ``Unavailable`` after ``TIMEOUT_MS``.

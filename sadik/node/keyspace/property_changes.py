@@ -162,11 +162,15 @@ class PropertyChanges:
                 serving = [
                     node for node in (members.me, *members.linked()) if home in (None, zones.get(node))
                 ]
-                await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), serving))
+                await stack.enter_async_context(
+                    self._pauses.pause_and_replicate(PauseRequest(bucket.name), serving)
+                )
             elif switches and len(members.view.site_names) > 1:
                 # A site that is being cut off must be able to switch, to keep serving.
                 with suppress(Unavailable):
-                    await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), ()))
+                    await stack.enter_async_context(
+                        self._pauses.pause_and_replicate(PauseRequest(bucket.name), ())
+                    )
             yield
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:

@@ -47,7 +47,7 @@ class Horizon:
         """``timestamp`` rounded up to whole minutes, so that a node seldom has to store it."""
         return -(-self.timestamp // _STEP) * _STEP
 
-    def look(self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
+    def advance(self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
         """Advance the horizon if all nodes have been up for long enough; returns ``timestamp``.
 
         Args:

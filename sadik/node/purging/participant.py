@@ -31,10 +31,10 @@ from sadik.node.data.store import Store
 from sadik.node.purging.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
 from sadik.node.purging.partial import PartialProofs
 from sadik.node.rebalancing.service import RebalancingService
-from sadik.node.repair.anti_entropy.rounds import Exchanges
+from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.hints.store import HintStore
 
-_CLEARING: Final = "removes the elements of deleted keys"
+_REMOVING_ELEMENTS: Final = "removes the elements of deleted keys"
 
 
 class ProofParticipant:
@@ -53,8 +53,8 @@ class ProofParticipant:
         peers: Peers,
         store: Store,
         hints: HintStore,
-        exchange: Exchanges,
-        moves: RebalancingService,
+        exchange: AntiEntropy,
+        rebalancing: RebalancingService,
         barrier: Barrier,
         has_cleared: Callable[[int], bool],
         sync: Callable[[], Awaitable[None]],
@@ -68,7 +68,7 @@ class ProofParticipant:
         self._store = store
         self._hints = hints
         self._exchange = exchange
-        self._rebalancing = moves
+        self._rebalancing = rebalancing
         self._barrier = barrier
         self._has_cleared = has_cleared
         self._sync = sync
@@ -96,7 +96,7 @@ class ProofParticipant:
         """Stop removing tombstones until a new proof is complete."""
         self._suspensions += 1
         self._store.proven, self._store.census, self._partial = 0, None, self._make_partial()
-        self._exchange.merges_moving = False
+        self._exchange.merges_busy_keys = False
 
     def note_loss(self) -> None:
         """Record that this node may lack writes that it once had, or should have."""
@@ -139,7 +139,7 @@ class ProofParticipant:
 
         return is_outdated
 
-    async def unsure_since(self, made_ms: int) -> list[NodeId]:
+    async def ambiguous_losses_since(self, made_ms: int) -> list[NodeId]:
         """Return the members that have lost data since a time, if all replicas of some partition have.
 
         It is then impossible to tell whether an old record of that partition was lost or deleted.
@@ -163,7 +163,7 @@ class ProofParticipant:
         elif request.step == ProofStep.CHECK:
             obsolete = self._partial.find_obsolete(request.hints, request.proof.stamp)
         elif request.epoch == self._epoch():
-            waits = await self._do(request)
+            waits = await self._run_step(request)
         return ProofReply(
             waits=waits,
             epoch=self._epoch(),
@@ -179,7 +179,7 @@ class ProofParticipant:
             horizon=self._record.horizon,
         )
 
-    async def _do(self, request: ProofRequest) -> str:
+    async def _run_step(self, request: ProofRequest) -> str:
         """Work on a step. Returns the reason why it is not done yet, or ``""``."""
         census = self._store.census
         match request.step:
@@ -188,8 +188,8 @@ class ProofParticipant:
             case ProofStep.GIVE_BACK if not self._rebalancing.is_cleaned_up():
                 return "moves data"
             case ProofStep.COMPARE:
-                self._exchange.merges_moving = True
-                if self._exchange.last_complete <= request.after:
+                self._exchange.merges_busy_keys = True
+                if self._exchange.last_complete_round <= request.after:
                     return "has not completed its next round of exchange"
             case ProofStep.CENSUS:
                 return await self._take_census(request)
@@ -197,7 +197,7 @@ class ProofParticipant:
                 return await self._discard_hints(request.proof)
             case ProofStep.RECORD if request.proof > self._record.forgotten:
                 if census is None and not self._has_cleared(request.after):
-                    return _CLEARING
+                    return _REMOVING_ELEMENTS
                 await self._sync()
                 (self._record.record if census is None else self._record.record_partial)(request.proof)
                 await self._sync()
@@ -230,7 +230,7 @@ class ProofParticipant:
         if self._store.census is None:
             state.census.purged_before = self._record.purged_here
         self._store.census = state.census
-        return "" if self._has_cleared(request.after) else _CLEARING
+        return "" if self._has_cleared(request.after) else _REMOVING_ELEMENTS
 
     async def _discard_hints(self, proof: Proof) -> str:
         async def ask(node: NodeId, hints: Sequence[Item]) -> bytes:

@@ -2,7 +2,7 @@
 
 ``copying.py`` updates it. It is one small value in the engine's system table. That value follows the copied
 data in the same log, so it survives a power failure only if the data does. Progress for another version of
-the layout is discarded. A *share* is the part of the work for the buckets with one N.
+the layout is discarded. A *state* is the part of the work for the buckets with one N.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ _WRITE_NS: Final = 2_000_000_000
 """The least time between two writes during a copy. With many partitions the value has some 100 KB."""
 
 
-class _StoredShare(msgspec.Struct, array_like=True, frozen=True):
-    """The stored form of an ``ShareProgress``. Partitions are uint16 each."""
+class _StoredPartitions(msgspec.Struct, array_like=True, frozen=True):
+    """The stored form of an ``PartitionProgress``. Partitions are uint16 each."""
 
     copied: bytes
     in_flight: dict[int, bytes]
@@ -36,10 +36,10 @@ class _StoredShare(msgspec.Struct, array_like=True, frozen=True):
 
 class _StoredProgress(msgspec.Struct, array_like=True, frozen=True):
     version: int
-    shares: dict[Copies, _StoredShare]
+    by_copies: dict[Copies, _StoredPartitions]
 
 
-class ShareProgress:
+class PartitionProgress:
     """The progress of rebalancing for the buckets with one N.
 
     Attributes:
@@ -73,24 +73,24 @@ class CopyProgressStore:
         self._written_ns = clock.monotonic_ns()
         self._written = b""
         self._version = -1
-        self._shares: dict[Copies, ShareProgress] = {}
+        self._by_copies: dict[Copies, PartitionProgress] = {}
         for name, value in engine.system_items():
             if name == _NAME:
                 self._written = value
                 with reading("data that moves"):
                     self._load(msgspec.msgpack.decode(value, type=_StoredProgress))
 
-    def share(self, version: int, n: Copies) -> ShareProgress:
+    def for_copies(self, version: int, n: Copies) -> PartitionProgress:
         """Return the progress for one N. Another version of the layout resets all progress."""
         if version != self._version:
-            self._version, self._shares = version, {}
-        return self._shares.setdefault(n, ShareProgress())
+            self._version, self._by_copies = version, {}
+        return self._by_copies.setdefault(n, PartitionProgress())
 
     def discard_comparisons(self) -> None:
         """Drop the results of all comparisons, and keep those of the pages."""
-        if any(share.compared for share in self._shares.values()):
-            for share in self._shares.values():
-                share.compared.clear()
+        if any(state.compared for state in self._by_copies.values()):
+            for state in self._by_copies.values():
+                state.compared.clear()
             # A failure must not interrupt the change of a bucket. The next attempt to fetch reports it.
             with suppress(StorageError):
                 self.write()
@@ -107,24 +107,24 @@ class CopyProgressStore:
             StorageError: The engine refuses.
         """
         self._written_ns = self._clock.monotonic_ns()
-        shares = {
-            n: _StoredShare(
-                pack(sorted(share.copied), 2),
-                share.in_flight,
-                {node: pack(sorted(partitions), 2) for node, partitions in share.compared.items()},
+        by_copies = {
+            n: _StoredPartitions(
+                pack(sorted(state.copied), 2),
+                state.in_flight,
+                {node: pack(sorted(partitions), 2) for node, partitions in state.compared.items()},
             )
-            for n, share in self._shares.items()
+            for n, state in self._by_copies.items()
         }
-        stored = msgspec.msgpack.encode(_StoredProgress(self._version, shares))
+        stored = msgspec.msgpack.encode(_StoredProgress(self._version, by_copies))
         if stored != self._written:
             self._engine.system_put(_NAME, stored)
             self._written = stored
 
     def _load(self, stored: _StoredProgress) -> None:
         self._version = stored.version
-        for n, kept in stored.shares.items():
-            share = self._shares[n] = ShareProgress()
-            share.copied.update(unpack(kept.copied, 2))
-            share.in_flight.update(kept.in_flight)
+        for n, kept in stored.by_copies.items():
+            state = self._by_copies[n] = PartitionProgress()
+            state.copied.update(unpack(kept.copied, 2))
+            state.in_flight.update(kept.in_flight)
             for node, partitions in kept.compared.items():
-                share.compared[NodeId(node)] = set(unpack(partitions, 2))
+                state.compared[NodeId(node)] = set(unpack(partitions, 2))

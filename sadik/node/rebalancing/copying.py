@@ -8,7 +8,7 @@ arrives in two steps:
    this step proves a partition complete.
 
 All data is merged, so neither step can overwrite a newer write. ``copy_progress.py`` stores the progress. A
-``share`` is that progress for the buckets with one N.
+``state`` is that progress for the buckets with one N.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from sadik.node.data.store import Store
 from sadik.node.quorums import selection
 from sadik.node.ranges import digest_range
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_page
-from sadik.node.rebalancing.copy_progress import CopyProgressStore, ShareProgress
+from sadik.node.rebalancing.copy_progress import CopyProgressStore, PartitionProgress
 from sadik.node.repair.anti_entropy.comparison import ExchangeProgress as ComparisonProgress
 from sadik.node.repair.anti_entropy.comparison import MerkleComparison
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
+from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.node.repair.anti_entropy.messages import Begin, pack
 from sadik.node.repair.pushes import push
 from sadik.node.throttle import Throttle
@@ -89,7 +89,7 @@ class PartitionFetcher:
         *,
         me: NodeId,
         store: Store,
-        local_replica: ExchangeStore,
+        local_replica: LocalReplica,
         sync: SyncService,
         peers: Peers,
         throttle: Throttle,
@@ -138,37 +138,39 @@ class PartitionFetcher:
         Raises:
             StorageError: This node's engine refuses.
         """
-        self._sites, share = sites, self._progress_store.share(version, n)
-        share.finish(partition for partition, nodes in sources.items() if self._me in nodes)
+        self._sites, state = sites, self._progress_store.for_copies(version, n)
+        state.finish(partition for partition, nodes in sources.items() if self._me in nodes)
         self.progress = CopyProgress(
             partitions=len(sources), keys=self.progress.keys, bytes=self.progress.bytes
         )
         with_neighbours = {partition: [node, *sources[partition]] for partition, node in neighbours.items()}
-        await self._copy(n, share, {**sources, **with_neighbours})
-        await self._compare(n, share, sources)
+        await self._copy(n, state, {**sources, **with_neighbours})
+        await self._compare(n, state, sources)
         self._progress_store.write()
         await self._sync.secure(self._store.ticket_last)
         return {
             partition: frozenset(
-                node for node in nodes if node == self._me or partition in share.compared.get(node, ())
+                node for node in nodes if node == self._me or partition in state.compared.get(node, ())
             )
             for partition, nodes in sources.items()
         }
 
     # Pages
 
-    async def _copy(self, n: Copies, share: ShareProgress, sources: Mapping[int, Sequence[NodeId]]) -> None:
+    async def _copy(
+        self, n: Copies, state: PartitionProgress, sources: Mapping[int, Sequence[NodeId]]
+    ) -> None:
         """Fetch the pages of all partitions that are not copied yet."""
         failed: set[NodeId] = set()
-        uncopied = sorted(sources.keys() - share.copied)
+        uncopied = sorted(sources.keys() - state.copied)
         self.progress.copied = len(sources) - len(uncopied)
         for first in range(0, len(uncopied), PLANNED_MAX):
-            await self._copy_some(n, share, uncopied[first : first + PLANNED_MAX], sources, failed)
+            await self._copy_some(n, state, uncopied[first : first + PLANNED_MAX], sources, failed)
 
     async def _copy_some(
         self,
         n: Copies,
-        share: ShareProgress,
+        state: PartitionProgress,
         partitions: Sequence[int],
         sources: Mapping[int, Sequence[NodeId]],
         failed: set[NodeId],
@@ -177,7 +179,7 @@ class PartitionFetcher:
         while True:
             loads = selection.copy_sources(
                 self._me,
-                {partition: sources[partition] for partition in partitions if partition not in share.copied},
+                {partition: sources[partition] for partition in partitions if partition not in state.copied},
                 lambda node: node not in failed and self._peers.is_up(node),
                 self._sites,
             )
@@ -186,33 +188,35 @@ class PartitionFetcher:
             try:
                 async with asyncio.TaskGroup() as streams:
                     for node, load in loads.items():
-                        groups = deque(_groups(load, share))
+                        groups = deque(_groups(load, state))
                         for _ in range(REQUESTS_PER_NODE):
-                            streams.create_task(self._copy_from(node, n, share, groups, failed))
+                            streams.create_task(self._copy_from(node, n, state, groups, failed))
             except ExceptionGroup as errors:
                 raise errors.exceptions[0] from errors
 
     async def _copy_from(
-        self, node: NodeId, n: Copies, share: ShareProgress, groups: deque[list[int]], failed: set[NodeId]
+        self, node: NodeId, n: Copies, state: PartitionProgress, groups: deque[list[int]], failed: set[NodeId]
     ) -> None:
         """Fetch groups of partitions from a node, one after the other, until none is left or it fails."""
         while groups and node not in failed:
             try:
-                await self._copy_group(node, n, share, groups.popleft())
+                await self._copy_group(node, n, state, groups.popleft())
             except (ProtocolError, Unavailable) as error:
                 failed.add(node)
                 self._note_failure(node, error)
 
-    async def _copy_group(self, node: NodeId, n: Copies, share: ShareProgress, partitions: list[int]) -> None:
-        after = share.in_flight.get(partitions[0], b"")
+    async def _copy_group(
+        self, node: NodeId, n: Copies, state: PartitionProgress, partitions: list[int]
+    ) -> None:
+        after = state.in_flight.get(partitions[0], b"")
         while partitions:
             page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, 2), after))
             after = page.last
             done = [p for p in partitions if not after or digest_range(p, self._bits)[1] <= after]
-            share.finish(done)
+            state.finish(done)
             partitions = partitions[len(done) :]
             if partitions:
-                share.in_flight[partitions[0]] = after
+                state.in_flight[partitions[0]] = after
             self.progress.copied += len(done)
             self._progress_store.write_if_due()
 
@@ -236,16 +240,16 @@ class PartitionFetcher:
     # Comparisons
 
     async def _compare(
-        self, n: Copies, share: ShareProgress, sources: Mapping[int, Sequence[NodeId]]
+        self, n: Copies, state: PartitionProgress, sources: Mapping[int, Sequence[NodeId]]
     ) -> None:
         """Compare the copied partitions with each of their old replicas, once."""
         old_replicas = {node for nodes in sources.values() for node in nodes}
         for node in sorted(old_replicas, key=lambda node: (self._sites[node], node)):
-            compared = share.compared.setdefault(node, set())
+            compared = state.compared.setdefault(node, set())
             wanted = sorted(
                 partition
                 for partition, nodes in sources.items()
-                if node in nodes and partition in share.copied and partition not in compared
+                if node in nodes and partition in state.copied and partition not in compared
             )
             if node == self._me or not wanted or not self._peers.is_up(node):
                 continue
@@ -257,7 +261,7 @@ class PartitionFetcher:
                 call=partial(self._call, node),
                 push=partial(self._push, node),
                 pause=self._pause,
-                merge_moving=True,
+                merge_busy_keys=True,
             )
             self._resumed_ns = self._clock.monotonic_ns()
             try:
@@ -298,11 +302,11 @@ class PartitionFetcher:
             self.progress.errors.append(f"{node}: {error}")
 
 
-def _groups(partitions: Sequence[int], share: ShareProgress) -> list[list[int]]:
+def _groups(partitions: Sequence[int], state: PartitionProgress) -> list[list[int]]:
     """Group partitions into requests. Only the first partition of a group may be partly copied."""
     groups: list[list[int]] = []
     for partition in partitions:
-        if not groups or len(groups[-1]) == PARTITIONS_MAX or partition in share.in_flight:
+        if not groups or len(groups[-1]) == PARTITIONS_MAX or partition in state.in_flight:
             groups.append([])
         groups[-1].append(partition)
     return groups

@@ -16,7 +16,7 @@ from sadik.members.membership import Membership
 from sadik.node.data.items import Item, digest_in
 from sadik.node.data.store import Store
 from sadik.node.repair.hints.store import HintStore
-from sadik.node.repair.pushes import push_missed, share
+from sadik.node.repair.pushes import push_missed, send_without_reply
 from sadik.storage.service import SyncService
 
 
@@ -77,13 +77,13 @@ class RecordDelivery:
         await self._sync.secure(self._store.ticket_last)
         return bytes(0 if status <= replica.KNOWN else status for status in statuses)
 
-    def share(self, item: Item) -> None:
+    def replicate(self, item: Item) -> None:
         """Send the record of a revived key to its other primaries, without waiting.
 
         A primary that is down gets a key-only hint, as it does for the key's elements.
         """
         others = [node for node in self.primaries_of(*item[:2]) if node != self._members.me]
-        share(self._peers, others, item)
+        send_without_reply(self._peers, others, item)
         for node in others:
             if not self._peers.is_up(node):
                 digest, name, _ = item

@@ -41,7 +41,7 @@ async def push(peers: Peers, node: NodeId, items: Sequence[Item], reason: str) -
     return bytes(0 if status <= replica.KNOWN else status for status in statuses)
 
 
-def share(peers: Peers, nodes: Sequence[NodeId], item: Item) -> None:
+def send_without_reply(peers: Peers, nodes: Sequence[NodeId], item: Item) -> None:
     """Send a version set to the connected ones of ``nodes``, without waiting for a reply.
 
     Links are FIFO, so it arrives before any reply that this node sends later.

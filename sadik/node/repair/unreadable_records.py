@@ -27,7 +27,7 @@ from sadik.members.view import View
 from sadik.node.data.items import Item
 from sadik.node.repair.anti_entropy import messages as messages
 from sadik.node.repair.anti_entropy.comparison import ExchangeProgress, read_items
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore, KeyState
+from sadik.node.repair.anti_entropy.local_replica import KeyState, LocalReplica
 
 log = logging.getLogger("sadik.exchange")
 
@@ -42,7 +42,7 @@ class UnreadableRecords:
 
     def __init__(
         self,
-        local_replica: ExchangeStore,
+        local_replica: LocalReplica,
         call: Callable[[NodeId, bytes], Awaitable[bytes]],
         copies: Callable[[int], Collection[Copies]],
     ) -> None:

@@ -12,7 +12,7 @@ from sadik.node.load import LoadMonitor
 from sadik.node.takeover.backoff import OVERLOADED, SLOW
 
 
-class Refill(Enum):
+class LostData(Enum):
     """The data that this node has lost, and is copying from the other replicas."""
 
     NONE = 0
@@ -29,7 +29,7 @@ class Fitness:
     """
 
     def __init__(self, batches: BatchCoordinator, load: LoadMonitor) -> None:
-        self.refill = Refill.NONE
+        self.lost_data = LostData.NONE
         self.is_slow = False
         self._batches, self._load = batches, load
 

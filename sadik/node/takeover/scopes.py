@@ -133,29 +133,31 @@ class Scope:
         self.merged_epochs = demoting(self.merged_epochs, [self._me] * is_demoted)
         return is_demoted
 
-    def step(self, now: NodeSituation) -> UpdateAction:
+    def step(self, situation: NodeSituation) -> UpdateAction:
         """Demote suspects, demote or return this node, and recompute the routing inputs."""
-        members = self._members(now.view)
-        self.merged_epochs = demoting(self.merged_epochs, self._suspects(now, members))
-        self._demote_self_or_return(now, members)
-        before, state = self.agreement.state, self._routing_state(now)
+        members = self._members(situation.view)
+        self.merged_epochs = demoting(self.merged_epochs, self._suspects(situation, members))
+        self._demote_self_or_return(situation, members)
+        before, state = self.agreement.state, self._routing_state(situation)
         if state != before:
-            self.changed_ns = now.now_ns
-        return self.agreement.adopt(state, self._routing_inputs(now, state, members))
+            self.changed_ns = situation.now_ns
+        return self.agreement.adopt(state, self._routing_inputs(situation, state, members))
 
-    def confirm_if_agreed(self, now: NodeSituation) -> None:
+    def confirm_if_agreed(self, situation: NodeSituation) -> None:
         """Release the updates of gained keys once all undemoted members agree (rule 2).
 
         For ``grace_ns``, responsive demoted members must agree too, because they may coordinate some keys.
         """
         agreement = self.agreement
         if agreement.earlier:
-            members = self._members(now.view)
-            is_early = now.now_ns - self.changed_ns <= now.grace_ns
+            members = self._members(situation.view)
+            is_early = situation.now_ns - self.changed_ns <= situation.grace_ns
             if agreement.lagging(members) or (
                 is_early
                 and not all(
-                    agreement.agrees(node) or now.is_silent(node) for node in now.up if node in members
+                    agreement.agrees(node) or situation.is_silent(node)
+                    for node in situation.up
+                    if node in members
                 )
             ):
                 return
@@ -164,8 +166,8 @@ class Scope:
     def agrees(self, node: NodeId) -> bool:
         return self.agreement.agrees(node)
 
-    def _routing_state(self, now: NodeSituation) -> RoutingState:
-        return RoutingState(self.merged_epochs, now.view.layout.mark, now.modes_digest)
+    def _routing_state(self, situation: NodeSituation) -> RoutingState:
+        return RoutingState(self.merged_epochs, situation.view.layout.mark, situation.modes_digest)
 
     def _members(self, view: View) -> Collection[NodeId]:
         return frozenset(view.nodes)
@@ -176,56 +178,62 @@ class Scope:
         """Whether this node and ``others`` are a majority. If not, this node may be the one cut off."""
         return is_node_majority([self._me, *others], members)
 
-    def _suspects(self, now: NodeSituation, members: Collection[NodeId]) -> list[NodeId]:
+    def _suspects(self, situation: NodeSituation, members: Collection[NodeId]) -> list[NodeId]:
         """Return the members that this node demotes now.
 
         A member is demoted if it is overdue, if its link has just broken, if it is down and no peer reaches
         it, or if this node has waited for its link or its agreement for ``linking_ns``.
         """
-        agreement, up = self.agreement, [node for node in now.up if node in members]
-        if now.view.me < 0 or not self._may_demote([node for node in up if not now.is_silent(node)], members):
+        agreement, up = self.agreement, [node for node in situation.up if node in members]
+        if situation.view.me < 0 or not self._may_demote(
+            [node for node in up if not situation.is_silent(node)], members
+        ):
             self._awaited = {}
             return []
-        down = [node for node in now.down if node in members and not agreement.state.is_demoted(node)]
-        suspects = [node for node in up if node not in now.reached]
+        down = [node for node in situation.down if node in members and not agreement.state.is_demoted(node)]
+        suspects = [node for node in up if node not in situation.reached]
         # The links of a node that starts or resumes come and go one by one, although its peers are healthy.
         # So only an undemoted node that was not paused takes a broken link as the peer's failure.
         is_undemoted, last_view = not self.is_demoted, agreement.inputs.view
         reached = reached_by(
-            [agreement.reported[node] for node in now.up if node in agreement.reported] if down else ()
+            [agreement.reported[node] for node in situation.up if node in agreement.reported] if down else ()
         )
         for node in down:
             was_up = node in last_view.nodes and last_view.up[last_view.nodes.index(node)]
-            if (is_undemoted and now.trusts_link_failures and was_up) or (now.up and node not in reached):
+            if (is_undemoted and situation.trusts_link_failures and was_up) or (
+                situation.up and node not in reached
+            ):
                 suspects.append(node)
         awaited = [*down, *(agreement.lagging(members) if agreement.earlier and is_undemoted else ())]
-        self._awaited = {node: self._awaited.get(node, now.now_ns) for node in awaited}
-        since_ns = now.now_ns - now.linking_ns
+        self._awaited = {node: self._awaited.get(node, situation.now_ns) for node in awaited}
+        since_ns = situation.now_ns - situation.linking_ns
         return suspects + [node for node, at_ns in self._awaited.items() if at_ns < since_ns]
 
     def _routing_inputs(
-        self, now: NodeSituation, state: RoutingState, members: Collection[NodeId]
+        self, situation: NodeSituation, state: RoutingState, members: Collection[NodeId]
     ) -> RoutingInputs:
         """Build the inputs from which each key's coordinator is computed."""
-        view, reported = now.view, self.agreement.reported
+        view, reported = situation.view, self.agreement.reported
         # Links come up one by one, and the first may lead only to a fallback. So keep waiting for the missing
         # nodes, instead of acting as one side of a network partition.
-        waits = now.is_linking or self._may_demote(now.up, members)
-        missing = [node for node in now.down if waits and node in members and not state.is_demoted(node)]
-        demoted = filter(state.is_demoted, [*now.up, self._me])
+        waits = situation.is_linking or self._may_demote(situation.up, members)
+        missing = [
+            node for node in situation.down if waits and node in members and not state.is_demoted(node)
+        ]
+        demoted = filter(state.is_demoted, [*situation.up, self._me])
         # An overdue peer counts, because it may still acknowledge updates.
-        peers = {peer: reported[peer] for peer in now.up if peer in reported}
-        reached = {self._me: tuple(now.reached)} if view.me >= 0 else {}
+        peers = {peer: reported[peer] for peer in situation.up if peer in reported}
+        reached = {self._me: tuple(situation.reached)} if view.me >= 0 else {}
         reached |= {peer: report.reached for peer, report in peers.items()}
-        topology = topology_of(reached, distances(now.down, peers.values(), len(view.nodes)), state)
-        return RoutingInputs(view, frozenset(demoted), frozenset(missing), now.modes, topology)
+        topology = topology_of(reached, distances(situation.down, peers.values(), len(view.nodes)), state)
+        return RoutingInputs(view, frozenset(demoted), frozenset(missing), situation.modes, topology)
 
     # This node.
 
-    def _demote_self_or_return(self, now: NodeSituation, members: Collection[NodeId]) -> None:
-        is_unfit, epoch = bool(now.own_reason), self.merged_epochs.get(self._me, 0)
+    def _demote_self_or_return(self, situation: NodeSituation, members: Collection[NodeId]) -> None:
+        is_unfit, epoch = bool(situation.own_reason), self.merged_epochs.get(self._me, 0)
         if epoch % 2 == 0:
-            wants_demotion = is_unfit and not now.view.alone
+            wants_demotion = is_unfit and not situation.view.alone
             if wants_demotion and not self.is_leaving:
                 self._updates.track_in_flight()
                 self._updates.advance()
@@ -234,31 +242,35 @@ class Scope:
                 self.merged_epochs = demoting(self.merged_epochs, [self._me])
             return
         self.is_leaving = False
-        if not now.view.alone and (is_unfit or not self._is_connected(now, members)):
-            self.backoff.note_unhealthy(now.now_ns)
+        if not situation.view.alone and (is_unfit or not self._is_connected(situation, members)):
+            self.backoff.note_unhealthy(situation.now_ns)
         elif self.is_demoted and (
-            self._is_needed(now, members) or self.backoff.is_over(now.now_ns, is_behind=now.is_behind)
+            self._is_needed(situation, members)
+            or self.backoff.is_over(situation.now_ns, is_behind=situation.is_behind)
         ):
             self.merged_epochs = merged(self.merged_epochs, {self._me: epoch + 1})
-            self.backoff.end(now.now_ns)
+            self.backoff.end(situation.now_ns)
 
-    def _is_connected(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
+    def _is_connected(self, situation: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether this node reaches all members that its peers reach, and knows their layout and buckets."""
-        state, known = self._routing_state(now), {*now.reached, self._me, *({*now.view.nodes} - {*members})}
-        return bool(now.reached) and all(
+        state, known = (
+            self._routing_state(situation),
+            {*situation.reached, self._me, *({*situation.view.nodes} - {*members})},
+        )
+        return bool(situation.reached) and all(
             known.issuperset(view.reached)
             and (node not in members or self._me in view.reached)
             and (node not in members or view.state.has_same_metadata(state) or state.is_demoted(node))
             for node, view in self.agreement.reported.items()
-            if node in now.reached
+            if node in situation.reached
         )
 
-    def _is_needed(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
+    def _is_needed(self, situation: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether some key may have no undemoted primary, so that this node should return at once."""
         others = [node for node in members if node_of(node) != node_of(self._me)]
         demoted = list(filter(self.agreement.state.is_demoted, others))
         are_many = len({*map(node_of, demoted)}) >= min(2, len({*map(node_of, others)}))
-        return are_many and now.is_last_primary(demoted)
+        return are_many and situation.is_last_primary(demoted)
 
 
 class SiteScope(Scope):
@@ -297,48 +309,58 @@ class SiteScope(Scope):
         """Half of the site's nodes suffice, so that in a site of two either node can take over."""
         return not is_node_majority({*members} - {self._me, *others}, members)
 
-    def _is_linking(self, now: NodeSituation) -> bool:
+    def _is_linking(self, situation: NodeSituation) -> bool:
         """Whether links may still come up, even if this node has none yet after its start.
 
         A local quorum may need no link, so such a node could otherwise coordinate before it hears from any
         peer.
         """
-        return bool(now.down) and (now.is_linking or now.now_ns - self._started_ns < now.linking_ns)
+        return bool(situation.down) and (
+            situation.is_linking or situation.now_ns - self._started_ns < situation.linking_ns
+        )
 
     def _routing_inputs(
-        self, now: NodeSituation, state: RoutingState, members: Collection[NodeId]
+        self, situation: NodeSituation, state: RoutingState, members: Collection[NodeId]
     ) -> RoutingInputs:
-        inputs, reported = super()._routing_inputs(now, state, members), self.agreement.reported
+        inputs, reported = super()._routing_inputs(situation, state, members), self.agreement.reported
         site_views = [reported[node] for node in members if node in reported]
         self.order = max([self.order, *(view.site_order for view in site_views)])
-        are_all_healthy = inputs.demoted.isdisjoint(members) and {*now.reached, self._me}.issuperset(members)
+        are_all_healthy = inputs.demoted.isdisjoint(members) and {*situation.reached, self._me}.issuperset(
+            members
+        )
         # A new witness lacks the writes that a member has missed, so all members must have caught up.
-        if are_all_healthy and self._me == min(members, default="") and self.order[1] != now.view.site_names:
-            self.order = self.order[0] + 1, now.view.site_names
+        if (
+            are_all_healthy
+            and self._me == min(members, default="")
+            and self.order[1] != situation.view.site_names
+        ):
+            self.order = self.order[0] + 1, situation.view.site_names
         unfit = {node for node, view in reported.items() if view.is_starting or view.is_refilling}
-        if (state.is_demoted(self._me) and self.backoff.reason == STARTS) or now.is_refilling:
+        if (state.is_demoted(self._me) and self.backoff.reason == STARTS) or situation.is_refilling:
             unfit.add(self._me)
         missing = inputs.missing
-        if self._is_linking(now):
-            missing |= {node for node in now.down if node not in members or not state.is_demoted(node)}
+        if self._is_linking(situation):
+            missing |= {node for node in situation.down if node not in members or not state.is_demoted(node)}
         if self.lags:
             # A node of a fallback site reports its stale marks before gossip lets it count as up. Its keys
             # must wait for it.
-            missing |= {node for node in now.down if node in reported and node not in members} - now.degraded
+            missing |= {
+                node for node in situation.down if node in reported and node not in members
+            } - situation.degraded
         return inputs._replace(
-            missing=missing, nearest=self.order[1], unfit=now.degraded | unfit, lags=self.lags
+            missing=missing, nearest=self.order[1], unfit=situation.degraded | unfit, lags=self.lags
         )
 
-    def _is_connected(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
+    def _is_connected(self, situation: NodeSituation, members: Collection[NodeId]) -> bool:
         """Also require that a starting node has learned whether other sites keep hints for it."""
-        if self.is_starting and self._is_linking(now):
+        if self.is_starting and self._is_linking(situation):
             return False
         # A member that is reachable only indirectly would demote this node again at once.
         if not self.agreement.inputs.topology.indirect.isdisjoint(members):
             return False
-        return not now.reached or super()._is_connected(now, members)
+        return not situation.reached or super()._is_connected(situation, members)
 
-    def _is_needed(self, now: NodeSituation, members: Collection[NodeId]) -> bool:
+    def _is_needed(self, situation: NodeSituation, members: Collection[NodeId]) -> bool:
         """Whether this node should return at once, because it is alone in its site or a peer is demoted.
 
         A site may have only two replicas of a key. A starting node is not needed, because another site serves

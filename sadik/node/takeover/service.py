@@ -37,7 +37,7 @@ from sadik.node.repair.hints.store import HintStore
 from sadik.node.takeover.agreement import UpdateAction, demoting
 from sadik.node.takeover.backoff import SLOW, SUSPECTED
 from sadik.node.takeover.conflicts import EarlierUpdates, needs_validation
-from sadik.node.takeover.fitness import Fitness, Refill
+from sadik.node.takeover.fitness import Fitness, LostData
 from sadik.node.takeover.held_commands import HeldCommands
 from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.modes import BucketModes
@@ -106,8 +106,8 @@ class Takeover:
         self._view = view = batches.view
         self._modes = BucketModes(buckets)
         self._earlier_updates = EarlierUpdates(batches, peers, self._update)
-        self._cluster = self._open(Scope, stored.get(EPOCHS), is_shared=not view.alone)
-        self._site = self._open(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
+        self._cluster = self._load_scope(Scope, stored.get(EPOCHS), is_shared=not view.alone)
+        self._site = self._load_scope(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
         self._scopes: tuple[Scope, ...] = (self._cluster,)
         self._agreement = self._cluster.agreement
         self.site_failover = SiteFailover(
@@ -130,7 +130,7 @@ class Takeover:
         peers.watch(lambda peer: None, self._on_link_down)
         self._update()
 
-    def _open(self, kind: type[_Scope], stored: bytes | None, *, is_shared: bool) -> _Scope:
+    def _load_scope(self, kind: type[_Scope], stored: bytes | None, *, is_shared: bool) -> _Scope:
         """Make a scope from its stored epochs. This node starts demoted in one that it shares with others."""
         with reading("epochs"):
             epochs = {} if stored is None else decoded(stored, RoutingState).epochs
@@ -237,17 +237,17 @@ class Takeover:
     def on_refill(self, *, is_in_flight: bool) -> None:
         """This node has lost its data, or has all of it again."""
         if not is_in_flight:
-            self._fitness.refill = Refill.NONE
-        elif self._fitness.refill is Refill.NONE:
-            # Otherwise ``before_drop`` has already noted which data is lost.
-            self._fitness.refill = Refill.ALL
+            self._fitness.lost_data = LostData.NONE
+        elif self._fitness.lost_data is LostData.NONE:
+            # Otherwise ``before_cache_drop`` has already noted which data is lost.
+            self._fitness.lost_data = LostData.ALL
         self._update()
 
-    def before_drop(self, caches: Collection[bytes]) -> None:
+    def before_cache_drop(self, caches: Collection[bytes]) -> None:
         """Keep serving this site while only caches are refilled, because other sites may lack its writes."""
         is_local = any(self._modes.by_name.get(name, RoutingMode()).is_local for name in caches)
-        if self._fitness.refill is not Refill.ALL:
-            self._fitness.refill = Refill.ALL if is_local else Refill.CACHES
+        if self._fitness.lost_data is not LostData.ALL:
+            self._fitness.lost_data = LostData.ALL if is_local else LostData.CACHES
         self._update()
 
     def on_tick(self, now_ns: int) -> None:
@@ -337,33 +337,33 @@ class Takeover:
 
     def _step(self, is_from_peer: bool) -> None:
         self._earlier_updates.advance()
-        now, routes, changes = self._situation(), self._batches.routes, []
-        has_sites = len(now.view.site_names) > 1
+        situation, routes, changes = self._situation(), self._batches.routes, []
+        has_sites = len(situation.view.site_names) > 1
         self._scopes = (self._cluster, self._site) if has_sites else (self._cluster,)
         for scope in self._scopes:
             before = scope.agreement.state
             if scope is self._site:
-                self._apply_marks(now)
-            changes.append(scope.step(now))
+                self._apply_marks(situation)
+            changes.append(scope.step(situation))
             if scope.agreement.state != before:
-                self._on_state_change(scope, before, now)
+                self._on_state_change(scope, before, situation)
         if has_sites:
             self.site_failover.note_routes(self._site.agreement.inputs)
             self._batches.quorums.failover_buckets = self.site_failover.unmarked
         elif self.site_failover.marks or self._site.lags:
-            self._apply_marks(now)
+            self._apply_marks(situation)
         if any(change is not UpdateAction.NONE for change in changes):
             self._earlier_updates.track_in_flight()
             self._earlier_updates.advance()
         for scope in self._scopes:
-            scope.confirm_if_agreed(now)
+            scope.confirm_if_agreed(situation)
         views = self._agreement.reported
         self._load.busy_peers = [node for node, view in views.items() if view.is_busy]
         self._batches.touched.follow(
             [node for node in views if all(scope.agrees(node) for scope in self._scopes)], views
         )
-        self._report_view(now)
-        self._publish(now)
+        self._report_view(situation)
+        self._publish(situation)
         is_ahead = bool(self._batches.routes.disagreeing - routes.disagreeing)
         for scope, change in zip(self._scopes, changes, strict=True):
             if change is UpdateAction.VALIDATE or is_ahead or scope.agreement.awaits_layout:
@@ -372,12 +372,12 @@ class Takeover:
         if not self._earlier_updates.is_empty:
             self._poll_soon()
 
-    def _apply_marks(self, now: NodeSituation) -> None:
+    def _apply_marks(self, situation: NodeSituation) -> None:
         """Apply the stale marks. A change of the bypassed nodes changes coordinators, like new terms."""
         site, before = self._site, self.site_failover.bypassed
-        site.lags = self.site_failover.step(now, self._agreement.inputs, is_starting=site.is_starting)
+        site.lags = self.site_failover.step(situation, self._agreement.inputs, is_starting=site.is_starting)
         if self.site_failover.bypassed != before:
-            site.changed_ns = now.now_ns
+            site.changed_ns = situation.now_ns
             self._backdating.raise_fence(self._members.health.clocks_ms())
             self._earlier_updates.track_in_flight()
             self._earlier_updates.advance()
@@ -405,11 +405,11 @@ class Takeover:
             trusts_link_failures=now_ns - self._woke_ns > self._timeout_ns,
             own_reason=self._fitness.reason,
             is_behind=is_hinted or not (self.is_complete() and self.is_warm()),
-            is_refilling=self._fitness.refill is Refill.ALL,
+            is_refilling=self._fitness.lost_data is LostData.ALL,
             degraded=self._degraded(),
         )
 
-    def _on_state_change(self, scope: Scope, before: RoutingState, now: NodeSituation) -> None:
+    def _on_state_change(self, scope: Scope, before: RoutingState, situation: NodeSituation) -> None:
         state, is_site = scope.agreement.state, scope is self._site
         # Both scopes have the same layout and buckets.
         if not is_site or state.epochs != before.epochs:
@@ -426,7 +426,7 @@ class Takeover:
                 log.info("node %s %s%s", node, text, where, extra={"subject": f"role of {node}{where}"})
         if scope.is_demoted and not before.is_demoted(self._me):
             self._load.demotions.value += not is_site
-            scope.backoff.begin(now.own_reason or SUSPECTED, now.now_ns)
+            scope.backoff.begin(situation.own_reason or SUSPECTED, situation.now_ns)
 
     def _validate_updates(self, scope: Scope, is_from_peer: bool) -> None:
         """Hold back and validate the updates that another coordinator may have missed (rule 3).
@@ -457,13 +457,13 @@ class Takeover:
 
     # Reporting the view and publishing the routes.
 
-    def _report_view(self, now: NodeSituation) -> None:
+    def _report_view(self, situation: NodeSituation) -> None:
         cluster, site, views = self._cluster, self._site, self._agreement.reported
-        reason = (now.own_reason or cluster.backoff.reason) if cluster.is_demoted else ""
+        reason = (situation.own_reason or cluster.backoff.reason) if cluster.is_demoted else ""
         if (
             self._own_view is not None
             and self._own_view.reason
-            and now.own_reason
+            and situation.own_reason
             and self._own_view.is_degraded
         ):
             # Keep the text, because a number in it may change at each check and cause needless views.
@@ -478,15 +478,17 @@ class Takeover:
         view = ReportedView(
             state[0],
             self._earlier_updates.is_empty,
-            tuple(now.reached),
+            tuple(situation.reached),
             tuple(sorted(hinted)),
             self._is_degraded,
             reason[:MESSAGE_CHARACTERS_MAX],
-            now.is_refilling,
+            situation.is_refilling,
             fence=self._backdating.fence,
             changes=self._backdating.changes,
             distances=distances_to_report(
-                now.down, {peer: views[peer] for peer in now.up if peer in views}, len(now.view.nodes)
+                situation.down,
+                {peer: views[peer] for peer in situation.up if peer in views},
+                len(situation.view.nodes),
             ),
             site_epochs=site.agreement.state.epochs,
             site_order=site.order,
@@ -494,17 +496,17 @@ class Takeover:
             is_busy=self._load.is_busy,
             marks=self.site_failover.marks if self.site_failover.is_enabled else None,
             yielded=tuple(name for name, nodes in self.site_failover.bypassed.items() if self._me in nodes),
-            refills_caches=self._fitness.refill is Refill.CACHES,
+            refills_caches=self._fitness.lost_data is LostData.CACHES,
         )
         if view != self._own_view:
             self._own_view = view
             self._links.send_view(encode(view), is_lazy=self._tick_cost > _TICK_COST_MAX)
 
-    def _publish(self, now: NodeSituation) -> None:
+    def _publish(self, situation: NodeSituation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""
         health, demoted, degraded = self._health, self._agreement.inputs.demoted, self._degraded()
-        site = self._routes_of(self._site, now, degraded, None) if self._site in self._scopes else None
-        routes = self._routes_of(self._cluster, now, degraded, site)
+        site = self._routes_of(self._site, situation, degraded, None) if self._site in self._scopes else None
+        routes = self._routes_of(self._cluster, situation, degraded, site)
         health.degraded_nodes = degraded
         if demoted != health.demoted_nodes:
             health.demoted_nodes = demoted
@@ -516,16 +518,16 @@ class Takeover:
         self._report_health()
 
     def _routes_of(
-        self, scope: Scope, now: NodeSituation, degraded: frozenset[NodeId], site: Routes | None
+        self, scope: Scope, situation: NodeSituation, degraded: frozenset[NodeId], site: Routes | None
     ) -> Routes:
         agreement, views = scope.agreement, self._agreement.reported
-        refilling = [node for node in now.reached if node in views and views[node].lacks_data]
-        refilling += [self._me] * (self._fitness.refill is not Refill.NONE)
-        unreached = {*now.view.nodes} - {*now.reached, self._me} if refilling else ()
+        refilling = [node for node in situation.reached if node in views and views[node].lacks_data]
+        refilling += [self._me] * (self._fitness.lost_data is not LostData.NONE)
+        unreached = {*situation.view.nodes} - {*situation.reached, self._me} if refilling else ()
         # The shift keeps equal tags of the two scopes from cancelling out.
         tag = agreement.tag ^ (0 if site is None else site.tag >> 1)
         is_site = scope is self._site
-        has_outage = is_site and (now.down or agreement.inputs.unfit)
+        has_outage = is_site and (situation.down or agreement.inputs.unfit)
         return Routes(
             agreement.inputs,
             agreement.earlier,
@@ -537,7 +539,7 @@ class Takeover:
             frozenset(refilling),
             len({*map(node_of, unreached)}),
             site,
-            responsive=frozenset([self._me, *now.reached] if has_outage else ()),
+            responsive=frozenset([self._me, *situation.reached] if has_outage else ()),
             has_run_anti_entropy=is_site and self.site_failover.has_run_anti_entropy,
         )
 

@@ -123,7 +123,7 @@ class SiteFailover:
                 self.unmarked[name] = nodes
 
     def step(
-        self, now: NodeSituation, cluster: RoutingInputs, *, is_starting: bool
+        self, situation: NodeSituation, cluster: RoutingInputs, *, is_starting: bool
     ) -> dict[bytes, FailbackState]:
         """Update ``bypassed``, and return the state of each bucket whose stale replicas may be running.
 
@@ -132,46 +132,46 @@ class SiteFailover:
         """
         before, self.bypassed, lags = self.bypassed, {}, {}
         # A peer's view may arrive before the peer counts as up, and the topology then omits its side.
-        is_meshed = not cluster.topology.broken and self._peer_views.keys().isdisjoint(now.down)
-        running = {self._me, *now.up, *cluster.topology.indirect}
+        is_meshed = not cluster.topology.broken and self._peer_views.keys().isdisjoint(situation.down)
+        running = {self._me, *situation.up, *cluster.topology.indirect}
         for name, holders in self.by_bucket().items():
-            mode = now.modes.get(name)
-            if mode is None or not mode.is_local or len(now.view.site_names) < 2 or self._has_old_peer:
+            mode = situation.modes.get(name)
+            if mode is None or not mode.is_local or len(situation.view.site_names) < 2 or self._has_old_peer:
                 self.unmark(name, holders.get(self._me, ()))
                 continue
-            self.unmark(name, {*holders.get(self._me, ())}.difference(now.view.nodes))
-            stale = self._stale(now, holders, has_home=bool(mode.home))
+            self.unmark(name, {*holders.get(self._me, ())}.difference(situation.view.nodes))
+            stale = self._stale(situation, holders, has_home=bool(mode.home))
             # Copy the peers' marks, so that they survive the failure of the node that has written.
             self.mark(name, stale.intersection(self.unmarked.get(name, ())))
             # The stale side may have served clients too. It yields once the fallback site can read those
             # writes, that is, once all running nodes are linked.
-            if is_starting or not now.trusts_link_failures or (mode.home and is_meshed):
+            if is_starting or not situation.trusts_link_failures or (mode.home and is_meshed):
                 bypassed = stale
             else:
                 kept = {*before.get(name, ()), *self.marks.get(name, ())}
                 bypassed = stale & (kept if mode.home else kept | (stale - {self._me}))
             self.bypassed[name] = bypassed
-            if is_starting or now.is_linking or not running.isdisjoint(stale):
+            if is_starting or situation.is_linking or not running.isdisjoint(stale):
                 rivals = [
                     self._peer_views[node]
-                    for node in now.reached
+                    for node in situation.reached
                     if node in bypassed and node in self._peer_views
                 ]
                 have_yielded = all(name in view.yielded and view.is_drained for view in rivals)
-                voters = frozenset([self._me, *now.reached]) - now.degraded
+                voters = frozenset([self._me, *situation.reached]) - situation.degraded
                 lags[name] = FailbackState(
                     stale, bypassed, voters, bool(mode.home) and is_meshed and not have_yielded
                 )
         return lags
 
     def _stale(
-        self, now: NodeSituation, holders: Mapping[NodeId, Collection[NodeId]], *, has_home: bool
+        self, situation: NodeSituation, holders: Mapping[NodeId, Collection[NodeId]], *, has_home: bool
     ) -> frozenset[NodeId]:
         """Return the marked nodes of a bucket that affect this node's routes.
 
         If the bucket has no home, a mark on a node of another site concerns only the marking site's clients.
         """
-        site_of = now.view.layout.zones.get
+        site_of = situation.view.layout.zones.get
         return frozenset(
             node
             for holder, nodes in holders.items()

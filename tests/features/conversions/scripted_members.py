@@ -120,7 +120,7 @@ class Members:
         await self._log("hold")
         return self._states(nodes)
 
-    async def tell(self, name, nodes):
+    async def sync_metadata(self, name, nodes):
         self.told = sorted(nodes)
         await self._log(self.phase if self.bucket.conversion else "release")
         return self._states(nodes)

@@ -11,7 +11,7 @@ from sadik.errors import Unavailable
 from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.keyspace.messages import PauseRequest
-from sadik.node.keyspace.pauses import outlast_switch
+from sadik.node.keyspace.pauses import wait_for_switch
 from tests.network import in_virtual_time, pass_ms
 from tests.node.cluster import BUCKET, cluster
 from tests.node.coordinator.scripted_peers import item_of, version
@@ -50,9 +50,9 @@ async def test_a_bucket_is_paused_until_the_latest_lease_of_each_holder_ends():
 async def test_the_end_of_a_brake_wakes_the_waiting_clients():
     async with cluster(1) as one:
         pauses, bucket = one.node("n1").pauses, one.node("n1").buckets.for_write(BUCKET)
-        pauses.brake(bucket, is_on=True)
+        pauses.throttle_writes(bucket, is_on=True)
         assert paused(one)
-        one.loop.call_later(0.01, lambda: pauses.brake(bucket, is_on=False))
+        one.loop.call_later(0.01, lambda: pauses.throttle_writes(bucket, is_on=False))
         await asyncio.wait_for(pauses.next_change(BUCKET), 1)
         assert not paused(one)
 
@@ -62,24 +62,24 @@ async def test_the_pause_of_a_conversion_stops_restores_and_delays_reads():
     async with cluster(1) as one:
         node = one.node("n1")
         await node.background.stop()
-        before = node.pauses.mark()
+        before = node.pauses.conversion_tag()
         steps = [Conversion(7, phase, 0, "n9", False, b"{}", 1) for phase in ConversionPhase]
         node.buckets.convert(BUCKET, steps[ConversionPhase.PAUSED])
         with pytest.raises(Unavailable, match="being converted"):
-            node.pauses.mark()
+            node.pauses.conversion_tag()
         one.loop.call_later(0.01, node.buckets.convert, BUCKET, steps[ConversionPhase.OVER])
-        await outlast_switch(node.buckets, BUCKET)
-        assert node.pauses.mark() != before
+        await wait_for_switch(node.buckets, BUCKET)
+        assert node.pauses.conversion_tag() != before
 
 
 @in_virtual_time
 async def test_a_hand_over_repairs_first_and_resumes_with_the_new_properties():
     async with three_sites() as one:
         node = one.node("n1")
-        await node.pauses.tell(BUCKET, one.names)
+        await node.pauses.sync_metadata(BUCKET, one.names)
         await one.repair()
         one.node("n2").store.merge_items([item_of(1, version(b"v"))])
-        async with node.pauses.replicated(PauseRequest(BUCKET, spared=("n3",)), ["n1"]):
+        async with node.pauses.pause_and_replicate(PauseRequest(BUCKET, spared=("n3",)), ["n1"]):
             assert (paused(one), one.values("n1", b"1")) == (["n1", "n2"], [b"v"])
             node.buckets.set_properties(BUCKET, BucketProperties(lww=True))
         assert paused(one) == []
@@ -97,6 +97,6 @@ async def test_a_failed_hand_over_names_the_node_and_leaves_nothing_paused(reaso
         between_attempts = []
         one.loop.call_later(0.5, lambda: between_attempts.extend(paused(one)))
         with pytest.raises(Unavailable, match=f"node n2 .*{reason}"):
-            async with one.node("n1").pauses.replicated(PauseRequest(BUCKET), ["n2"]):
+            async with one.node("n1").pauses.pause_and_replicate(PauseRequest(BUCKET), ["n2"]):
                 pytest.fail("the block has run")
         assert paused(one) == between_attempts == []

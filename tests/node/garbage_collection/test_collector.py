@@ -367,7 +367,7 @@ def test_a_round_counts_the_keys_with_siblings() -> None:
 
 
 def look(horizon: Horizon, minute: int, *, waiting: bool = False) -> int:
-    return horizon.look([True, True], NOON + minute * 60_000, waiting=waiting)
+    return horizon.advance([True, True], NOON + minute * 60_000, waiting=waiting)
 
 
 def test_a_hint_now_and_then_does_not_keep_deletes_for_ever() -> None:
@@ -375,7 +375,7 @@ def test_a_hint_now_and_then_does_not_keep_deletes_for_ever() -> None:
     horizon = Horizon(HORIZON_MS, 60_000)
     for minute in range(60):
         look(horizon, minute, waiting=minute % 5 == 0)
-    assert horizon.stamp == timestamp_at(NOON + 59 * 60_000 - HORIZON_MS)
+    assert horizon.timestamp == timestamp_at(NOON + 59 * 60_000 - HORIZON_MS)
 
 
 def test_nothing_is_forgotten_while_a_node_lacks_what_it_missed() -> None:
@@ -389,7 +389,7 @@ def test_nothing_is_forgotten_while_a_node_lacks_what_it_missed() -> None:
 def test_time_in_which_hints_wait_is_none_in_which_replicas_are_compared() -> None:
     """A node was cut off for weeks. Back, it takes no hints for 28 minutes, and exchanges leave it alone."""
     horizon = Horizon(HORIZON_MS, 60_000)
-    assert not horizon.look([True, False], NOON)
+    assert not horizon.advance([True, False], NOON)
     stamps = [look(horizon, minute, waiting=minute < 28) for minute in range(1, 60)]
     assert next(minute for minute, timestamp in enumerate(stamps, 1) if timestamp) == 57
 

@@ -179,7 +179,7 @@ def test_a_deadline_of_zero_or_an_unfinished_first_scan_holds_up_proofs():
     node.plant(string(10), due=0)
     assert not node.collector.has_cleared(NOW)
     expire(node)
-    node.collector.walk_again()
+    node.collector.restart_first_scan()
     assert not node.collector.has_cleared(NOW)
 
 

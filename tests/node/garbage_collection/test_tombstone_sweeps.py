@@ -6,7 +6,7 @@ import pytest
 
 from sadik.ids import timestamp_at
 from sadik.node.garbage_collection import sweeping
-from sadik.node.garbage_collection.sifting import sift
+from sadik.node.garbage_collection.sweep_filter import select_candidates
 from sadik.node.ranges import LAST_DIGEST
 from tests.node.garbage_collection.crafted import (
     HOUR,
@@ -95,6 +95,6 @@ def test_sifting_selects_proven_records_and_keys_with_elements():
     engine = node.store.engine
     page = engine.scan_packed(b"", LAST_DIGEST, 99, 1 << 20, dead=True)
     arguments = page, engine, node.store.buckets, timestamp_at(50)
-    assert sift(*arguments, set(), set()) == old.digest
-    assert sift(*arguments, set(), {BUCKET}) == b"".join(sorted([hiding.digest, old.digest]))
-    assert sift(*arguments, {BUCKET}, set()) == page.digests
+    assert select_candidates(*arguments, set(), set()) == old.digest
+    assert select_candidates(*arguments, set(), {BUCKET}) == b"".join(sorted([hiding.digest, old.digest]))
+    assert select_candidates(*arguments, {BUCKET}, set()) == page.digests

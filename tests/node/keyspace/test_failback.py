@@ -51,7 +51,7 @@ class Node:
         return {*self.ready}
 
     @asynccontextmanager
-    async def replicated(self, request, repairing):
+    async def pause_and_replicate(self, request, repairing):
         assert repairing == request.returning
         self.begun.append((asyncio.get_running_loop().time(), request))
         await pass_ms(100)

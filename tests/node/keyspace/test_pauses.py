@@ -50,7 +50,7 @@ def marked(nodes, bucket=b"jobs"):
 
 
 def hand_over(nodes, request=FAILBACK, name="n1"):
-    return nodes.node(name).pauses.replicated(request, request.returning)
+    return nodes.node(name).pauses.pause_and_replicate(request, request.returning)
 
 
 @pytest.mark.parametrize("spared", [(), ("n2", "n4")])

@@ -41,14 +41,14 @@ class Member:
             targets=lambda n: SimpleNamespace(primaries=np.array([[0, 1]])),
         )
         self.hints = SimpleNamespace(waiting=[])
-        self.exchange = SimpleNamespace(merges_moving=False, rounds_begun=5, last_complete=4, hops=1)
+        self.exchange = SimpleNamespace(merges_busy_keys=False, rounds_begun=5, last_complete_round=4, hops=1)
         self.participant = ProofParticipant(
             members=self,
             peers=self,
             store=self.store,
             hints=self.hints,
             exchange=self.exchange,
-            moves=SimpleNamespace(is_cleaned_up=lambda: self.is_cleaned_up),
+            rebalancing=SimpleNamespace(is_cleaned_up=lambda: self.is_cleaned_up),
             barrier=self,
             has_cleared=lambda time_ms: self.has_cleared,
             sync=self.sync,

@@ -48,7 +48,7 @@ def test_a_former_replica_must_hand_its_keys_over():
 def test_only_a_later_round_of_anti_entropy_counts():
     member = Member()
     assert member.ask(ProofStep.COMPARE, after=4).waits
-    assert member.exchange.merges_moving
+    assert member.exchange.merges_busy_keys
     assert not member.ask(ProofStep.COMPARE, after=3).waits
 
 
@@ -75,7 +75,7 @@ def test_a_disturbance_stops_purging_and_voids_earlier_steps(name):
     DISTURBANCES[name](member)
     reply = member.ask(ProofStep.FORGET, proof=PROOF, epoch=epoch)
     assert reply.epoch != epoch
-    assert (member.store.proven, member.exchange.merges_moving) == (0, False)
+    assert (member.store.proven, member.exchange.merges_busy_keys) == (0, False)
     assert reply.lost_ms == (NOON if name == "loss" else 0)
 
 
@@ -129,4 +129,4 @@ def test_an_old_record_is_restored_if_all_replicas_have_lost_data_since(peer_los
     member.proofs.forgotten, member.peer_lost_ms = Proof(1, timestamp + 1), peer_lost_ms
     member.participant.note_loss()
     assert is_outdated() == (not unsure)
-    assert run(member.participant.unsure_since(NOON)) == unsure
+    assert run(member.participant.ambiguous_losses_since(NOON)) == unsure

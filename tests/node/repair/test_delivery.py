@@ -53,7 +53,7 @@ def test_only_refused_hints_from_before_a_conversion_are_dropped(consistent, gen
 def test_a_replica_that_is_down_gets_a_hint_for_a_revived_key():
     node, down = Scripted(n=5), LAYOUT.names[-1]
     node.peers.is_up = lambda peer, *lane: peer != down
-    delivery_of(node).share(ITEM)
+    delivery_of(node).replicate(ITEM)
     assert {peer for peer, *_ in node.peers.sent} - {down} == {*LAYOUT.names[1:-1]}
     assert node.hints.waiting == {down}
 

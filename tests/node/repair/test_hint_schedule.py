@@ -8,7 +8,7 @@ from unittest.mock import create_autospec
 
 from sadik.errors import Unavailable
 from sadik.members.view import View
-from sadik.node.repair.hints.handoff import HintReplay
+from sadik.node.repair.hints.handoff import HintedHandoff
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.throttle import Throttle
 from sadik.sim.runtime.outside import NodeClock
@@ -29,7 +29,7 @@ class Sender:
         self.received, self.pushed, self.error = Counter(), [], None
         for owner in owners:
             self.store.add_sets(owner, [*map(item_of, range(count))])
-        self.replay = HintReplay(
+        self.replay = HintedHandoff(
             self.store,
             oversized=OversizedSets(engine, 64 << 20),
             push=self.push,

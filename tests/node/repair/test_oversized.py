@@ -78,7 +78,7 @@ def test_the_exchange_repairs_other_keys_and_does_not_count_as_complete(asker):
             await one.repair(asker)
             exchange = one.node(asker).exchange
             assert has_small_keys(one, "n3")
-            assert (exchange.statistics().errors, exchange.last_complete) == ((), 0)
+            assert (exchange.statistics().errors, exchange.last_complete_round) == ((), 0)
             await follow_the_advice(one, "n1")
             await one.repair()
             assert one.equal()

@@ -27,7 +27,7 @@ def started(**options):
 
 
 def results(service):
-    return service.whole_rounds, service.last_with_live, service.last_complete
+    return service.full_rounds, service.last_round_with_live_peers, service.last_complete_round
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ async def test_a_gap_starts_rounds_until_one_has_reached_all_nodes():
     await pass_ms(1)
     service.note_gap(b"0")
     await pass_ms(1000)
-    assert (service.statistics().rounds, service.is_complete, service.last_complete) == (1, False, 0)
+    assert (service.statistics().rounds, service.is_complete, service.last_complete_round) == (1, False, 0)
     cluster.show(cluster.layout, NAMES)
     await pass_ms(13_000)
     assert (service.statistics().rounds, service.is_complete) == (2, True)
@@ -126,7 +126,7 @@ async def test_an_unreadable_record_is_fetched_at_once():
     cluster.sides[FIRST].engine.corrupt = {address(1)}
     service.repair_record(address(1))
     await pass_ms(1000)
-    assert (cluster.sides[FIRST].get(1), service.whole_rounds) == (one(1, 1), 0)
+    assert (cluster.sides[FIRST].get(1), service.full_rounds) == (one(1, 1), 0)
 
 
 @in_virtual_time

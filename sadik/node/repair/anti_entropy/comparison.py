@@ -19,9 +19,9 @@ The initiator then pushes the version sets that the peer lacks.
 
 Comparisons are repeated after a pause because most differences are writes in flight. A key is repaired if it
 differs both times and at least one side has not changed. If both sides have changed, clients are writing the
-key. Such a key is called *moving*, and is skipped.
+key. Such a key is called *busy*, and is skipped.
 
-With ``merge_moving``, moving keys are merged too. A node that is to become a replica needs that, because it
+With ``merge_busy_keys``, busy keys are merged too. A node that is to become a replica needs that, because it
 must end up with everything that the peer has, however busy a key is. So does a round that a tombstone purge
 proof waits for.
 
@@ -45,7 +45,7 @@ from sadik.node.data.items import Item
 from sadik.node.data.trees import Trees
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.repair.anti_entropy import messages as messages
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore, KeyState
+from sadik.node.repair.anti_entropy.local_replica import KeyState, LocalReplica
 from sadik.node.repair.anti_entropy.messages import Call
 from sadik.storage.engine import DIGEST_BYTES
 
@@ -109,9 +109,9 @@ class MerkleComparison:
         call: Sends the peer an EXCHANGE call, and returns the reply's payload.
         push: Sends the peer version sets to merge. Returns a status for each, 0 if it is durable there.
         pause: Waits long enough for writes in flight to arrive.
-        merge_moving: Also merge the keys that are being written on both nodes.
+        merge_busy_keys: Also merge the keys that are being written on both nodes.
         pages: Copies partitions in bulk. With None, all keys are repaired individually.
-        descends: Begin with the last partitions. If both nodes initiate at once, each then does one half.
+        in_reverse: Begin with the last partitions. If both nodes initiate at once, each then does one half.
     Attributes:
         covered: For the last N compared, the partitions in which this node now has all that the peer had at
             the beginning. Unbuilt partitions are left out, and so are those with an unreadable or refused
@@ -120,7 +120,7 @@ class MerkleComparison:
 
     def __init__(
         self,
-        local_replica: ExchangeStore,
+        local_replica: LocalReplica,
         *,
         begin: messages.Begin,
         shared: Callable[[Copies], Sequence[int]],
@@ -128,11 +128,11 @@ class MerkleComparison:
         call: Call,
         push: Callable[[list[Item]], Awaitable[bytes]],
         pause: Callable[[], Awaitable[None]],
-        merge_moving: bool = False,
+        merge_busy_keys: bool = False,
         pages: PageCopier | None = None,
-        descends: bool = False,
+        in_reverse: bool = False,
     ) -> None:
-        self._pages, self._descends = pages, descends
+        self._pages, self._in_reverse = pages, in_reverse
         # The numbers of keys that individual repairs have changed on this node, and on the peer.
         self._fetched = self._sent = 0
         self._local_replica = local_replica
@@ -143,7 +143,7 @@ class MerkleComparison:
         self._call = call
         self._push = push
         self._pause = pause
-        self._merge_moving = merge_moving
+        self._merge_busy_keys = merge_busy_keys
         self.covered: set[int] = set()
         self._incomplete: set[int] = set()
         """The partitions in which this node could not get some record."""
@@ -187,7 +187,7 @@ class MerkleComparison:
             await self._pause()
             differing = await self._find_different(n, differing)
         groups = list(_parts(differing, messages.GROUP_PARTITIONS_MAX))
-        for group in reversed(groups) if self._descends else groups:
+        for group in reversed(groups) if self._in_reverse else groups:
             leaves = await self._descend(n, group)
             if self._pages is not None:
                 leaves = await self._refill(self._pages, n, leaves)
@@ -195,7 +195,7 @@ class MerkleComparison:
                 await self._find_candidates(n, part)
             self._progress.partitions_done += len(group)
         await self._repair_candidates()
-        if self._merge_moving:
+        if self._merge_busy_keys:
             # The peer may have met records that it cannot read only as it listed its keys.
             for part in _parts(differing, messages.PARTITIONS_MAX):
                 await self._ask_roots(n, part)
@@ -372,13 +372,13 @@ class MerkleComparison:
         """Merge the peer's version sets of some keys, and then push those that the peer lacks."""
         to_repair: dict[bytes, KeyState] = {}
         incoming: list[Item] = []
-        moving: set[bytes] = set()
+        busy: set[bytes] = set()
         for (key, listed, _), local, remote in zip(part, local_keys, peer_keys, strict=False):
             if remote is None:
                 continue
-            if remote.is_moved and local.listed != listed:
-                moving.add(key)
-                if not self._merge_moving:
+            if remote.has_changed and local.listed != listed:
+                busy.add(key)
+                if not self._merge_busy_keys:
                     self._progress.keys_moving += 1
                     self._incomplete.add(self._trees.partition_of(key))
                     continue
@@ -391,7 +391,7 @@ class MerkleComparison:
         if incoming:
             statuses = self._local_replica.merge(incoming)
             repaired = self._count(incoming, statuses)
-            self._fetched += len(repaired - moving)
+            self._fetched += len(repaired - busy)
             for (key, _, _), status in zip(incoming, statuses, strict=True):
                 if status > replica.KNOWN:
                     self._incomplete.add(self._trees.partition_of(key))
@@ -404,9 +404,9 @@ class MerkleComparison:
                 outgoing.append((key, local.name, local.whole))
         for items in _packets(outgoing):
             sent = self._count(items, await self._local_replica.oversized.send(self._push, items))
-            self._sent += len(sent - moving)
+            self._sent += len(sent - busy)
             repaired |= sent
-        self._progress.keys_repaired += len(repaired - moving)
+        self._progress.keys_repaired += len(repaired - busy)
 
     def _count(self, items: Sequence[Item], statuses: bytes) -> set[bytes]:
         """Count the refused items of a merge, and return the keys that it has changed."""
@@ -471,7 +471,7 @@ def read_page(reply: messages.Listing, leaves: Sequence[int], after: bytes, bits
 
 
 def read_items(
-    keys: Sequence[bytes], reply: messages.Items, local_replica: ExchangeStore
+    keys: Sequence[bytes], reply: messages.Items, local_replica: LocalReplica
 ) -> list[KeyState | None]:
     """Check the reply to ``Sets``, and return the peer's keys. None stands for an equal key."""
     version_sets = iter(reply.sets)
@@ -482,14 +482,14 @@ def read_items(
         elif status == messages.UNREADABLE:
             peer_keys.append(KeyState(b"", None))
         elif (
-            status in (messages.DIFFERENT, messages.MOVED)
+            status in (messages.DIFFERENT, messages.CHANGED)
             and (named_set := next(version_sets, None)) is not None
         ):
             name, whole = named_set
             if whole:
                 _check_set(key, name, whole, local_replica.hasher)
             stored = local_replica.without_purgeable(name, whole, False) if whole else b""
-            peer_keys.append(KeyState(name, stored, whole=whole, is_moved=status == messages.MOVED))
+            peer_keys.append(KeyState(name, stored, whole=whole, has_changed=status == messages.CHANGED))
         else:
             raise ProtocolError(f"a key of status {status}, or without its version set")
     if next(version_sets, None) is not None:

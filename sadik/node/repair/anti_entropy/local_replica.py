@@ -1,7 +1,7 @@
 """The local replica as anti-entropy sees it: Merkle trees, key listings, version sets and merging.
 
 Both sides of an exchange (``comparison.py``, ``responder.py``) access their data through
-``ExchangeStore``. A leaf of a tree holds the sum of the fingerprints of its keys' version sets.
+``LocalReplica``. A leaf of a tree holds the sum of the fingerprints of its keys' version sets.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class KeyState(NamedTuple):
             that the other side still has.
         listed: Fingerprint of all that is stored, as in trees and listings.
         space: The space of an unreadable record if the engine knows it; else 0.
-        is_moved: The peer's key has changed since it was listed.
+        has_changed: The peer's key has changed since it was listed.
     """
 
     name: bytes
@@ -45,10 +45,10 @@ class KeyState(NamedTuple):
     listed: int = 0
     space: int = 0
     whole: bytes = b""
-    is_moved: bool = False
+    has_changed: bool = False
 
 
-class ExchangeStore:
+class LocalReplica:
     """Reads, lists and merges this node's keys for Merkle comparisons.
 
     Args:

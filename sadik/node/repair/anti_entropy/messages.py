@@ -50,7 +50,7 @@ SAME_KEYS_MAX: Final = 1024
 EQUAL: Final = 0
 DIFFERENT: Final = 1
 UNBUILT: Final = 2  # The partition's trees are still being built.
-MOVED: Final = 2  # The key differs, and has changed since it was listed.
+CHANGED: Final = 2  # The key differs, and has changed since it was listed.
 UNREADABLE: Final = 3  # The key's record cannot be read.
 
 BucketCopies = (
@@ -103,7 +103,7 @@ class Sets(Packed, tag=5, frozen=True):
     Attributes:
         fingerprints: The sender's current fingerprint of each key, without collectable garbage.
         listed: The responder's fingerprint of each key in its earlier ``Listing``. A key that has changed
-            since then is reported as MOVED.
+            since then is reported as CHANGED.
     """
 
     digests: bytes
@@ -167,8 +167,8 @@ class Items(Packed, frozen=True):
     """The reply to ``Sets``. It covers a prefix of the requested keys, and at least one.
 
     Attributes:
-        status: uint8 each: EQUAL, DIFFERENT, MOVED or UNREADABLE.
-        sets: (name, version set) of each DIFFERENT or MOVED key; both empty if nothing is stored.
+        status: uint8 each: EQUAL, DIFFERENT, CHANGED or UNREADABLE.
+        sets: (name, version set) of each DIFFERENT or CHANGED key; both empty if nothing is stored.
         oversized: The number of keys that are UNREADABLE only because their sets exceed a message.
     """
 

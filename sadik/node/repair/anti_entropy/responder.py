@@ -14,7 +14,7 @@ from sadik.comms.messages import encode
 from sadik.errors import ProtocolError
 from sadik.kernels import merkle, replica, versions
 from sadik.node.repair.anti_entropy import messages as messages
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
+from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.storage.engine import DIGEST_BYTES
 
 _OTHER_LAYOUT = "the two nodes have different layouts at the moment"
@@ -27,7 +27,7 @@ class ExchangeResponder:
         begin: Returns this node's own ``Begin``. A peer must have the same layout and bucket metadata.
     """
 
-    def __init__(self, local_replica: ExchangeStore, begin: Callable[[], messages.Begin]) -> None:
+    def __init__(self, local_replica: LocalReplica, begin: Callable[[], messages.Begin]) -> None:
         self._local_replica = local_replica
         self._trees = local_replica.trees
         self._begin = begin
@@ -122,7 +122,7 @@ class ExchangeResponder:
                 status.append(messages.UNREADABLE)
                 oversized += 1
             else:
-                status.append(messages.DIFFERENT if local.listed == listed else messages.MOVED)
+                status.append(messages.DIFFERENT if local.listed == listed else messages.CHANGED)
                 sets.append((local.name, local.whole))
         return messages.Items(bytes(status), sets, oversized)
 

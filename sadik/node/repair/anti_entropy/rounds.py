@@ -50,7 +50,7 @@ from sadik.node.repair.anti_entropy.comparison import (
     PageCopier,
     wait_for_flushes,
 )
-from sadik.node.repair.anti_entropy.local_replica import ExchangeStore
+from sadik.node.repair.anti_entropy.local_replica import LocalReplica
 from sadik.node.repair.anti_entropy.messages import Begin
 from sadik.node.repair.anti_entropy.responder import ExchangeResponder
 from sadik.node.repair.hints.store import HintStore
@@ -73,7 +73,7 @@ _LOSSES_CHECK_MS: Final = 60_000
 _EMPTY_MS: Final = 500
 """The wait before the first round of a node that has lost its disk. It doubles with each round."""
 _GAP_MS: Final = 10_000
-"""The longest wait between the rounds of a node that lacks some records (``Exchanges.note_gap``)."""
+"""The longest wait between the rounds of a node that lacks some records (``AntiEntropy.note_gap``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,25 +90,27 @@ class ExchangeStatistics:
     errors: tuple[str, ...]  # The first few reasons why this round's exchanges have failed.
 
 
-class Exchanges(BackgroundWorker):
+class AntiEntropy(BackgroundWorker):
     """Runs this node's anti-entropy rounds after ``start``, and answers its peers at any time.
 
     Args:
         push: Sends a node items to merge, with a reason from ``pushes.REASONS``. Returns a status for each, 0
             if it is durable there.
         interval_ms: The mean wait between two rounds. With 0, rounds run only on request and after losses.
-        secure: Returns once all current data is on disk.
+        sync_data: Returns once all current data is on disk.
         copies: As in ``UnreadableRecords``.
-        facts: Returns the digest of the bucket metadata. Nodes whose digests differ are not compared.
+        buckets_digest: Returns the digest of the bucket metadata. Nodes whose digests differ are not
+            compared.
         hints: Periodic rounds skip the nodes for which hints are waiting.
         pause_ms: The pause before a difference is checked again.
     Attributes:
-        whole_rounds: The count of rounds that have compared everything with every other node.
+        full_rounds: The count of rounds that have compared everything with every other node.
         rounds_begun: The number of the last round that has begun.
-        last_complete: The number of the last round that has skipped no key, and no live peer with which this
-            node has to initiate.
-        last_with_live: The number of the last round that has compared everything with every live node.
-        merges_moving: Rounds also merge the keys that clients are writing to.
+        last_complete_round: The number of the last round that has skipped no key, and no live peer with which
+            this node has to initiate. Tombstone purging waits for it.
+        last_round_with_live_peers: The number of the last round that has compared all shared partitions with
+            every live node.
+        merges_busy_keys: Rounds also merge the keys that clients are writing to.
         accept_lost_regions: Makes the engine accept the loss of the log regions that it cannot read.
         refill: Returns the bulk copier for one exchange (``rebalancing/refills.py``), or None if bulk copying
             is not allowed.
@@ -117,7 +119,7 @@ class Exchanges(BackgroundWorker):
 
     def __init__(
         self,
-        local_replica: ExchangeStore,
+        local_replica: LocalReplica,
         *,
         me: NodeId,
         push: Callable[[NodeId, Sequence[Item], str], Awaitable[bytes]],
@@ -126,8 +128,8 @@ class Exchanges(BackgroundWorker):
         entropy: Entropy,
         interval_ms: int,
         copies: Callable[[int], Collection[Copies]],
-        secure: Callable[[], Awaitable[None]],
-        facts: Callable[[], bytes],
+        sync_data: Callable[[], Awaitable[None]],
+        buckets_digest: Callable[[], bytes],
         hints: HintStore,
         throttle: Throttle,
         refill: Callable[[NodeId, ExchangeProgress, Callable[[], None]], PageCopier | None],
@@ -142,24 +144,26 @@ class Exchanges(BackgroundWorker):
         self._clock = clock
         self._entropy = entropy
         self._interval_ms = interval_ms
-        self._buckets_digest = facts
-        self._secure = secure
+        self._buckets_digest = buckets_digest
+        self._sync_data = sync_data
         self._hints = hints
         self._throttle = throttle
         self._pause_s = pause_ms / 1000
         self._unreadable = UnreadableRecords(local_replica, self._call, copies)
         self._responder = ExchangeResponder(local_replica, self.begin)
         self._view: View | None = None
-        self._wanted: list[int | None] = []
+        self._requests: list[int | None] = []
         self._wake = asyncio.Event()
         self._running = False
         self._peer = ""
         self._round = ExchangeProgress()
         self._total = ExchangeProgress()
         self._errors: list[str] = []
-        self._rounds = self._exchanges = self._failures = self.whole_rounds = 0
-        self.rounds_begun = self.last_complete = self.last_with_live = self._rounds_when_empty = 0
-        self._is_empty = self.merges_moving = False
+        self._rounds = self._exchanges = self._failures = self.full_rounds = 0
+        self.rounds_begun = self.last_complete_round = self.last_round_with_live_peers = (
+            self._rounds_when_empty
+        ) = 0
+        self._is_empty = self.merges_busy_keys = False
         self.on_empty: Listeners[[bool]] = Listeners()
         self.refill, self.accept_lost_regions = refill, accept_lost_regions
         self._losses_repaired = self._gaps = self._gaps_filled = 0
@@ -195,7 +199,7 @@ class Exchanges(BackgroundWorker):
     @property
     def has_caught_up(self) -> bool:
         """True if this node is complete, or its latest round has brought all that the live nodes have."""
-        return self.is_complete or 0 < self.last_with_live == self.rounds_begun
+        return self.is_complete or 0 < self.last_round_with_live_peers == self.rounds_begun
 
     @property
     def _lacks_data(self) -> bool:
@@ -227,8 +231,8 @@ class Exchanges(BackgroundWorker):
 
     def repair(self, partition: int | None) -> None:
         """Compare one partition, or all of this node's, with all replicas now."""
-        if partition not in self._wanted:
-            self._wanted.append(partition)
+        if partition not in self._requests:
+            self._requests.append(partition)
         self._wake.set()
 
     async def compare_with_live(self, timeout_ms: int) -> bool:
@@ -243,11 +247,12 @@ class Exchanges(BackgroundWorker):
             mark = self._view and self._view.layout.mark
             self.repair(None)
             await until(
-                lambda: self.last_with_live > begun or not (self._running or self._wanted), timeout_ms
+                lambda: self.last_round_with_live_peers > begun or not (self._running or self._requests),
+                timeout_ms,
             )
             is_transient = self._round.unbuilt or mark != (self._view and self._view.layout.mark)
-            if self.last_with_live > begun or not is_transient or now_s() > end_s:
-                return self.last_with_live > begun
+            if self.last_round_with_live_peers > begun or not is_transient or now_s() > end_s:
+                return self.last_round_with_live_peers > begun
             await asyncio.sleep(PAUSE_MS / 1000)
 
     def repair_record(self, digest: bytes) -> None:
@@ -259,7 +264,7 @@ class Exchanges(BackgroundWorker):
 
     def statistics(self) -> ExchangeStatistics:
         return ExchangeStatistics(
-            running=self._running or bool(self._wanted),
+            running=self._running or bool(self._requests),
             peer=self._peer,
             round=replace(self._round),
             total=_sum(self._total, self._round),
@@ -306,11 +311,11 @@ class Exchanges(BackgroundWorker):
             await woken(self._wake, pause_ms / 1000 * jitter)
             self._wake.clear()
             lost = self._hints.losses != self._losses_repaired
-            if not self._wanted and (self._interval_ms or lost or self._lacks_data):
+            if not self._requests and (self._interval_ms or lost or self._lacks_data):
                 await self._run_round(None, requested=not self.is_complete, all_peers=lost)
-            while self._wanted:
+            while self._requests:
                 self._wake.clear()
-                await self._run_round(self._wanted.pop(0), requested=True)
+                await self._run_round(self._requests.pop(0), requested=True)
 
     async def _run_round(self, partition: int | None, *, requested: bool, all_peers: bool = False) -> None:
         """Run one round: an exchange with each peer in turn, then the repair of unreadable records.
@@ -343,18 +348,20 @@ class Exchanges(BackgroundWorker):
                 has_all = False
                 if all_peers:
                     self._note_error(node, "is being sent its hints")
-            await self._guard(self._me, self._repair_unreadable(whole=all_peers and partition is None))
+            await self._record_failure_of(
+                self._me, self._repair_unreadable(whole=all_peers and partition is None)
+            )
             self._rounds += 1
             if all_peers and partition is None and not self._errors and not self._round.unbuilt:
-                self.whole_rounds += 1
+                self.full_rounds += 1
                 self.is_empty &= gaps != self._gaps
                 self._losses_repaired, self._gaps_filled = losses, gaps
                 if gaps == self._gaps:
                     self._gap_buckets.clear()
             if requested and partition is None and failures == self._failures and not self._round.unbuilt:
-                self.last_with_live = self.rounds_begun
+                self.last_round_with_live_peers = self.rounds_begun
             if has_all and view is self._view and failures == self._failures and not self._has_skipped_keys():
-                self.last_complete = self.rounds_begun
+                self.last_complete_round = self.rounds_begun
         finally:
             self._running = False
             self._peer = ""
@@ -405,11 +412,11 @@ class Exchanges(BackgroundWorker):
             call=partial(self._call, node, layout=view.layout.mark),
             push=partial(self._push_items, node),
             pause=self._pause,
-            merge_moving=self.merges_moving,
+            merge_busy_keys=self.merges_busy_keys,
             pages=self.refill(node, self._round, partial(self._on_page, view.layout.mark)),
-            descends=self._me > node,
+            in_reverse=self._me > node,
         )
-        await self._guard(node, self._compare(comparison))
+        await self._record_failure_of(node, self._compare(comparison))
         if self._round.keys_repaired > repaired:
             log.info(
                 "anti-entropy with node %s: %d keys repaired", node, self._round.keys_repaired - repaired
@@ -467,7 +474,7 @@ class Exchanges(BackgroundWorker):
             self._throttle.count(self._clock.monotonic_ns() - began_ns)
         if isinstance(request, messages.Same):
             # The sender will remove its copy of each equal key, so the local copy must be on disk.
-            await self._secure()
+            await self._sync_data()
         return reply
 
     async def _pause(self) -> None:
@@ -477,7 +484,7 @@ class Exchanges(BackgroundWorker):
     async def _rest(self) -> None:
         await self._throttle.rest(self._clock.monotonic_ns() - self._resumed_ns)
 
-    async def _guard(self, node: NodeId, work: Awaitable[None]) -> None:
+    async def _record_failure_of(self, node: NodeId, work: Awaitable[None]) -> None:
         """Await an exchange, and record its failure instead of raising it."""
         try:
             await work

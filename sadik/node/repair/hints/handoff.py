@@ -68,7 +68,7 @@ _PAUSES: Final = Backoff(100, 30_000)
 
 
 @dataclass(slots=True)
-class ReplayStatistics:
+class HandoffStatistics:
     """The counts of hint delivery since the start of the process."""
 
     delivering: tuple[NodeId, ...] = ()  # Owners that hints are being sent for now.
@@ -121,7 +121,7 @@ def sets_to_send(hints: Sequence[Hint], local_sets: LocalSets, bytes_max: int) -
     return sets
 
 
-class HintReplay(BackgroundWorker):
+class HintedHandoff(BackgroundWorker):
     """Delivers this node's hints in the background, from ``start`` to ``stop``."""
 
     def __init__(
@@ -147,7 +147,7 @@ class HintReplay(BackgroundWorker):
         self._up: frozenset[NodeId] = frozenset()
         self._sites: dict[NodeId, int] = {}
         self._deliveries: dict[NodeId, _HintDelivery] = {}
-        self._counts = ReplayStatistics()
+        self._counts = HandoffStatistics()
         self._wake = asyncio.Event()
 
     def on_view(self, view: View) -> None:
@@ -187,7 +187,7 @@ class HintReplay(BackgroundWorker):
                 delivery.due_ns = 0  # A caller is waiting, so skip the backoff.
             await asyncio.sleep(min(left_s, _POLL_S))
 
-    def statistics(self) -> ReplayStatistics:
+    def statistics(self) -> HandoffStatistics:
         running = tuple(owner for owner, delivery in self._deliveries.items() if delivery.running)
         return replace(self._counts, delivering=running)
 

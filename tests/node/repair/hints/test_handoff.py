@@ -17,7 +17,7 @@ from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.node.data.items import Item
 from sadik.node.repair.hints import handoff as hint_replay
-from sadik.node.repair.hints.handoff import HintReplay, sets_to_send
+from sadik.node.repair.hints.handoff import HintedHandoff, sets_to_send
 from sadik.node.repair.hints.store import HintStore
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.throttle import AdmissionController, Throttle
@@ -88,7 +88,7 @@ class Cluster:
         self.gate = asyncio.Event()
         self.gate.set()
         self.on_push: Callable[[NodeId], Awaitable[None]] | None = None
-        self.replay = HintReplay(
+        self.replay = HintedHandoff(
             self.store,
             oversized=OversizedSets(MemoryEngine(), 64 << 20),
             push=self.push,

@@ -169,7 +169,7 @@ def test_a_node_id_that_is_none_is_refused(store):
 
 def test_a_batch_beyond_what_is_read_at_once_is_added_in_parts(store, monkeypatch):
     """Version sets in the way of a batch of keys must not fill the memory."""
-    monkeypatch.setattr("sadik.node.repair.hints.store._READ_BYTES_MAX", 100)
+    monkeypatch.setattr("sadik.node.repair.hints.store.READ_BYTES_MAX", 100)
     store.add_sets(B, [item_of(number) for number in range(0, 20, 2)])
     add_keys(store, B, range(20))
     hints = take_all(store, B)

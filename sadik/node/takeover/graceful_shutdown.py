@@ -37,7 +37,7 @@ _TIMEOUT_MS: Final = 500
 _STEP_ROUND_TRIPS: Final = 2
 
 
-class HandOver:
+class GracefulShutdown:
     """Hands this node's work over, and answers other nodes that stop."""
 
     def __init__(

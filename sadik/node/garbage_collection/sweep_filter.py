@@ -2,7 +2,7 @@
 
 A record is *dead* if it has only tombstones. Most of them are too young to be purged.
 
-This module is compiled (``sifting.pxd``).
+This module is compiled (``sweep_filter.pxd``).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from sadik.node.ranges import range_of
 from sadik.storage.engine import Engine, PackedScan
 
 
-def sift(
+def select_candidates(
     page: PackedScan,
     engine: Engine,
     buckets: BucketRegistry,
