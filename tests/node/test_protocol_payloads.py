@@ -133,7 +133,7 @@ def test_marks_of_layouts_are_those_of_the_document() -> None:
     shown = (copying, copying.reverted(), switching, switching.advanced())
     assert [name for name, _ in rows] == [
         "copying",
-        "takes back the layout before it",
+        "reverts the layout before it",
         "switching",
         "settled",
     ]
