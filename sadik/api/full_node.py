@@ -11,27 +11,27 @@ from sadik.features.access.users import UserRegistry
 from sadik.features.caches.evictor import Evictor
 from sadik.features.cluster_settings import ClusterSettings
 from sadik.features.collections.collector import CollectionCollector
-from sadik.features.collections.confirming import ExpiryConfirmer
+from sadik.features.collections.expiry_confirmation import ExpiryConfirmer
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.preloading import Preloader
-from sadik.features.collections.reading import CollectionReader
+from sadik.features.collections.quorum_reads import CollectionReader
 from sadik.features.collections.revival import Reviver
-from sadik.features.collections.watches import Watches
+from sadik.features.collections.wakeups import Watches
 from sadik.features.consistent.batches import StrongBatches
-from sadik.features.consistent.protocol import LeaderProtocol
-from sadik.features.consistent.records import StrongRecords
+from sadik.features.consistent.core_hooks import LeaderProtocol
+from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.consistent.replication import StrongReplication
 from sadik.features.consistent.service import StrongService
 from sadik.features.conversions.driver import Conversions
 from sadik.features.conversions.late_writes import save_late_writes
 from sadik.features.conversions.participant import ConversionParticipant
-from sadik.features.events.events import KeyEvents
 from sadik.features.events.expiry_checks import ExpiryChecks
-from sadik.features.events.notices import ChangeNotices
+from sadik.features.events.invalidations import ChangeNotices
+from sadik.features.events.notifications import KeyEvents
 from sadik.features.events.removals import RemovalAnnouncer
+from sadik.features.keyspace.bucket_requests import BucketRequests
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.one_coordinator import OneCoordinator
-from sadik.features.keyspace.requests import BucketRequests
 from sadik.features.keyspace.strong_listing import StrongLister
 from sadik.features.limit_hits import LimitHits
 from sadik.features.operations.administration import Administration
@@ -138,7 +138,7 @@ class FullNode(Node):
             has_lost=storage.accept_loss,
             always_syncs=not storage.exact_without_sync,
         )
-        self.strong_records = records = StrongRecords(
+        self.strong_records = records = LeaderRequests(
             strong,
             store,
             self.peers,

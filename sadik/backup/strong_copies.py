@@ -4,7 +4,7 @@ Merging the replicas (``merging.py``) would be wrong. A strongly consistent buck
 replica that lags would bring deleted keys back. Instead, the intact copy with the highest replication
 position is chosen.
 
-A copy's *condition* is ``INTACT`` (intact), ``DOUBTED`` (it may have lost records) or ``INCOMPLETE``
+A copy's *condition* is ``INTACT`` (intact), ``UNVERIFIED`` (it may have lost records) or ``INCOMPLETE``
 (unusable); see ``features/consistent/voting.py``. A large collection is restored in several *pieces*, each
 with the key's record and some of its elements.
 """
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from sadik.features.consistent.hard_state import stored_states
 from sadik.features.consistent.restoring import Piece, marked
-from sadik.features.consistent.voting import DOUBTED, INCOMPLETE, INTACT, Position
+from sadik.features.consistent.voting import INCOMPLETE, INTACT, UNVERIFIED, Position
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 from sadik.node.data.items import EXCHANGE, Item, encode_items
@@ -92,7 +92,7 @@ class StrongCopies:
             unverified = {int.from_bytes(digest[:2], "big") >> shift for digest in unattributed}
             copies = self._copies.setdefault(bucket.name, {})
             for partition, (position, condition) in states.items():
-                best = DOUBTED if has_lost or partition in unverified else INTACT
+                best = UNVERIFIED if has_lost or partition in unverified else INTACT
                 copy = _LogPartition(min(condition, best), position, engine, bucket.space)
                 copies.setdefault(partition, []).append(copy)
 

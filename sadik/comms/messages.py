@@ -90,7 +90,7 @@ class Kind(IntEnum):
     """Asks for a node's rebalancing progress, or throttles it (``features/operations/rebalancing.py``)."""
 
     MEMBERS = 39
-    """Compares two replicas' elements of a collection (``features/collections/reading.py``)."""
+    """Compares two replicas' elements of a collection (``features/collections/quorum_reads.py``)."""
     OVERVIEW = 40
     """Asks a node for its report (``api/overview/overview.py``)."""
 
@@ -106,11 +106,11 @@ class Kind(IntEnum):
     """Commands that are forwarded to the coordinator of their keys (``CallsRequest``)."""
 
     WATCH = 45
-    """Clients of the sender wait for an element; without a reply (``features/collections/watches.py``)."""
+    """Clients of the sender wait for an element; without a reply (``features/collections/wakeups.py``)."""
     WAKE = 46
     """A collection that the receiver watches has elements; without a reply."""
     OWNER = 47
-    """A request to a strongly consistent partition's leader (``features/consistent/records.py``)."""
+    """A request to a strongly consistent partition's leader (``features/consistent/leader_requests.py``)."""
 
     GOSSIP = 48
     JOIN = 49
@@ -128,7 +128,7 @@ class Kind(IntEnum):
     STOP_CLAIM = 58
     """Asks whether the receiver is about to stop (``features/operations/stop_claims.py``)."""
     CLOCK = 59
-    """Asks for the receiver's latest timestamp (``features/collections/clocks.py``)."""
+    """Asks for the receiver's latest timestamp (``features/collections/replica_clocks.py``)."""
     PAUSE = 60
     """Pauses the writes to a bucket, or sends its metadata (``node/keyspace/pauses.py``)."""
     EVICT = 61
@@ -168,7 +168,7 @@ class Kind(IntEnum):
     """Commands of the sender's clients, for the receiver's monitors; without a reply."""
 
     FOLLOW = 84
-    """The buckets whose changes the sender subscribes to (``features/events/notices.py``)."""
+    """The buckets whose changes the sender subscribes to (``features/events/invalidations.py``)."""
     CHANGED = 85
     """Changed keys of a bucket that the receiver follows; without a reply."""
     REDIRECT = 86

@@ -1,8 +1,8 @@
 """Copies a point-in-time view of any engine into a log, while the engine accepts writes.
 
-This gives all backups the log's format, whatever the engine (``features/backups/copies.py``). The copy scans
-the records in the order of their digests, and uses copy-on-write: a write to a key that the scan has not
-reached yet first copies the old record, and the scan then skips that key.
+This gives all backups the log's format, whatever the engine (``features/backups/engine_copy.py``). The copy
+scans the records in the order of their digests, and uses copy-on-write: a write to a key that the scan has
+not reached yet first copies the old record, and the scan then skips that key.
 """
 
 from __future__ import annotations

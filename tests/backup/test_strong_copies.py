@@ -15,7 +15,7 @@ from sadik.backup.verification import verify
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord
-from sadik.features.consistent.voting import DOUBTED, INCOMPLETE, MIXED
+from sadik.features.consistent.voting import INCOMPLETE, MIXED, UNVERIFIED
 from sadik.ids import NodeId
 from sadik.kernels import digest, packets, versions
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
@@ -60,7 +60,7 @@ def disks_with(**conditions: int) -> tuple[list[SimFiles], int]:
             await until_served(one, "n1", "MSET", *(word for pair in NEW.items() for word in pair))
             partition = partition_of(one, b"{t}")
             for name, condition in conditions.items():
-                bucket_at(one, name).hard_state.lower([partition], condition)
+                bucket_at(one, name).hard_state.downgrade([partition], condition)
                 bucket_at(one, name).hard_state.save()
             for name in one.names:
                 # As in a backup, the manifest vouches for all records. So damage is no torn end of the log.
@@ -92,8 +92,8 @@ def test_a_replica_that_lags_brings_nothing_back() -> None:
     ("conditions", "values", "reason"),
     [
         ({"n1": MIXED}, NEW, ""),
-        ({"n1": DOUBTED, "n2": MIXED}, OLD, BEHIND),
-        ({"n1": MIXED, "n2": DOUBTED, "n3": DOUBTED}, NEW, SALVAGED),
+        ({"n1": UNVERIFIED, "n2": MIXED}, OLD, BEHIND),
+        ({"n1": MIXED, "n2": UNVERIFIED, "n3": UNVERIFIED}, NEW, SALVAGED),
         ({"n1": MIXED, "n2": MIXED}, OLD, BEHIND),
         ({"n1": MIXED, "n2": INCOMPLETE, "n3": INCOMPLETE}, NEW, SALVAGED),
         ({"n1": INCOMPLETE, "n2": INCOMPLETE, "n3": INCOMPLETE}, {}, LEFT_OUT),

@@ -21,10 +21,10 @@ from tests.backup import test_counts, test_every_kind, test_round_trips
 from tests.features.caches import test_exclusion
 from tests.features.consistent import (
     test_catching_up,
-    test_copying,
     test_endings,
     test_last_copy,
     test_rare_states,
+    test_state_transfer,
 )
 from tests.features.operations import test_metadata_changes
 from tests.kernels import test_quorum_sites
@@ -84,7 +84,7 @@ _CLAIMS = _STORIES | {
         test_one_cluster_moves,
         test_doctor,
         test_operations,
-        test_copying,
+        test_state_transfer,
         test_catching_up,
         test_endings,
         test_last_copy,

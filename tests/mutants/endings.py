@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from sadik.features.caches.replicas import EvictionProtocol
+from sadik.features.caches.protocol import EvictionProtocol
 from sadik.features.collections.collector import CollectionCollector
 from sadik.features.collections.revival import Reviver
 from sadik.kernels import replica, typed, versions

@@ -9,12 +9,12 @@ import msgspec
 
 from sadik.commands.handlers import transactions
 from sadik.features.collections.watch_marks import WatchMarks
-from sadik.features.consistent import bucket, copying, expiry, following, hard_state, term, voting
+from sadik.features.consistent import bucket, expiry, following, hard_state, state_transfer, term, voting
 from sadik.features.consistent.bucket import StrongBucket
-from sadik.features.consistent.copying import CopyReceiver
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Confirm
 from sadik.features.consistent.replication import StrongReplication
+from sadik.features.consistent.state_transfer import CopyReceiver
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import INTACT, MIXED, Voter
 from sadik.ids import timestamp_at
@@ -228,34 +228,34 @@ def a_position_is_stored_before_its_records() -> Iterator[None]:
 @mutant("A4", claims=("test_a_write_behind_the_compared_records_reaches_the_copy",))
 def a_copy_misses_writes_behind_its_pages() -> Iterator[None]:
     """A follower leaves all writes of a partition to later pages, also those whose page has passed."""
-    sift = CopyReceiver.sift
+    filter_entry = CopyReceiver.filter_entry
 
     def forgetful(self: Any, packet: bytes, removed: Any) -> Any:
-        with replaced(CopyReceiver, "_hold", lambda self, items, removed: None):
-            return sift(self, packet, removed)
+        with replaced(CopyReceiver, "_add_to_buffer", lambda self, items, removed: None):
+            return filter_entry(self, packet, removed)
 
-    with replaced(CopyReceiver, "sift", forgetful):
+    with replaced(CopyReceiver, "filter_entry", forgetful):
         yield
 
 
 @mutant("A4", claims=("test_a_key_that_only_a_deposed_owner_has_is_removed",))
 def a_copy_keeps_deleted_records() -> Iterator[None]:
     """A replica takes the records of its source, and removes none of its own."""
-    hold = CopyReceiver._hold
-    with replaced(CopyReceiver, "_hold", lambda self, items, removed: hold(self, items, ())):
+    hold = CopyReceiver._add_to_buffer
+    with replaced(CopyReceiver, "_add_to_buffer", lambda self, items, removed: hold(self, items, ())):
         yield
 
 
 @mutant("A1", claims=("test_a_partition_with_small_differences_changes_in_one_step",))
 def half_a_copy_is_sound() -> Iterator[None]:
     """A replica stores a part of the differences, and still offers its old position to the next owner."""
-    lower = HardState.lower
+    downgrade = HardState.downgrade
 
     def never_mixed(self: Any, partitions: Any, condition: int) -> None:
         if condition != MIXED:
-            lower(self, partitions, condition)
+            downgrade(self, partitions, condition)
 
-    with replaced(HardState, "lower", never_mixed):
+    with replaced(HardState, "downgrade", never_mixed):
         yield
 
 
@@ -284,7 +284,7 @@ _ENDINGS = ("test_requests_without_a_majority_fail_soon_and_truthfully_when_thei
 @mutant("A4", claims=_CATCHING_UP)
 def a_short_page_of_the_source_removes_what_lies_behind_it() -> Iterator[None]:
     """The source's page ends before the receiver's. The source takes all further records for deleted."""
-    differences = copying.differences
+    differences = state_transfer.differences
 
     def hasty(hard_state: Any, ranges: Any, **named: Any) -> Any:
         *whole, last = differences(hard_state, ranges, **named)

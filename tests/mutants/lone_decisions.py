@@ -20,8 +20,8 @@ def any_replica_evicts_volatile_keys() -> Iterator[None]:
     """A replica evicts a key by the TTL of its own copy, and not at the key's coordinator."""
 
     def evict(self, cache, choice):
-        replicas, items = self._replicas, self._tombstones.make(cache.bucket, choice)
-        self._spawn(replicas.bury(cache.bucket, items, forgets=replicas.are_all_replicas_up))
+        replicas, items = self._protocol, self._tombstones.make(cache.bucket, choice)
+        self._spawn(replicas.delete_keys(cache.bucket, items, forgets=replicas.are_all_replicas_up))
 
     with replaced(Evictor, "_nominate", evict):
         yield

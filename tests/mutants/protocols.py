@@ -83,9 +83,10 @@ PROTOCOLS = {
     ),
     "expiry": Protocol(
         "node/garbage_collection/*.py features/consistent/expiry.py features/collections/collector.py "
-        "features/collections/sweeping.py features/collections/revival.py features/collections/confirming.py",
+        "features/collections/hidden_elements.py features/collections/revival.py "
+        "features/collections/expiry_confirmation.py",
         "node/garbage_collection/test_*.py features/consistent/test_expiry*.py "
-        "features/collections/test_confirming.py features/collections/test_hidden_elements.py "
+        "features/collections/test_expiry_confirmation.py features/collections/test_hidden_elements.py "
         "features/collections/test_endings.py",
         "features/consistent/test_endings.py node/test_bucket_expiry.py node/test_time_passes.py",
     ),

@@ -147,7 +147,7 @@ def a_refused_script_leaves_new_elements_in_memory() -> Iterator[None]:
 
     def leaving(self: QuorumReplication, transaction: Transaction, *rest: Any) -> Any:
         # The run that follows a refusal would take the elements out again.
-        left = transaction.copies.facts.setdefault(b"", [])
+        left = transaction.copies.leader_metadata.setdefault(b"", [])
         for record in transaction.changes():
             elements = record.owner.collection if record.owner and not record.first else None
             if elements and elements.is_shared and elements.visible and record not in elements.unapplied:

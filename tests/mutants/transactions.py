@@ -32,7 +32,7 @@ def _asking_until(asks_max: int) -> Any:
 
     def content(self: QuorumReplication, *arguments: Any) -> Transaction:
         transaction = begin(self, *arguments)
-        transaction.asks &= transaction.copies.asks < asks_max
+        transaction.needs_quorum &= transaction.copies.read_rounds < asks_max
         return transaction
 
     return overridden(full_node, "QuorumReplication", begin=content)
@@ -65,7 +65,7 @@ def a_transaction_is_not_validated() -> Iterator[None]:
         is_update: bool = False,
     ) -> None:
         def answered(is_same: bool) -> None:
-            for record in transaction.unasked:
+            for record in transaction.unconfirmed_records:
                 record.base = transaction.store.sets([record.digest])[0] or b""
             done(is_same)
 

@@ -631,8 +631,8 @@ class Cluster:
             finally:
                 transaction.close()
             ended = self.loop.create_future()
-            if transaction.unasked or transaction.uncompared:
-                copies.asks += 1
+            if transaction.unconfirmed_records or transaction.unconfirmed_collections:
+                copies.read_rounds += 1
                 replication.ask(transaction, options, deadline_ns, ended.set_result)
                 await ended
             elif isinstance(result, Unloaded):
@@ -680,7 +680,7 @@ class Cluster:
 
         def work(transaction: Transaction) -> None:
             record = transaction.key(key)
-            if not transaction.unasked:
+            if not transaction.unconfirmed_records:
                 change(record)
 
         try:

@@ -20,7 +20,7 @@ from sadik.errors import (
     Unavailable,
 )
 from sadik.features.collections.comparison import DeltaRequest
-from sadik.features.collections.reading import CollectionRequest
+from sadik.features.collections.quorum_reads import CollectionRequest
 from sadik.features.keyspace.messages import TruncateRequest
 from sadik.features.transactions.calls import CallsOfClient
 from sadik.ids import NodeId

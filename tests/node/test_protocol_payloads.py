@@ -16,7 +16,7 @@ from sadik.api.resp.pubsub.subscriptions import PublishedMessage
 from sadik.comms.messages import Kind
 from sadik.errors import Overloaded
 from sadik.features.access.quotas import UsageMessage
-from sadik.features.collections import comparison, reading
+from sadik.features.collections import comparison, quorum_reads
 from sadik.features.consistent import messages as exact
 from sadik.features.keyspace import messages as requests
 from sadik.features.operations import rebalancing as overview
@@ -47,7 +47,7 @@ ANSWERED = {
     Kind.TRUNCATE: (requests.TruncateRequest, requests.TruncateReply),
     Kind.PAUSE: (keyspace.PauseRequest, keyspace.PauseReply),
     Kind.NEWS: (comparison.DeltaRequests, comparison.CollectionDeltas),
-    Kind.MEMBERS: (reading.CollectionRequest, reading.CollectionReply),
+    Kind.MEMBERS: (quorum_reads.CollectionRequest, quorum_reads.CollectionReply),
     Kind.GOSSIP: (gossip.GossipMessage, gossip.GossipMessage),
     Kind.JOIN: (bootstrap.JoinRequest, bootstrap.JoinAnswer),
     Kind.VOTE: (voting.VoteRequest, voting.VoteAnswer),

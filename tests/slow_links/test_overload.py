@@ -6,7 +6,7 @@ import pytest
 
 from sadik.api.resp.batching import batcher
 from sadik.features.collections import preloading
-from sadik.features.collections.reading import CollectionReader
+from sadik.features.collections.quorum_reads import CollectionReader
 from sadik.node.load import LoadMonitor
 from tests.commands.nodes import OK
 from tests.slow_links.sites import at_distance

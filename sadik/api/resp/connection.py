@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from sadik.commands.monitoring.instruments import RespInstruments
     from sadik.config import RespConfig
     from sadik.features.access.quotas import Allowance
-    from sadik.features.events.events import KeyEvents
+    from sadik.features.events.notifications import KeyEvents
 
 log = logging.getLogger("sadik.resp")
 

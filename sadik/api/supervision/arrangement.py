@@ -17,7 +17,7 @@ from sadik.api.full_node import FullNode
 from sadik.env.backoff import Backoff, jittered_ns
 from sadik.env.entropy import Entropy
 from sadik.errors import SadikError, StorageFull
-from sadik.features.keyspace.scattering import still_whole, warning
+from sadik.features.keyspace.scattering import not_yet_scattered, warning
 from sadik.ids import node_of, process_name, process_number
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.storage.reserve import reserve_of
@@ -96,7 +96,7 @@ class Arrangement:
             return ""
         if not layout.is_settled:
             return f"rebalancing for layout {layout.version} is still in progress"
-        if self._wanted > count and (buckets := still_whole(self._node.buckets, layout)):
+        if self._wanted > count and (buckets := not_yet_scattered(self._node.buckets, layout)):
             if buckets[0].name != self._named:
                 self._named = buckets[0].name
                 log.warning("with %d processes, %s", self._wanted, warning(self._named))

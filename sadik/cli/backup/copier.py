@@ -38,7 +38,7 @@ from sadik.cli.session import CliSession
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord, WrongFormat
-from sadik.features.backups.copies import DIRECTORY as COPIES
+from sadik.features.backups.engine_copy import DIRECTORY as COPIES
 from sadik.features.processes import whole_nodes
 from sadik.ids import node_of
 from sadik.storage.manifest import MANIFEST_FILE, Manifest

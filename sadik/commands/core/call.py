@@ -191,7 +191,7 @@ def _run_part(call: Call, subject: Job) -> Reply:
                 _open_other_keys(call, subject)
         elif command.element_at:
             _open_elements(call, subject)
-        elif subject.need == _ANY_NODE and not call.is_nested and transaction.asks:
+        elif subject.need == _ANY_NODE and not call.is_nested and transaction.needs_quorum:
             _check_node(call, call.record)
     if subject.handler is not None:
         return subject.handler(call)

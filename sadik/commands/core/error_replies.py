@@ -20,7 +20,7 @@ from sadik.errors import (
     StorageFull,
     Unavailable,
 )
-from sadik.features.keyspace.requests import NOTHING_DONE
+from sadik.features.keyspace.bucket_requests import NOTHING_DONE
 from sadik.node.health import NOTHING_WAS_READ
 
 log = logging.getLogger("sadik.resp")

@@ -13,12 +13,12 @@ from sadik.comms.peers import Peers
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.features.collections.local import LocalCollections
-from sadik.features.collections.reading import CollectionReader
-from sadik.features.collections.watches import Watches
-from sadik.features.events.events import KeyEvents
-from sadik.features.events.notices import ChangeNotices
+from sadik.features.collections.quorum_reads import CollectionReader
+from sadik.features.collections.wakeups import Watches
+from sadik.features.events.invalidations import ChangeNotices
+from sadik.features.events.notifications import KeyEvents
+from sadik.features.keyspace.bucket_requests import BucketRequests
 from sadik.features.keyspace.one_coordinator import OneCoordinator
-from sadik.features.keyspace.requests import BucketRequests
 from sadik.features.limit_hits import LimitHits
 from sadik.features.operations.status_documents import StatusDocuments
 from sadik.features.transactions.calls import CommandForwarder

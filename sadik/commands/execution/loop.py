@@ -141,10 +141,10 @@ class TransactionLoop:
                 if self._wait_for_holder():
                     return
                 transaction = self._transaction
-                if transaction.unasked or transaction.uncompared:
+                if transaction.unconfirmed_records or transaction.unconfirmed_collections:
                     if self._sent is not None:
                         self._replication.confirm(transaction, self._options, self._sent)
-                    if transaction.unasked or transaction.uncompared:
+                    if transaction.unconfirmed_records or transaction.unconfirmed_collections:
                         self._ask()
                         return
                     if transaction.is_guessed:
@@ -305,12 +305,12 @@ class TransactionLoop:
     def _ask(self) -> None:
         """Request validation from the replicas. On a repeat, or with a backlog, lock the written keys."""
         transaction, copies = self._transaction, self._copies
-        if copies.asks or self._backlog:
+        if copies.read_rounds or self._backlog:
             for record in transaction.keys_written(0, len(transaction.log)):
                 if record.digest not in self._holders:
                     self._holders[record.digest] = self
                     self._held.append(record.digest)
-        copies.asks += 1
+        copies.read_rounds += 1
         self._replication.ask(
             transaction, self._options, self._deadline_ns, self._on_answers, self._is_update
         )
@@ -321,12 +321,16 @@ class TransactionLoop:
             for failure in copies.failed.values():
                 drop_traceback(failure)
         if monotonic_ns(self._store.clock) >= self._deadline_ns:
-            if copies.failed and (copies.asked or copies.compared) and not self._is_deadline_extended:
+            if (
+                copies.failed
+                and (copies.confirmed_records or copies.confirmed_collections)
+                and not self._is_deadline_extended
+            ):
                 # Unresponsive replicas of some keys have used up the time of the other keys. Extend it once.
                 self._is_deadline_extended, self._deadline_ns = True, self._batches.deadline_ns(self._options)
-            elif copies.late is None:
-                copies.late = Unavailable(TIMED_OUT)
-        if copies.asks > 2:
+            elif copies.deadline_error is None:
+                copies.deadline_error = Unavailable(TIMED_OUT)
+        if copies.read_rounds > 2:
             # Responses may arrive synchronously, and other clients must get a turn between the reruns.
             asyncio.get_running_loop().call_soon(self._advance, is_confirmed)
         else:

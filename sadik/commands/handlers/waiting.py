@@ -2,7 +2,7 @@
 
 The coroutines of BLPOP, XREAD and similar commands wait here. A client waits on the node that it is connected
 to, in a FIFO queue for each of its keys. The node registers one *watch* per key with the key's coordinator,
-which notifies it when elements arrive (``features/collections/watches.py``; unrelated to WATCH). The oldest
+which notifies it when elements arrive (``features/collections/wakeups.py``; unrelated to WATCH). The oldest
 clients in the queue then get a *turn*: permission to try an ordinary pop. A blocked client therefore costs
 only memory, and no other node reserves anything for it.
 
@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 
 from sadik.commands.core.session import CommandError, Session
 from sadik.env.clock import Clock
-from sadik.features.collections.watches import Watched, Watches
+from sadik.features.collections.wakeups import Watched, Watches
 from sadik.kernels import typed
 
 T = TypeVar("T")

@@ -54,7 +54,7 @@ def _mark_of(call: Call, record: Record) -> str:
         # then.
         raise Interruption
     transaction.is_fragile = True
-    if record.kind and (transaction.asks or record.kind in (typed.SET, typed.SORTED)):
+    if record.kind and (transaction.needs_quorum or record.kind in (typed.SET, typed.SORTED)):
         # Loading the collection fetches the elements that other nodes have written. Also, only a cached
         # collection can show that a write has left a member unchanged.
         with suppress(LimitReached):

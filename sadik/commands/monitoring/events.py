@@ -20,8 +20,8 @@ from sadik.features.transactions.calls import CallOrigin
 if TYPE_CHECKING:
     from sadik.commands.core.call import Call
     from sadik.commands.core.job import Job, Pipeline
-    from sadik.features.events.events import KeyEvents
-    from sadik.features.events.notices import ChangeNotices
+    from sadik.features.events.invalidations import ChangeNotices
+    from sadik.features.events.notifications import KeyEvents
     from sadik.features.transactions.transaction import Transaction
     from sadik.node.data.items import Item
     from sadik.node.data.records import Record

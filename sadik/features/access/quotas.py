@@ -260,9 +260,9 @@ class Quotas:
         # The sequence number of the last change of the user table and of the bucket table that was applied.
         self._users_seen = self._buckets_seen = 0
         # The demands that each other node last reported, with the time at which they arrived.
-        self._wanted: dict[NodeId, tuple[int, dict[bytes, int]]] = {}
+        self._demands: dict[NodeId, tuple[int, dict[bytes, int]]] = {}
         # The stored bytes of each node, including this one, by quota key.
-        self._held: dict[NodeId, dict[bytes, int]] = {}
+        self._stored_bytes: dict[NodeId, dict[bytes, int]] = {}
         self._exchanges = 0
         self._exchanged_ns = node.clock.monotonic_ns()
         node.peers.on_batch(Kind.USE, self._on_use)
@@ -406,9 +406,9 @@ class Quotas:
                     if name not in bytes_here:
                         bytes_here[name] = self._bytes_of(name)
                 held[key] = sum(map(bytes_here.__getitem__, quota.buckets))
-        reported = self._held.get(self._me, {}) if self._exchanges % _FULL_REPORT_EVERY else {}
+        reported = self._stored_bytes.get(self._me, {}) if self._exchanges % _FULL_REPORT_EVERY else {}
         changed = {key: count for key, count in held.items() if reported.get(key) != count}
-        self._held[self._me] = held
+        self._stored_bytes[self._me] = held
         if wanted or changed:
             payload = encode(UsageMessage(wanted, changed))
             for node in sorted(self._node.members.present() - {self._me}):
@@ -428,15 +428,15 @@ class Quotas:
         view, changed = self._node.members.view, False
         # Leave out new replicas during rebalancing, because they have only a part of their data.
         holders = {view.nodes[number]: number for number in view.holders}
-        for node in self._held.keys() - {*holders, self._me}:
-            del self._held[node]
+        for node in self._stored_bytes.keys() - {*holders, self._me}:
+            del self._stored_bytes[node]
         for key, quota in self._quotas.items():
             if quota.requests_max:
                 quota.share = fair_share(quota.requests_max, self._remote_demands(key))
             if quota.bytes_max:
                 was_full = quota.is_full
-                known = [node for node in holders if key in self._held.get(node, ())]
-                quota.held = sum(self._held[node][key] for node in known)
+                known = [node for node in holders if key in self._stored_bytes.get(node, ())]
+                quota.held = sum(self._stored_bytes[node][key] for node in known)
                 if quota.held and len(known) < len(holders):
                     # Some nodes have not reported yet, so extrapolate from the nodes that have.
                     quota.held = round(
@@ -463,7 +463,7 @@ class Quotas:
     def _remote_demands(self, key: bytes) -> list[int]:
         """Return the recently reported demands of the other nodes for one quota."""
         since_ns = self._clock.monotonic_ns() - _DEMAND_EXPIRY_NS
-        return [wanted[key] for at_ns, wanted in self._wanted.values() if at_ns > since_ns and key in wanted]
+        return [wanted[key] for at_ns, wanted in self._demands.values() if at_ns > since_ns and key in wanted]
 
     def _on_use(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         now_ns = self._clock.monotonic_ns()
@@ -473,8 +473,8 @@ class Quotas:
             except DECODE_ERRORS as error:
                 log.warning("node %s does not say what is used there: %s", node, error)
                 continue
-            self._wanted[node] = now_ns, use.wanted
-            self._held.setdefault(node, {}).update(use.held)
+            self._demands[node] = now_ns, use.wanted
+            self._stored_bytes.setdefault(node, {}).update(use.held)
 
     def _count(self, quota: Quota, limit: str, count: int) -> None:
         self._refusals.labels(quota.what, limit).value += count

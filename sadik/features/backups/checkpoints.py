@@ -5,8 +5,8 @@ checkpoint (``begin``), downloads its files (``read``), and releases it (``relea
 through ``relay.py``. A checkpoint pins its files, so compaction cannot free their space. The node therefore
 releases it by itself if its lease expires or the disk fills up.
 
-The contents of an engine other than the log are first copied into a temporary log (``copies.py``). Such a
-checkpoint is pending until the copy is complete (``wait``).
+The contents of an engine other than the log are first copied into a temporary log (``engine_copy.py``). Such
+a checkpoint is pending until the copy is complete (``wait``).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from sadik.env.entropy import Entropy
 from sadik.env.files import Files
 from sadik.env.worker import Worker
 from sadik.errors import InvalidRequest, StorageError, StorageFailed, Unavailable
-from sadik.features.backups import copies
+from sadik.features.backups import engine_copy
 from sadik.node.background import computed
 from sadik.node.backup_mark import MARK_TEXT
 from sadik.node.identity import FILE_NAME as BIRTH
@@ -72,7 +72,7 @@ class _PinnedCheckpoint:
         lost: The reason, if the node has released the checkpoint early.
     """
 
-    checkpoint: Checkpoint | copies.EngineCopy
+    checkpoint: Checkpoint | engine_copy.EngineCopy
     part: str
     path: str
     conversions: str = ""
@@ -127,7 +127,7 @@ class Checkpoints:
         self._timer: asyncio.TimerHandle | None = None
         if any(isinstance(part.engine, KeyValueEngine) for part in parts.values()):
             # An earlier process may have ended during a backup.
-            shutil.rmtree(f"{directory}/{copies.DIRECTORY}", ignore_errors=True)
+            shutil.rmtree(f"{directory}/{engine_copy.DIRECTORY}", ignore_errors=True)
 
     async def begin(self, part: str) -> dict[str, Any]:
         """Make a checkpoint of a log, and return the document that lists its files.
@@ -147,8 +147,8 @@ class Checkpoints:
         if isinstance(engine, LogEngine):
             pinned = await self._pin_log(part, engine, sync)
         elif isinstance(engine, KeyValueEngine):
-            directory = f"{self._directory}/{copies.DIRECTORY}/{name}"
-            copy = copies.EngineCopy(
+            directory = f"{self._directory}/{engine_copy.DIRECTORY}/{name}"
+            copy = engine_copy.EngineCopy(
                 engine,
                 directory,
                 part,
@@ -177,7 +177,7 @@ class Checkpoints:
         pinned = self._find(checkpoint)
         pinned.used_ns = self._clock.monotonic_ns()
         copy = pinned.checkpoint
-        if isinstance(copy, copies.EngineCopy) and not pinned.contents:
+        if isinstance(copy, engine_copy.EngineCopy) and not pinned.contents:
             await asyncio.wait([copy.done], timeout=_WAIT_S)
             self._find(checkpoint)
             if copy.done.done():
@@ -298,7 +298,9 @@ class Checkpoints:
             *(pinned.checkpoint for pinned in self._pinned.values()),
         ]
         reserves = [
-            writer.reserve_bytes for writer in writers if isinstance(writer, LogEngine | copies.EngineCopy)
+            writer.reserve_bytes
+            for writer in writers
+            if isinstance(writer, LogEngine | engine_copy.EngineCopy)
         ]
         try:
             return self._files.free_bytes(self._directory) < 2 * max(reserves, default=0)

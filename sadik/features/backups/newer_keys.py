@@ -41,9 +41,9 @@ class NewerKeys:
         self._store = store
         self._endpoint = Endpoint(peers, Kind.NEWER, BackedUpKeys, int, self._answer, timeout_ms=_TIMEOUT_MS)
 
-    async def count(self, shares: Mapping[NodeId, BackedUpKeys]) -> int:
+    async def count(self, keys_by_node: Mapping[NodeId, BackedUpKeys]) -> int:
         """Return how many keys have a newer version. A failed or older-version replica counts as 0."""
-        return sum(replies_in(await self._endpoint.ask_each(shares, lane=BULK)).values())
+        return sum(replies_in(await self._endpoint.ask_each(keys_by_node, lane=BULK)).values())
 
     def _answer(self, sender: NodeId, keys: BackedUpKeys) -> int:
         digests, stamps = split_digests(keys.digests), list[int]()

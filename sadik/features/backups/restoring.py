@@ -30,7 +30,7 @@ from sadik.comms.peers import Peers
 from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError, Unavailable
 from sadik.features.backups.live_keys import completes_live_key, live_keys
 from sadik.features.backups.newer_keys import BackedUpKeys, NewerKeys
-from sadik.features.consistent.records import StrongRecords
+from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.consistent.restoring import Piece, pieces_of
 from sadik.features.conversions.strong_form import above
 from sadik.ids import NodeId
@@ -84,7 +84,7 @@ class RestoreService:
         peers: Peers,
         sync: SyncService,
         throttle: Throttle,
-        exact: StrongRecords,
+        exact: LeaderRequests,
         proofs: ProofParticipant,
         newer: NewerKeys,
         cluster_id: str,

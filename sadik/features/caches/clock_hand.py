@@ -106,7 +106,7 @@ class ClockHand:
         Args:
             awaiting_purge: The digests of tombstones that an eviction in progress will remove. They are
                 skipped.
-            nominated: The digests of keys whose coordinators have yet to decide (``conditional.py``).
+            nominated: The digests of keys whose coordinators have yet to decide (``volatile_eviction.py``).
             takes_tombstones: Tombstones can be purged now, so evicting them frees space.
         """
         engine, bucket = self._engine, self._bucket
@@ -194,21 +194,21 @@ class ClockHand:
     ) -> EvictionChoice:
         """Take the garbage and then the coldest keys, until about ``wanted_bytes`` are chosen."""
         has_elements = self._engine.count_bytes(self._bucket.space | ELEMENTS) > 0
-        size, weighed = sum(map(_size_of, flushed)), 0
+        size, measured = sum(map(_size_of, flushed)), 0
         cold: list[Entry] = []
         with_elements: set[bytes] = set()
         for entry in garbage + coldest:
-            if weighed >= _MEASURED_ELEMENTS_MAX or (size >= wanted_bytes and len(cold) >= len(garbage)):
+            if measured >= _MEASURED_ELEMENTS_MAX or (size >= wanted_bytes and len(cold) >= len(garbage)):
                 break
             cold.append(entry)
             size += _size_of(entry)
-            if has_elements and (weight := self._measure_elements(entry))[0]:
+            if has_elements and (elements := self._measure_elements(entry))[0]:
                 with_elements.add(entry.digest)
-                weighed, size = weighed + weight[0], size + weight[1]
-                if weight[0] == _MEASURED_ELEMENTS_MAX:
+                measured, size = measured + elements[0], size + elements[1]
+                if elements[0] == _MEASURED_ELEMENTS_MAX:
                     # The collection may have more elements than were measured, and free enough bytes alone.
                     size = max(size, wanted_bytes)
-        return EvictionChoice(flushed, cold, with_elements, size, len(flushed) + len(cold) + weighed)
+        return EvictionChoice(flushed, cold, with_elements, size, len(flushed) + len(cold) + measured)
 
     def _next_page(self, count: int) -> list[Entry]:
         """Advance the hand, and return the readable records. The scan wraps around at the last digest."""

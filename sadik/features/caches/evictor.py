@@ -6,8 +6,9 @@ its share, a step of the worker does the following:
 
 1. It chooses cold keys (``clock_hand.py``), using the access times in ``recency.py``.
 
-2. It deletes them on all replicas with tombstones ("bury", ``replicas.py``). Under a ``volatile`` policy it
-   instead nominates them to their coordinators, which check that they still have a TTL (``conditional.py``).
+2. It deletes them on all replicas with tombstones ("bury", ``protocol.py``). Under a ``volatile`` policy it
+   instead nominates them to their coordinators, which check that they still have a TTL
+   (``volatile_eviction.py``).
 
 3. It has all nodes confirm the tombstones ("settle"), and then purges them ("forget").
 
@@ -16,7 +17,7 @@ If eviction falls behind, the writes of clients are paused (backpressure; the bu
 A replica cannot just drop a key, because repair would bring the key back. And a tombstone cannot be purged
 while a replica is down, so tombstones then accumulate. Once they take ``_EXCLUDE_AT`` of a cache, the cache
 purges them without the missing node if it can (``exclusion.py``). While such a purge is being prepared,
-eviction stops and writes are throttled. As a last resort, at ``_EMPTY_AT``, an ``allkeys`` cache is flushed.
+eviction stops and writes are throttled. As a last resort, at ``_FLUSH_AT``, an ``allkeys`` cache is flushed.
 
 A node without caches runs none of this. Design: ``docs/inside/decisions``, decision 24.
 """
@@ -33,9 +34,9 @@ from typing import Any, Final
 from sadik.env.awaiting import end, woken
 from sadik.errors import SadikError
 from sadik.features.caches.clock_hand import ClockHand, EvictionChoice
-from sadik.features.caches.messages import Bury
+from sadik.features.caches.messages import DeleteKeys
+from sadik.features.caches.protocol import EvictionProtocol
 from sadik.features.caches.recency import Recency
-from sadik.features.caches.replicas import EvictionProtocol
 from sadik.features.caches.use_reports import UseReporter
 from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId
@@ -53,7 +54,7 @@ log = logging.getLogger("sadik.caches")
 # These constants are fractions of a node's share.
 _OVERSHOOT: Final = 0.004
 """A node evicts this much more than it must, so that not every write causes an eviction."""
-_SETTLE_AT: Final = 0.01
+_PURGE_AT: Final = 0.01
 """Tombstones of this total size are settled at once. Smaller amounts wait for the next second."""
 _OUTAGE_EXCESS: Final = 0.05
 """The excess that a cache may have while a replica is down, so that a short outage evicts nothing."""
@@ -67,7 +68,7 @@ _THROTTLED_STEP: Final = 0.01
 """While eviction waits for a purge of tombstones, writes may add this much between two pauses."""
 _THROTTLED_GROWTH: Final = 0.2
 """Eviction stops waiting for the purge, which may never succeed, once the cache has grown by this much."""
-_EMPTY_AT: Final = 0.5
+_FLUSH_AT: Final = 0.5
 """A cache is flushed when tombstones that cannot be purged take this much."""
 
 # These constants are fractions of a node's memory limit.
@@ -98,8 +99,9 @@ class _CacheState:
     """The state of eviction for one cache on this node.
 
     Attributes:
-        share_inputs: The inputs from which ``part``, ``evicting_replicas`` and ``share`` were last computed.
-        part: The fraction of the bucket's partitions that this node holds.
+        share_inputs: The inputs from which ``partition_fraction``, ``evicting_replicas`` and ``share`` were
+            last computed.
+        partition_fraction: The fraction of the bucket's partitions that this node holds.
         evicting_replicas: About how many replicas, including this one, evict the same keys. It is 0 if too
             few nodes are up for a write, and then this node evicts nothing.
         share: This node's part of the limit, in bytes.
@@ -120,7 +122,7 @@ class _CacheState:
     bucket: Bucket
     hand: ClockHand
     share_inputs: object = None
-    part: float = 0.0
+    partition_fraction: float = 0.0
     evicting_replicas: int = 0
     share: float = 0.0
     ceiling: float = math.inf
@@ -153,12 +155,12 @@ class Evictor(BackgroundWorker):
         self._clock = core.store.clock
         self._pauses, self._flush_buckets = pauses, flush
         self._wake = asyncio.Event()
-        self._replicas = EvictionProtocol(core, replication_of, self._wake.set)
-        self._tombstones = self._replicas.tombstones
+        self._protocol = EvictionProtocol(core, replication_of, self._wake.set)
+        self._tombstones = self._protocol.tombstones
         self.evicted = self._tombstones.evicted_by_bucket
-        self.exclusions = self._replicas.exclusions
-        core.add_features(self._replicas)
-        core.add_retention(self._replicas)
+        self.exclusions = self._protocol.exclusions
+        core.add_features(self._protocol)
+        core.add_retention(self._protocol)
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._recency = Recency()
         self._caches: dict[bytes, _CacheState] = {}
@@ -166,11 +168,11 @@ class Evictor(BackgroundWorker):
         self._active: dict[bytes, _CacheState] = {}
         self._has_changed = True
         self._key_count = 0
-        self._settling: asyncio.Task[None] | None = None
+        self._purge_round: asyncio.Task[None] | None = None
         self._second = self._reported_tick = 0
-        self._uses = UseReporter(self._buckets.caches, lambda: core.batches.view, self._replicas.send_notice)
-        self._replicas.on_buried.subscribe(self._on_buried)
-        self._replicas.on_used.subscribe(lambda digests: self._recency.note(digests))
+        self._uses = UseReporter(self._buckets.caches, lambda: core.batches.view, self._protocol.send_notice)
+        self._protocol.on_remote_delete.subscribe(self._on_remote_delete)
+        self._protocol.on_used.subscribe(lambda digests: self._recency.note(digests))
         self._buckets.on_use.subscribe(self._on_use)
         self._is_started = False
         self._buckets.on_caches.subscribe(self._on_caches)
@@ -183,7 +185,7 @@ class Evictor(BackgroundWorker):
     async def stop(self) -> None:
         self._is_started = False
         await super().stop()
-        for task in (self._settling, *self._tasks):
+        for task in (self._purge_round, *self._tasks):
             await end(task)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
@@ -211,7 +213,7 @@ class Evictor(BackgroundWorker):
                 if not bucket.is_write_throttled:
                     self._apply_backpressure(cache)
 
-    def _on_buried(self, node: NodeId, request: Bury) -> None:
+    def _on_remote_delete(self, node: NodeId, request: DeleteKeys) -> None:
         """Move the clock hand away from another node's. Only the node with the smaller id jumps."""
         if node > self._core.id and (cache := self._caches.get(request.bucket)) is not None:
             cache.hand.jump_if_overlapping(
@@ -234,7 +236,7 @@ class Evictor(BackgroundWorker):
 
     async def _step(self) -> None:
         """Evict from each active cache, and start a settle round in the background if one is due."""
-        replicas, engine = self._replicas, self._store.engine
+        protocol, engine = self._protocol, self._store.engine
         # All nodes settle at the start of a wall-clock second, so their rounds share the work.
         previous_second, self._second = self._second, self._clock.wall_ms() // 1000
         if (is_due := previous_second != self._second) or self._has_changed:
@@ -245,7 +247,7 @@ class Evictor(BackgroundWorker):
         self._recency.fit(self._key_count)
         if is_due:
             self._recency.tick()
-            self._tombstones.give_up_overdue()
+            self._tombstones.untrack_overdue()
         if self._reported_tick != self._recency.now:
             self._reported_tick = self._recency.now
             self._uses.flush()
@@ -253,23 +255,29 @@ class Evictor(BackgroundWorker):
         for name, cache in list(self._active.items()):
             self._fit_memory(cache, is_due=is_due)
             self._compute_share(cache)
-            cache.excludes = cache.excludes and replicas.can_exclude(cache.bucket)
+            cache.excludes = cache.excludes and protocol.can_exclude(cache.bucket)
             self._check_throttle(cache)
-            if cache.evicting_replicas and not cache.bucket.stops_writes and name not in replicas.sweeping:
+            if (
+                cache.evicting_replicas
+                and not cache.bucket.stops_writes
+                and name not in protocol.removing_elements
+            ):
                 await self._evict(cache)
             cache.written = 0
             self._apply_backpressure(cache)
-            is_urgent |= self._tombstones.awaiting_purge_bytes[name] > _SETTLE_AT * cache.share
+            is_urgent |= self._tombstones.awaiting_purge_bytes[name] > _PURGE_AT * cache.share
             if not self._needs_eviction(cache):
                 del self._active[name]
-        if self._settling is not None and not self._settling.done():
+        if self._purge_round is not None and not self._purge_round.done():
             return
-        should_retry = is_due and replicas.has_failed
-        if should_retry and not replicas.are_all_replicas_up:
+        should_retry = is_due and protocol.has_failed
+        if should_retry and not protocol.are_all_replicas_up:
             should_retry = any(cache.excludes for cache in self._caches.values())
-        if should_retry or ((is_due or is_urgent or replicas.is_busy) and replicas.has_buried):
-            self._settling = asyncio.get_running_loop().create_task(replicas.settle(), name="settling")
-            self._settling.add_done_callback(lambda task: self._wake.set())
+        if should_retry or ((is_due or is_urgent or protocol.is_busy) and protocol.has_purgeable_lots):
+            self._purge_round = asyncio.get_running_loop().create_task(
+                protocol.run_purge_round(), name="settling"
+            )
+            self._purge_round.add_done_callback(lambda task: self._wake.set())
 
     def _refresh_caches(self) -> None:
         """Add and remove states to match the current cache buckets, and mark all of them active."""
@@ -288,13 +296,13 @@ class Evictor(BackgroundWorker):
 
     def _needs_eviction(self, cache: _CacheState) -> bool:
         """Whether a cache must stay active. Otherwise there is nothing to do until its next write."""
-        is_pressed = self._clock.monotonic_ns() < cache.headroom_until_ns
-        is_settling = self._tombstones.awaiting_purge_bytes[cache.bucket.name] > 0
-        return is_pressed or is_settling or self._replicas.bytes_of(cache.bucket) > cache.share
+        keeps_headroom = self._clock.monotonic_ns() < cache.headroom_until_ns
+        is_awaiting_purge = self._tombstones.awaiting_purge_bytes[cache.bucket.name] > 0
+        return keeps_headroom or is_awaiting_purge or self._protocol.bytes_of(cache.bucket) > cache.share
 
     def _fit_memory(self, cache: _CacheState, *, is_due: bool) -> None:
         """Cap a cache before the node's memory is full, and shrink it if memory stays short."""
-        memory, stored = self._store.memory, self._replicas.bytes_of(cache.bucket)
+        memory, stored = self._store.memory, self._protocol.bytes_of(cache.bucket)
         used = memory.used_bytes / (memory.bytes_max or math.inf)
         if used >= _HOLD_AT and cache.memory_cap == math.inf:
             cache.memory_cap = max(stored, _MEMORY_CAP_MIN)
@@ -316,41 +324,44 @@ class Evictor(BackgroundWorker):
         if isinstance(properties.partition, int):
             held = held[[properties.partition % len(held)]]
         # A former replica keeps its keys until rebalancing is complete.
-        cache.part = max(float(held.mean()), 0.0 if is_rebalanced else cache.part)
+        cache.partition_fraction = max(float(held.mean()), 0.0 if is_rebalanced else cache.partition_fraction)
         # A node on the minority side of a network partition would evict keys that are hot on the other side.
         takes_writes = held.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
         cache.evicting_replicas = min(targets.n, sum(view.up)) if takes_writes else 0
-        share = min(cache.memory_cap, cache.part * properties.bytes_max if properties.bytes_max else math.inf)
+        share = min(
+            cache.memory_cap,
+            cache.partition_fraction * properties.bytes_max if properties.bytes_max else math.inf,
+        )
         if share != cache.share:
             cache.share, cache.ceiling = share, math.inf
         cache.share_inputs, cache.hand.dead_share = share_inputs, 0.0
 
     def _may_purge(self, cache: _CacheState) -> bool:
         """Return True if enough nodes are up to purge a cache's tombstones."""
-        return self._replicas.are_all_replicas_up or cache.excludes
+        return self._protocol.are_all_replicas_up or cache.excludes
 
     def _check_throttle(self, cache: _CacheState) -> None:
         """Stop waiting for a purge once one has succeeded, is impossible, or takes too long."""
-        has_failed = self._replicas.has_failed
+        has_failed = self._protocol.has_failed
         cache.has_given_up &= has_failed
         if not cache.throttled_at:
             return
-        growth = self._replicas.bytes_of(cache.bucket) - cache.throttled_at
+        growth = self._protocol.bytes_of(cache.bucket) - cache.throttled_at
         cache.has_given_up = has_failed and growth > _THROTTLED_GROWTH * cache.share
         if cache.has_given_up or not (has_failed and self._may_purge(cache)):
             cache.throttled_at, cache.ceiling = 0, math.inf
 
     async def _evict(self, cache: _CacheState) -> None:
         """Evict this node's part of a cache's excess, or as much as a step has time for."""
-        replicas, tombstones, bucket = self._replicas, self._tombstones, cache.bucket
-        excess = replicas.bytes_of(bucket) - tombstones.awaiting_purge_bytes[bucket.name] - cache.share
+        protocol, tombstones, bucket = self._protocol, self._tombstones, cache.bucket
+        excess = protocol.bytes_of(bucket) - tombstones.awaiting_purge_bytes[bucket.name] - cache.share
         # Assume that each of the other replicas has nominated about as much as this node.
         excess -= cache.nominated_bytes * cache.evicting_replicas
         headroom = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.headroom_until_ns else 0
         properties, is_volatile = bucket.properties, evicts_only_volatile(bucket.properties)
         if cache.share == math.inf or cache.throttled_at or excess + headroom <= 0:
             return
-        can_purge = self._may_purge(cache) and not replicas.has_failed
+        can_purge = self._may_purge(cache) and not protocol.has_failed
         excess += headroom if can_purge else -_OUTAGE_EXCESS * cache.share
         if excess <= 0:
             return
@@ -363,7 +374,7 @@ class Evictor(BackgroundWorker):
             # A step may exceed its time until it has evicted as many records as were written before it.
             if (
                 wanted_bytes <= 0
-                or replicas.is_busy
+                or protocol.is_busy
                 or len(self._tasks) >= _TASKS_MAX
                 or bucket.properties is not properties
                 or (cache.written <= 0 and self._clock.monotonic_ns() > until_ns)
@@ -377,16 +388,16 @@ class Evictor(BackgroundWorker):
                 takes_tombstones=can_purge,
             )
             dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
-            if not can_purge and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
-                if not cache.excludes and replicas.can_exclude(bucket):
-                    cache.excludes, replicas.has_failed = True, False
+            if not can_purge and dead_bytes > _EXCLUDE_AT * protocol.bytes_of(bucket):
+                if not cache.excludes and protocol.can_exclude(bucket):
+                    cache.excludes, protocol.has_failed = True, False
                     return
                 if self._may_purge(cache) and not (is_volatile or cache.has_given_up):
                     # Before a purge, the nodes must run anti-entropy or deliver hints. Meanwhile, a burst of
                     # writes could turn the whole cache into tombstones.
-                    cache.throttled_at = replicas.bytes_of(bucket)
+                    cache.throttled_at = protocol.bytes_of(bucket)
                     return
-            is_full_of_tombstones = dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket)
+            is_full_of_tombstones = dead_bytes > _FLUSH_AT * protocol.bytes_of(bucket)
             if is_full_of_tombstones and not (can_purge or is_volatile or cache.is_flushing):
                 cache.is_flushing = True
                 self._spawn(self._flush(cache))
@@ -397,12 +408,12 @@ class Evictor(BackgroundWorker):
             if is_volatile:
                 self._nominate(cache, choice)
             else:
-                await replicas.bury(bucket, tombstones.make(bucket, choice), purges=can_purge)
+                await protocol.delete_keys(bucket, tombstones.make(bucket, choice), purges=can_purge)
             wanted_bytes -= choice.size
             cache.written -= choice.records
 
     def _nominate(self, cache: _CacheState, choice: EvictionChoice) -> None:
-        """Ask the coordinators of the chosen keys to evict them (``conditional.py``)."""
+        """Ask the coordinators of the chosen keys to evict them (``volatile_eviction.py``)."""
         core, bucket = self._core, cache.bucket
         by_node: dict[NodeId, dict[bytes, bytes]] = {}
         for entry in choice.cold:
@@ -412,7 +423,7 @@ class Evictor(BackgroundWorker):
 
         async def ask(node: NodeId, keys: dict[bytes, bytes], size: int) -> None:
             try:
-                await self._replicas.nominate(node, bucket, tuple(keys.values()))
+                await self._protocol.nominate(node, bucket, tuple(keys.values()))
                 self._wake.set()
             except SadikError:
                 # Let other keys be evicted meanwhile. The next write or the next second causes a retry.
@@ -448,7 +459,7 @@ class Evictor(BackgroundWorker):
     def _apply_backpressure(self, cache: _CacheState) -> None:
         """Pause the writes of clients while a cache is far above its share, and resume them afterwards."""
         bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
-        stored, margin = self._replicas.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
+        stored, margin = self._protocol.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
         if cache.throttled_at:
             margin = _THROTTLED_STEP * cache.share
         if not bucket.is_write_throttled:

@@ -8,7 +8,7 @@ with a new disk.
 Only one node is excluded at a time, and the other nodes first run anti-entropy with each other. So each
 acknowledged write keeps two copies.
 
-``EvictionProtocol`` (``replicas.py``) sends the messages, and calls this module.
+``EvictionProtocol`` (``protocol.py``) sends the messages, and calls this module.
 """
 
 from __future__ import annotations
@@ -62,8 +62,8 @@ class Exclusions:
     def allows(self, bucket: Bucket) -> bool:
         """Whether a cache can afford to lose one replica's copy: N > 2, W > 1 and an ``allkeys`` policy."""
         n = self._core.routing.effective_n(bucket.name)
-        has_two = n > 2 and quorum_sizes_of(bucket.properties, None, n).write > 1
-        return has_two and not evicts_only_volatile(bucket.properties)
+        keeps_two_copies = n > 2 and quorum_sizes_of(bucket.properties, None, n).write > 1
+        return keeps_two_copies and not evicts_only_volatile(bucket.properties)
 
     def check(self, exclusion: Exclusion) -> None:
         """Consent to an exclusion, or raise ``Unavailable``.
@@ -102,7 +102,7 @@ class Exclusions:
         """Whether an exclusion names this node, and this node has not applied it yet."""
         return exclusion.node == node_of(self._core.id) and exclusion.stamp > self.latest.stamp
 
-    def take(self, exclusion: Exclusion) -> None:
+    def apply(self, exclusion: Exclusion) -> None:
         """Apply an exclusion of this node by dropping its copies. Raises ``StorageError``."""
         self.drop_copies(list(exclusion.buckets))
         self._store(Exclusion(NodeId(""), exclusion.stamp, ()))

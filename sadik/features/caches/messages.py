@@ -1,4 +1,4 @@
-"""The messages of the eviction protocol, which ``replicas.py`` describes.
+"""The messages of the eviction protocol, which ``protocol.py`` describes.
 
 An ``EvictRequest`` has an empty reply, or an error. A ``Notice`` has no reply.
 """
@@ -12,14 +12,14 @@ from sadik.node.data.items import BucketName, Digest, key_bytes
 from sadik.storage.engine import DIGEST_BYTES
 
 
-class Bury(Packed, frozen=True, tag=0):
+class DeleteKeys(Packed, frozen=True, tag=0):
     """Tells a replica to merge the tombstones of some keys, and to remove their elements.
 
     With ``nominated``, the message has no tombstones and asks a coordinator for a conditional eviction
     instead.
 
     Attributes:
-        lot: The sender's id for this group of tombstones; 0 if no ``Forget`` will follow.
+        lot: The sender's id for this group of tombstones; 0 if no ``Purge`` will follow.
         items: The digest, the record name and the tombstone of each key.
         nominated: Keys that the receiver coordinates, and should evict if they still have a TTL.
     """
@@ -47,7 +47,7 @@ class Exclusion(Packed, frozen=True, tag=6):
     buckets: tuple[BucketName, ...]
 
 
-class Settle(Packed, frozen=True, tag=1):
+class PreparePurge(Packed, frozen=True, tag=1):
     """Asks a node to reply once its writes are on disk, and the messages that it sent have arrived.
 
     Attributes:
@@ -61,19 +61,19 @@ class Settle(Packed, frozen=True, tag=1):
     exclusion: Exclusion | None = None
 
 
-class Forget(Packed, frozen=True, tag=3):
+class Purge(Packed, frozen=True, tag=3):
     """Tells a replica to purge some lots, or groups, of tombstones (``EvictionTombstones``).
 
     Attributes:
-        stamp: The timestamp of the ``Settle`` that all nodes have answered. If it is 0, the round has failed,
-            and the receiver keeps the tombstones and stops tracking the lots.
+        stamp: The timestamp of the ``PreparePurge`` that all nodes have answered. If it is 0, the round has
+            failed, and the receiver keeps the tombstones and stops tracking the lots.
     """
 
     lots: list[Unsigned]
     stamp: Unsigned
 
 
-class Used(Packed, frozen=True, tag=4):
+class AccessReport(Packed, frozen=True, tag=4):
     """Clients of the sender have used the keys with these digests."""
 
     digests: bytes
@@ -83,14 +83,14 @@ class Used(Packed, frozen=True, tag=4):
             raise ValueError(f"a digest has {DIGEST_BYTES} bytes")
 
 
-class Past(Packed, frozen=True, tag=5):
+class EvictionHistory(Packed, frozen=True, tag=5):
     """Tells a node about the flushes and evictions that it may have missed.
 
     It is sent when a connection comes up, so it precedes any answer to a read.
 
     Attributes:
         metadata: The metadata of the caches (``BucketRegistry.export``), including their flush timestamps.
-        stamp: The timestamp of the latest ``Forget``.
+        stamp: The timestamp of the latest ``Purge``.
         exclusion: The exclusion that is in force, if any.
         complete: Nodes that have settled that timestamp and have lost no data of caches. Version 0.4.0 omits
             it.
@@ -105,10 +105,10 @@ class Past(Packed, frozen=True, tag=5):
 class EvictRequest(Packed, frozen=True):
     """The payload of EVICT: one step of an eviction."""
 
-    order: Bury | Settle | Probe | Exclusion
+    order: DeleteKeys | PreparePurge | Probe | Exclusion
 
 
 class Notice(Packed, frozen=True):
     """The payload of CACHE, which has no reply."""
 
-    news: Forget | Used | Past
+    news: Purge | AccessReport | EvictionHistory

@@ -1,6 +1,6 @@
 """The tombstones of evicted keys on one replica: how they are created, stored and purged.
 
-This is the local half of the eviction protocol, and ``replicas.py`` sends its messages. A tombstone is passed
+This is the local half of the eviction protocol, and ``protocol.py`` sends its messages. A tombstone is passed
 around as an ``Item``: the key's digest, its record name, and a version set that holds only the tombstone.
 """
 
@@ -28,13 +28,13 @@ _NUMBER: Final = re.compile(rb"[-+.0-9eE]{1,64}")
 _PAGE_KEYS: Final = 2048
 _PAGE_BYTES: Final = 16 << 20
 _LOT_NS: Final = 30_000_000_000
-"""The time for which the tombstones of one eviction wait for their ``Forget``."""
+"""The time for which the tombstones of one eviction wait for their ``Purge``."""
 _EVICTED: Final = b"caches:evicted:"
-"""The prefix of the system table keys that persist ``EvictionTombstones.forgotten`` by bucket."""
+"""The prefix of the system table keys that persist ``EvictionTombstones.purged_below`` by bucket."""
 
 
 class _Lot(NamedTuple):
-    """A group of tombstones that waits for its ``Forget`` until ``until_ns``."""
+    """A group of tombstones that waits for its ``Purge`` until ``until_ns``."""
 
     bucket: Bucket
     items: Sequence[Item]
@@ -51,8 +51,9 @@ class EvictionTombstones:
     Attributes:
         awaiting_purge: The digests of the tombstones of all lots, which will soon be purged.
         awaiting_purge_bytes: The size of these tombstones, by bucket.
-        forgotten: By bucket, a timestamp above all tombstones that this node has purged. Eviction also purges
-            the tombstones of clients' deletes. The timestamp is kept when the bucket stops being a cache.
+        purged_below: By bucket, a timestamp above all tombstones that this node has purged. Eviction also
+            purges the tombstones of clients' deletes. The timestamp is kept when the bucket stops being a
+            cache.
     """
 
     def __init__(self, store: Store, evicted: CounterChild) -> None:
@@ -60,7 +61,7 @@ class EvictionTombstones:
         self.evicted_by_bucket: Counter[bytes] = Counter()
         self.awaiting_purge_bytes: Counter[bytes] = Counter()
         self._store, self._engine = store, store.engine
-        self.forgotten = {
+        self.purged_below = {
             name.removeprefix(_EVICTED): int.from_bytes(value[:8])
             for name, value in self._engine.system_items()
             if name.startswith(_EVICTED)
@@ -109,7 +110,7 @@ class EvictionTombstones:
                         self._store.redraw_actor()
                         self._store.on_gap(self._store.buckets.of(name).name)
 
-    def sweep(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
+    def remove_elements(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
         """Remove the elements that stored tombstones hide. This yields between pages."""
         space, seen = bucket.space | ELEMENTS, 0
         for digest, name, tombstone in items if self._engine.count_bytes(space) else ():
@@ -125,8 +126,8 @@ class EvictionTombstones:
                     yield
 
     def add_lot(self, node: NodeId, number: int, bucket: Bucket, items: Sequence[Item]) -> None:
-        """Remember the stored tombstones of one eviction until ``forget`` or ``give_up``."""
-        self.give_up(node, number)
+        """Remember the stored tombstones of one eviction until ``purge`` or ``untrack``."""
+        self.untrack(node, number)
         # Two nodes may have chosen the same key.
         new = [item for item in items if item[0] not in self.awaiting_purge]
         size = sum([RECORD_BYTES + len(name) + len(tombstone) for _, name, tombstone in new])
@@ -134,14 +135,14 @@ class EvictionTombstones:
         self.awaiting_purge.update([item[0] for item in new])
         self.awaiting_purge_bytes[bucket.name] += size
 
-    def forget(self, node: NodeId, number: int) -> None:
+    def purge(self, node: NodeId, number: int) -> None:
         """Purge the keys of a lot that have nothing newer than their tombstone. Raises ``StorageError``."""
         lot = self._lots.get((node, number))
-        self.give_up(node, number)
+        self.untrack(node, number)
         if lot is None or lot.bucket.is_strong:
             return
         bucket, sent = lot.bucket, {digest: tombstone for digest, _, tombstone in lot.items}
-        self._note_forgotten(bucket, max(map(versions.timestamp_max, sent.values()), default=0))
+        self._note_purged(bucket, max(map(versions.timestamp_max, sent.values()), default=0))
         digests, has_elements = list(sent), self._engine.count_bytes(bucket.space | ELEMENTS) > 0
         while entries := self._engine.entries(b"".join(digests), _PAGE_BYTES):
             digests = digests[digests.index(entries[-1].digest) + 1 :]
@@ -156,26 +157,26 @@ class EvictionTombstones:
                 ]
             self._store.remove(purgeable)
 
-    def _note_forgotten(self, bucket: Bucket, timestamp: int) -> None:
-        """Raise a bucket's timestamp in ``forgotten``. It is set a second ahead, to save writes."""
-        if timestamp >= self.forgotten.get(bucket.name, 0):
+    def _note_purged(self, bucket: Bucket, timestamp: int) -> None:
+        """Raise a bucket's timestamp in ``purged_below``. It is set a second ahead, to save writes."""
+        if timestamp >= self.purged_below.get(bucket.name, 0):
             timestamp += timestamp_at(1000)
             self._engine.system_put(_EVICTED + bucket.name, timestamp.to_bytes(8))
-            self.forgotten[bucket.name] = timestamp
+            self.purged_below[bucket.name] = timestamp
 
-    def give_up(self, node: NodeId, number: int) -> None:
-        """Stop waiting for a lot's ``Forget``. A later eviction or garbage collection purges it."""
+    def untrack(self, node: NodeId, number: int) -> None:
+        """Stop waiting for a lot's ``Purge``. A later eviction or garbage collection purges it."""
         if (lot := self._lots.pop((node, number), None)) is not None:
             self.awaiting_purge.difference_update([item[0] for item in lot.items])
             self.awaiting_purge_bytes[lot.bucket.name] -= lot.size
 
-    def give_up_overdue(self, *, all_of_them: bool = False) -> None:
-        """Give up the lots whose ``Forget`` will not come."""
+    def untrack_overdue(self, *, all_of_them: bool = False) -> None:
+        """Give up the lots whose ``Purge`` will not come."""
         now_ns = self._store.clock.monotonic_ns()
         for lot_id in [
             overdue for overdue, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns
         ]:
-            self.give_up(*lot_id)
+            self.untrack(*lot_id)
 
 
 def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: int) -> bytes:

@@ -1,7 +1,8 @@
 """Reports accesses to a cache's keys to the other replicas of these keys.
 
 Any replica may evict a key, but a read does not reach every replica. So ``evictor.py`` buffers the digests of
-accessed keys here, and they are sent in bulk as ``Used`` notices. A lost notice only makes keys look colder.
+accessed keys here, and they are sent in bulk as ``AccessReport`` notices. A lost notice only makes keys look
+colder.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from sadik.features.caches.messages import Used
+from sadik.features.caches.messages import AccessReport
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
 from sadik.members.view import View
@@ -40,7 +41,10 @@ class UseReporter:
     """Buffers the uses of keys at this node, and sends them to the other replicas."""
 
     def __init__(
-        self, caches: Mapping[bytes, Bucket], view: Callable[[], View], send: Callable[[NodeId, Used], None]
+        self,
+        caches: Mapping[bytes, Bucket],
+        view: Callable[[], View],
+        send: Callable[[NodeId, AccessReport], None],
     ) -> None:
         self._caches = caches
         self._view = view
@@ -60,4 +64,4 @@ class UseReporter:
             if digests and name in self._caches:
                 rows = np.frombuffer(digests, np.uint8).reshape(-1, DIGEST_BYTES)
                 for node, indexes in other_replicas(self._view(), self._caches[name], digests):
-                    self._send(node, Used(rows[indexes].tobytes()))
+                    self._send(node, AccessReport(rows[indexes].tobytes()))

@@ -1,7 +1,7 @@
 """The cache of whole collections, for commands that need all elements or their order.
 
 A collection is loaded from the engine on first use, and every write keeps it up to date from then on
-(``kernels.collection_index``). Transactions and quorum reads (``reading.py``) use the cache.
+(``kernels.collection_index``). Transactions and quorum reads (``quorum_reads.py``) use the cache.
 
 The *order* of a collection is its in-memory index. That of a large collection is treated like the key index,
 so only ``--memory-max`` limits it. Small collections, and *spare* bytes (long names and values, which can be

@@ -2,8 +2,9 @@
 
 ``__init__.py`` defines heads and ended collections. The rules are:
 
-* A value that hides elements is kept until they are removed (``sweeping.py``).
-* An expired key keeps its elements until the other replicas have confirmed its expiry (``confirming.py``).
+* A value that hides elements is kept until they are removed (``hidden_elements.py``).
+* An expired key keeps its elements until the other replicas have confirmed its expiry
+  (``expiry_confirmation.py``).
 * A deleted collection is revived if it has elements that are newer than the delete (``revival.py``).
 * The head of an emptied collection is kept until the horizon, because another node may be adding an element.
 """
@@ -17,9 +18,9 @@ from typing import NamedTuple
 
 from sadik.errors import StorageError
 from sadik.features.collections import pruning
-from sadik.features.collections.confirming import ExpiryConfirmer
+from sadik.features.collections.expiry_confirmation import ExpiryConfirmer
+from sadik.features.collections.hidden_elements import CollectionSweeper, HiddenElements
 from sadik.features.collections.revival import Reviver
-from sadik.features.collections.sweeping import CollectionSweeper, HiddenElements
 from sadik.ids import timestamp_at
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
@@ -28,9 +29,9 @@ from sadik.node.data.store import Store
 from sadik.node.garbage_collection.collector import GRACE_MS, Changes, Collector, CollectStrong, Decoded
 from sadik.storage.engine import Entry, by_space
 
-_ENDED_MAX = 256
+_EXPIRED_MAX = 256
 """The search for expired keys pauses while this many keys wait for the removal of their elements."""
-_DELETED_MAX = 2 * _ENDED_MAX
+_DELETED_MAX = 2 * _EXPIRED_MAX
 """The same limit for the tombstone sweep. Expiry alone stays below it, so it cannot starve the sweep."""
 _ASKED_MAX = 8192
 """The search for expired keys pauses while this many keys wait for the answers of other replicas."""
@@ -43,14 +44,14 @@ class _ParentKey(NamedTuple):
 
     Attributes:
         cleared_at: Elements with a timestamp up to this one are hidden.
-        is_ended: The key has a record, but no live value.
+        is_gone: The key has a record, but no live value.
         confirmed: The same limit, but ignoring an expiry that the other replicas have yet to confirm.
     """
 
     name: bytes
     now_ms: int
     cleared_at: int
-    is_ended: bool
+    is_gone: bool
     confirmed: int
 
 
@@ -95,7 +96,7 @@ class CollectionCollector(Collector):
 
     def _expire_step(self, now_ms: int) -> bool:
         has_worked = self._hidden.step(now_ms) | self._reviver.step()
-        if len(self._hidden) < _ENDED_MAX and len(self._asked) < _ASKED_MAX:
+        if len(self._hidden) < _EXPIRED_MAX and len(self._asked) < _ASKED_MAX:
             has_worked |= self._expire_page(now_ms)
             self._ask_again_ms, self._retry_ms = (
                 due_ms if due_ms > now_ms or 0 <= self._store.deadlines.first <= due_ms else -1
@@ -111,7 +112,7 @@ class CollectionCollector(Collector):
         with self._read_due(digests, first_ms) as records:
             for entry, bucket in records:
                 if not entry.space & ELEMENTS and versions.all_gone_at(entry.value or b"") < 0:
-                    if not is_confirmed and self._must_ask(entry, bucket, now_ms):
+                    if not is_confirmed and self._needs_confirmation(entry, bucket, now_ms):
                         unconfirmed.append(entry)
                         continue
                     is_sure = is_confirmed or not self._has_replicas(bucket)
@@ -125,7 +126,7 @@ class CollectionCollector(Collector):
             return pruning.expired_field(entry.value or b"", *decoded, bucket.flushed_at, now_ms)
         return super()._tombstone_for(entry, decoded, bucket, now_ms)
 
-    def _must_ask(self, key: Entry, bucket: Bucket, now_ms: int) -> bool:
+    def _needs_confirmation(self, key: Entry, bucket: Bucket, now_ms: int) -> bool:
         """Whether a key has elements, and an expiry that has passed and that other replicas must confirm."""
         return (
             self._has_replicas(bucket)
@@ -177,15 +178,17 @@ class CollectionCollector(Collector):
                 self._parent_of(entry.name[:key_length], bucket, now_ms),
                 versions.timestamp_max(stored),
             )
-            is_hidden = parent.is_ended or timestamp <= parent.cleared_at
+            is_hidden = parent.is_gone or timestamp <= parent.cleared_at
             if is_hidden and timestamp > parent.confirmed and not versions.is_dead(stored):
                 self._left_to_expiry[digest_in(bucket, parent.name)] = None
             return versions.is_lasting_value(stored, parent.confirmed)
         if super()._can_skip(entry, bucket, now_ms):
             return True
-        if must_ask := not versions.is_dead(stored) and self._must_ask(entry, bucket, now_ms):
+        if needs_confirmation := not versions.is_dead(stored) and self._needs_confirmation(
+            entry, bucket, now_ms
+        ):
             self._left_to_expiry[entry.digest] = None
-        return must_ask
+        return needs_confirmation
 
     def _prune_entry(self, entry: Entry, bucket: Bucket, now_ms: int) -> bytes:
         pruned = super()._prune_entry(entry, bucket, now_ms)
@@ -229,13 +232,13 @@ class CollectionCollector(Collector):
         if self._parent[:2] != (key, now_ms):
             (stored,) = self._store.sets([digest_in(bucket, key)])
             view = typed.look(stored or b"", bucket.flushed_at, now_ms)
-            is_ended = bool(stored) and not has_value(view)
+            is_gone = bool(stored) and not has_value(view)
             confirmed = view.cleared_at
             if self._has_replicas(bucket) and pruning.is_unconfirmed(
                 stored or b"", bucket.flushed_at, now_ms
             ):
                 confirmed = typed.look(stored or b"", bucket.flushed_at, 0).cleared_at
-            self._parent = _ParentKey(key, now_ms, view.cleared_at, is_ended, confirmed)
+            self._parent = _ParentKey(key, now_ms, view.cleared_at, is_gone, confirmed)
         return self._parent
 
     def _write(self, changes: Changes, now_ms: int) -> Changes:

@@ -12,7 +12,7 @@ from sadik.node.data.records cimport Record
 from sadik.features.collections.collection_cache cimport CacheEntry, CollectionCache, PeerProgress
 
 
-cdef int _UNLIKE, _SAME, _DELTA
+cdef int _NO_DELTA, _SAME, _DELTA
 cdef object _REQUEST_KIND, _REPLY_KIND
 
 
@@ -35,7 +35,7 @@ cdef class CollectionComparison:
     cdef bytes digest
     cdef CacheEntry cached
     cdef Py_ssize_t need, outstanding
-    cdef bint is_same, is_ended, has_miss
+    cdef bint is_same, is_finished, has_miss
     cdef tuple nodes
 
 
@@ -59,7 +59,7 @@ cdef class CollectionComparer:
     @cython.locals(asked=list, known=list, answers=tuple, at=Py_ssize_t, frame=frames.Frame)
     cpdef _on_answers(self, replies)
     @cython.locals(state=int, unshared=uint64_t, is_repeated=bint)
-    cdef bint _take(self, node, CollectionComparison asked, answer) except -1
+    cdef bint _merge_delta(self, node, CollectionComparison asked, answer) except -1
     @cython.locals(
         cached=CacheEntry, is_same=bint, collection=CollectionIndex, record=uint64_t, fingerprint=uint64_t
     )

@@ -1,9 +1,9 @@
 """The fast path of a collection's quorum read: a fingerprint check, with deltas for recent writes.
 
-``reading.py`` calls this module. All of a transaction's ``DeltaRequest``s for one node travel in one small
-NEWS message. Usually the replicas agree, and a request costs one fingerprint. Otherwise the replica sends the
-elements written since the requester's *mark*, a sequence number in the replica's cache entry. If it cannot,
-``reading.py`` falls back to the *comparison by parts*, which finds the differing elements.
+``quorum_reads.py`` calls this module. All of a transaction's ``DeltaRequest``s for one node travel in one
+small NEWS message. Usually the replicas agree, and a request costs one fingerprint. Otherwise the replica
+sends the elements written since the requester's *mark*, a sequence number in the replica's cache entry. If it
+cannot, ``quorum_reads.py`` falls back to the *comparison by parts*, which finds the differing elements.
 
 This module is compiled (``comparison.pxd``).
 """
@@ -46,10 +46,10 @@ _ITEM_BYTES_MAX: Final = 256 * 1024
 
 _REQUEST_KIND: Final = Kind.NEWS.value
 _REPLY_KIND: Final = Kind.NEWS | REPLY
-_UNLIKE, _SAME, _DELTA = range(3)
+_NO_DELTA, _SAME, _DELTA = range(3)
 """The states of a ``CollectionDelta``.
 
-``_UNLIKE`` asks for a comparison by parts. ``_SAME`` says that the replica has the same visible elements.
+``_NO_DELTA`` asks for a comparison by parts. ``_SAME`` says that the replica has the same visible elements.
 ``_DELTA`` comes with all elements that the requester does not know yet.
 """
 
@@ -150,7 +150,7 @@ class CollectionComparison:
             self.cached.collection.record_print,
         )
         self.is_same = True
-        self.is_ended = self.has_miss = False
+        self.is_finished = self.has_miss = False
         self.done, self.fail = done, fail
 
 
@@ -251,10 +251,10 @@ class CollectionComparer:
         self._end_if_decided(comparison)
 
     def _end_if_decided(self, comparison: CollectionComparison) -> None:
-        if not comparison.is_ended and (
+        if not comparison.is_finished and (
             comparison.need <= 0 or comparison.outstanding < comparison.need or self._is_stalled(comparison)
         ):
-            comparison.is_ended = True
+            comparison.is_finished = True
             if comparison.need <= 0 and self._cache.get(comparison.digest) is not None:
                 comparison.done(comparison.reference, comparison.is_same)
             else:
@@ -276,12 +276,12 @@ class CollectionComparer:
             late_ns = now_ns - sent_ns - _TIMEOUT_NS
             if late_ns >= 0 and late_ns >= extra_ms_to(node) * 1_000_000:
                 overdue.append(request)
-        self._lose(overdue)
+        self._fail_requests(overdue)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
-        self._lose([request for request, (other, _, _) in self._asked.items() if other == node])
+        self._fail_requests([request for request, (other, _, _) in self._asked.items() if other == node])
 
-    def _lose(self, requests: Sequence[int]) -> None:
+    def _fail_requests(self, requests: Sequence[int]) -> None:
         for request in requests:
             self._give_up(self._asked.pop(request)[1])
 
@@ -296,7 +296,7 @@ class CollectionComparer:
                 answers = decoded(payload, CollectionDeltas).answers
                 if len(answers) != len(asked):
                     raise ProtocolError(f"{len(answers)} answers to {len(asked)} questions")
-                known = [self._take(node, asked[at], answers[at]) for at in range(len(asked))]
+                known = [self._merge_delta(node, asked[at], answers[at]) for at in range(len(asked))]
             except (ProtocolError, StorageError) as error:
                 log.warning("what node %s says of collections is not taken: %s", node, error)
                 self._give_up(asked)
@@ -304,7 +304,7 @@ class CollectionComparer:
             for at in range(len(asked)):
                 self._count(asked[at], known[at])
 
-    def _take(self, node: NodeId, asked: CollectionComparison, answer: CollectionDelta) -> bool:
+    def _merge_delta(self, node: NodeId, asked: CollectionComparison, answer: CollectionDelta) -> bool:
         """Merge a response's elements. Returns whether this node now has all that the other node has."""
         state = answer.state
         if state not in (_SAME, _DELTA):
@@ -361,24 +361,24 @@ class CollectionComparer:
         if cached is None or not is_same or cached.collection.record_print != record:
             cached = self._refreshed(request)
             if cached is None or cached.collection.record_print != record:
-                return CollectionDelta(_UNLIKE)
+                return CollectionDelta(_NO_DELTA)
             is_same = cached.collection.fingerprint == fingerprint
         cached.is_used = True
         collection = cached.collection
         if collection.kind != request.kind or not record:
-            return CollectionDelta(_UNLIKE)
+            return CollectionDelta(_NO_DELTA)
         if is_same:
             return CollectionDelta(_SAME, cached.incarnation, collection.mark())
         changed = collection.since(request.mark) if request.incarnation == cached.incarnation else None
         if changed is None:
-            return CollectionDelta(_UNLIKE)
+            return CollectionDelta(_NO_DELTA)
         keys = b"".join([request.digest[:8] + low for low in changed])
         entries = self._store.engine.entries(keys, _ITEM_BYTES_MAX)
         items = tuple(
             [(entry.digest, entry.name, entry.value) for entry in entries if entry.value is not None]
         )
         if len(items) < len(changed):
-            return CollectionDelta(_UNLIKE)
+            return CollectionDelta(_NO_DELTA)
         return CollectionDelta(_DELTA, cached.incarnation, collection.mark(), items)
 
     def _refreshed(self, request: DeltaRequest) -> CacheEntry | None:

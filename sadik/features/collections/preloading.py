@@ -10,7 +10,7 @@ import asyncio
 from typing import Final
 
 from sadik.features.collections.collection_cache import ORDER_BYTES, CollectionCache
-from sadik.features.collections.reading import CollectionReader
+from sadik.features.collections.quorum_reads import CollectionReader
 from sadik.kernels import typed
 from sadik.node.background import BackgroundWorker
 from sadik.node.data.items import HashedKey, key_bytes

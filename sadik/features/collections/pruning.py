@@ -1,9 +1,9 @@
 """Pure functions that prune the version sets of elements, and detect or undo the end of their key.
 
-``collector.py``, ``sweeping.py`` and ``revival.py`` call them. ``kernels/reference/typed.py`` defines heads,
-totals and the clear timestamp (``cleared_at``). A *dead head* is the tombstone that replaces an expired value
-of a hash field. Tombstones below ``tombstone_horizon``, and vector clock entries below ``entry_horizon``, may
-be purged.
+``collector.py``, ``hidden_elements.py`` and ``revival.py`` call them. ``kernels/reference/typed.py`` defines
+heads, totals and the clear timestamp (``cleared_at``). A *dead head* is the tombstone that replaces an
+expired value of a hash field. Tombstones below ``tombstone_horizon``, and vector clock entries below
+``entry_horizon``, may be purged.
 """
 
 from __future__ import annotations

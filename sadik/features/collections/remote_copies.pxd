@@ -9,7 +9,7 @@ cdef class SentFingerprints:
 
 @cython.final
 cdef class RemoteCopies:
-    cdef public Py_ssize_t asks
-    cdef public set asked, compared
+    cdef public Py_ssize_t read_rounds
+    cdef public set confirmed_records, confirmed_collections
     cdef public dict sets, collections, leader_metadata, failed, refused
-    cdef public object late
+    cdef public object deadline_error

@@ -20,7 +20,7 @@ from sadik.node.data.items import Digest, HashedKey
 CollectionRef = tuple[bytes, int, int]
 """Identifies a collection by its key's digest, its kind, and its clear timestamp."""
 CLOCKS: Final = -1
-"""A pseudo-kind in a ``CollectionRef``: the replicas are asked only for their clocks (``clocks.py``)."""
+"""A pseudo-kind in a ``CollectionRef``, which asks only for the replicas' clocks (``replica_clocks.py``)."""
 
 
 class Unread(Exception):
@@ -76,24 +76,25 @@ class RemoteCopies:
     """The data that other nodes have sent for some commands, shared by all runs of those commands.
 
     Attributes:
-        asks: How often other nodes were asked.
-        asked, compared: The records and the collections that are confirmed, and are not requested again.
+        read_rounds: How often other nodes were asked.
+        confirmed_records, confirmed_collections: The records and the collections that are confirmed, and are
+            not requested again.
         sets: By digest, version sets that the local replica may lack.
         collections: By digest, collections that the local replica does not have completely.
         leader_metadata: By digest, metadata from the leader of a strongly consistent partition: its wall
             clock, and whether the record is a collection with an element.
         failed: The errors of records and collections for which too few replicas have responded.
-        late: The error for any further unconfirmed data, once the deadline has passed.
+        deadline_error: The error for any further unconfirmed data, once the deadline has passed.
         refused: By the digest of a key, the error with which a commit was rejected.
     """
 
     def __init__(self) -> None:
-        self.asks = 0
-        self.asked: set[bytes] = set()
-        self.compared: set[CollectionRef] = set()
+        self.read_rounds = 0
+        self.confirmed_records: set[bytes] = set()
+        self.confirmed_collections: set[CollectionRef] = set()
         self.sets: dict[bytes, bytes] = {}
         self.collections: dict[bytes, kernel.CollectionIndex] = {}
         self.leader_metadata: dict[bytes, tuple[int, bool]] = {}
         self.failed: dict[bytes | CollectionRef, SadikError] = {}
-        self.late: SadikError | None = None
+        self.deadline_error: SadikError | None = None
         self.refused: dict[bytes, SadikError] = {}

@@ -1,4 +1,4 @@
-"""Fast-path operations in strongly consistent buckets. ``protocol.py`` calls this module.
+"""Fast-path operations in strongly consistent buckets. ``core_hooks.py`` calls this module.
 
 The routing kernel forwards each operation to the leader of its partition, like any forwarded operation. The
 operations that it forwards to no other node arrive at ``StrongBatches.run``. There, the operations of each
@@ -39,7 +39,7 @@ Answer = Callable[[PendingBatch, bytes, bytes], None]
 """A callback that takes a pending batch, the indexes of some operations, and their encoded results."""
 
 _READS: Final = bytes(kind for kind in range(256) if not kind & columns.WRITES)
-_TIMES_LEFT: Final = frozenset(1 << 8 | resp.FAST_PATH.index(name) for name in ("ttl", "pttl"))
+_TTL_COMMANDS: Final = frozenset(1 << 8 | resp.FAST_PATH.index(name) for name in ("ttl", "pttl"))
 """The values that stand for TTL and PTTL in a batch's ``commands`` column."""
 
 
@@ -62,7 +62,7 @@ def leave_to_handlers(pending: PendingBatch, span: BatchSpan) -> None:
                 batch.routing[first:stop] = bytes((columns.END,)) * (stop - first)
                 batch.status[first:stop] = bytes((columns.AGAIN,)) * (stop - first)
     if columns.LOOK in batch.kinds:
-        for i in [i for i in range(span.first, span.stop) if commands[i] in _TIMES_LEFT]:
+        for i in [i for i in range(span.first, span.stop) if commands[i] in _TTL_COMMANDS]:
             refusals.end(batch, i, None)
 
 
@@ -132,7 +132,7 @@ class StrongBatches:
         # Mark the batch as slow, so that other clients do not wait for an election.
         pending.is_cross_site = True
         pending.outstanding += 1
-        self._end(pending, index, sub_batch)
+        self._finish(pending, index, sub_batch)
 
     def _run_here(self, term: Term, pending: PendingBatch, index: bytes) -> None:
         sub_batch = pending.batch.pick(index)
@@ -142,7 +142,7 @@ class StrongBatches:
             self._apply(term, sub_batch)
         except SadikError as error:
             refusals.refuse(sub_batch, error)
-            self._end(pending, index, sub_batch)
+            self._finish(pending, index, sub_batch)
             return
         if min(sub_batch.status[: sub_batch.count]) <= columns.NOTHING:
             term.confirm(
@@ -152,7 +152,7 @@ class StrongBatches:
             )
         else:
             # Every operation has failed or was left to its handler, so there is no result to confirm.
-            self._end(pending, index, sub_batch)
+            self._finish(pending, index, sub_batch)
         term.flush()
 
     def _apply(self, term: Term, sub_batch: columns.Batch) -> None:
@@ -200,9 +200,9 @@ class StrongBatches:
             for i in range(sub_batch.count):
                 if sub_batch.status[i] <= columns.NOTHING:
                     refusals.end(sub_batch, i, write_error if sub_batch.set(i) else read_error)
-        self._end(pending, index, sub_batch)
+        self._finish(pending, index, sub_batch)
 
-    def _end(self, pending: PendingBatch, index: bytes, sub_batch: columns.Batch) -> None:
+    def _finish(self, pending: PendingBatch, index: bytes, sub_batch: columns.Batch) -> None:
         failures = encode_failures(sub_batch.errors, 0, sub_batch.count)
         self._answer(pending, index, packets.encode_answers(sub_batch, 0, sub_batch.count, failures))
 

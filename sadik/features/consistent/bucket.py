@@ -27,18 +27,18 @@ from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ProtocolError, SadikError, StorageError, Unavailable
 from sadik.features.consistent.cleanup import remove_spare_copies, spare_copies
-from sadik.features.consistent.copying import UnreadableSource, differences
 from sadik.features.consistent.election import Election
 from sadik.features.consistent.election_schedule import NEVER_NS, ElectionSchedule
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import HardState
-from sadik.features.consistent.leaders import with_common_leaders
-from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, Join, Message, NoLeader
+from sadik.features.consistent.messages import Compare, Differences, Join, Message, NoLeader, Poll, PollReply
 from sadik.features.consistent.opened_partitions import OpenedPartitions
 from sadik.features.consistent.partition_routes import PartitionRoute, PartitionRoutes
+from sadik.features.consistent.preferred_leaders import with_common_leaders
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
+from sadik.features.consistent.state_transfer import UnreadableSource, differences
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import DOUBTED, INTACT, Ballot, Copy, Position
+from sadik.features.consistent.voting import INTACT, UNVERIFIED, Ballot, Copy, Position
 from sadik.ids import NodeId
 from sadik.members.layout import COPYING
 from sadik.members.view import View
@@ -74,8 +74,8 @@ class StrongBucket:
 
     Attributes:
         run: A random id, new with each start of the node, which makes its ballots unique.
-        wanted: By partition, the replicas in the newest layout, with the preferred leader first.
-        leader_order: ``wanted`` as the view's node numbers.
+        assigned: By partition, the replicas in the newest layout, with the preferred leader first.
+        leader_order: ``assigned`` as the view's node numbers.
         order_id: The bytes of ``leader_order``, as a cache key for tables.
         roles: By partition, this node's role.
         terms: The terms that are not closed.
@@ -110,8 +110,8 @@ class StrongBucket:
         self.members = members
         self.timeout_ns = timeout_ms * 1_000_000
         self.run = random_uint64(entropy)
-        self.soon: Callable[[Callable[[], None]], object] = asyncio.get_running_loop().call_soon
-        self.wanted: list[tuple[NodeId, ...]] = [()] * count
+        self.call_soon: Callable[[Callable[[], None]], object] = asyncio.get_running_loop().call_soon
+        self.assigned: list[tuple[NodeId, ...]] = [()] * count
         self.leader_order: npt.NDArray[np.uint16] = np.zeros((count, 0), np.uint16)
         self.order_id = b""
         self.roles: list[Term | Following | Election | None] = [None] * count
@@ -148,7 +148,7 @@ class StrongBucket:
         for term in list(self.terms):
             term.retire()
 
-    def give_up_on(self, suspected: Collection[NodeId]) -> None:
+    def on_suspected(self, suspected: Collection[NodeId]) -> None:
         """Stop following suspected leaders. If this node is suspected, it retires its own terms."""
         for following in [role for role in self._followings if role.leader in suspected]:
             following.leave("the owner is passed over")
@@ -158,12 +158,13 @@ class StrongBucket:
     def has_leaders(self) -> bool:
         """Whether this node follows a leader in each of its partitions that can elect one without it."""
         vacant = {
-            self.wanted[partition]
+            self.assigned[partition]
             for partition, role in enumerate(self.roles)
             if not isinstance(role, Following)
         }
         return not any(
-            self.me in wanted and 2 * (sum(map(self.is_up, wanted)) - 1) > len(wanted) for wanted in vacant
+            self.me in assigned and 2 * (sum(map(self.is_up, assigned)) - 1) > len(assigned)
+            for assigned in vacant
         )
 
     def is_up(self, node: NodeId) -> bool:
@@ -243,15 +244,15 @@ class StrongBucket:
     def _on_replicas(self, nodes: Sequence[NodeId], rows: list[tuple[int, ...]]) -> None:
         """Adopt the replicas of a new layout. ``rows`` holds indexes into ``nodes``."""
         names = {row: tuple([nodes[number] for number in row]) for row in dict.fromkeys(rows)}
-        self.wanted = list(map(names.__getitem__, rows))
+        self.assigned = list(map(names.__getitem__, rows))
         self._routes.on_layout()
         self._schedule.vacant = {partition for partition, role in enumerate(self.roles) if role is None}
         for term in list(self.terms):
             current = {
                 (replicas[:1], frozenset(replicas))
-                for replicas in set(map(self.wanted.__getitem__, term.partitions))
+                for replicas in set(map(self.assigned.__getitem__, term.partitions))
             }
-            if current != {(term.wanted[:1], frozenset(term.wanted))}:
+            if current != {(term.assigned[:1], frozenset(term.assigned))}:
                 term.retire()
 
     def _set_role(self, partitions: Sequence[int], role: Term | Following | Election | None) -> None:
@@ -282,8 +283,8 @@ class StrongBucket:
     def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None:
         self._counts.takeovers += len(bases)
         self._counts.salvaged += len(bases) * is_salvaged
-        wanted = self.wanted[min(bases)]
-        self.add_term(Term(self, bases, position, wanted, is_salvaged=is_salvaged))
+        assigned = self.assigned[min(bases)]
+        self.add_term(Term(self, bases, position, assigned, is_salvaged=is_salvaged))
 
     def add_term(self, term: Term) -> None:
         """Begin a term. Raises ``StorageError``, and has closed the term then."""
@@ -326,12 +327,12 @@ class StrongBucket:
                 following.leave(str(error))
 
     def mark_unverified(self, partition: int) -> None:
-        """Mark a partition with an unreadable record as ``DOUBTED``, so that another copy replaces it."""
+        """Mark a partition with an unreadable record as ``UNVERIFIED``, so that another copy replaces it."""
         role = self.roles[partition]
-        if self.hard_state.conditions[partition] > DOUBTED and not (
+        if self.hard_state.conditions[partition] > UNVERIFIED and not (
             isinstance(role, Term) and role.is_salvaged
         ):
-            self.hard_state.lower([partition], DOUBTED)
+            self.hard_state.downgrade([partition], UNVERIFIED)
             if isinstance(role, Term):
                 role.retire()
             else:
@@ -381,12 +382,12 @@ class StrongBucket:
 
     def on_new(self, session: ReplicaSession, message: Message) -> None:
         """Handle the first message of a session. Raises a ``SadikError`` to reject it."""
-        if isinstance(message, Ask):
+        if isinstance(message, Poll):
             self._answer(session, message)
         elif isinstance(message, Join):
             self._follow(session, message)
         elif isinstance(message, Compare):
-            self._give_records(session, message)
+            self._send_differences(session, message)
         elif isinstance(message, NoLeader):
             self._check_partitions(message.partitions)
             self._routes.avoid(session.node, message.partitions, self.clock.monotonic_ns())
@@ -404,14 +405,14 @@ class StrongBucket:
         self.on_change(may_help=False)
         self._schedule.yield_to_candidate(outbid, self.clock.monotonic_ns())
 
-    def _answer(self, session: ReplicaSession, message: Ask) -> None:
+    def _answer(self, session: ReplicaSession, message: Poll) -> None:
         self._check_partitions(message.partitions)
         if message.ballot is not None:
             self._promise(message.partitions, message.ballot)
         if self.hard_state.note_opened(message.opened):
             self.on_change()
         self.hard_state.save()
-        answer = Copies(self.copies_of(message.partitions), self.hard_state.opened)
+        answer = PollReply(self.copies_of(message.partitions), self.hard_state.opened)
         self.hard_state.when_durable(partial(_send, session, answer))
 
     def _follow(self, session: ReplicaSession, join: Join) -> None:
@@ -430,7 +431,7 @@ class StrongBucket:
         except StorageError as error:
             following.leave(str(error))
 
-    def _give_records(self, session: ReplicaSession, message: Compare) -> None:
+    def _send_differences(self, session: ReplicaSession, message: Compare) -> None:
         """Send differing records to a candidate, unless this replica's copy has changed since its vote."""
         hard_state, partitions = self.hard_state, [digests.partition for digests in message.ranges]
         self._check_partitions(partitions)
@@ -480,12 +481,12 @@ class StrongBucket:
                 self._routes.end_avoidance(now_ns),
                 self._announce_no_leader(self._schedule.leaderless),
                 self._opened.broadcast(),
-                self._reunite_terms(),
+                self._merge_terms(),
                 self._start_cleanup(),
             ]
         )
 
-    def _reunite_terms(self) -> bool:
+    def _merge_terms(self) -> bool:
         """Retire terms with the same replicas once all are complete, so that one election merges them.
 
         Each term costs its own messages. Such terms result from a divided term, or from partitions that came
@@ -493,7 +494,9 @@ class StrongBucket:
         """
         groups: dict[object, list[Term]] = {}
         for term in self.terms:
-            groups.setdefault((term.wanted[0], frozenset(term.wanted), term.cursor.voters), []).append(term)
+            groups.setdefault((term.assigned[0], frozenset(term.assigned), term.cursor.voters), []).append(
+                term
+            )
         parts = [term for terms in groups.values() if len(terms) > 1 for term in terms]
         if self.elections or not all(term.is_complete() for term in parts):
             return bool(parts)
@@ -557,7 +560,7 @@ class StrongBucket:
         has_sent = False
         for node in filter(self.is_up, sorted(self.members() - {self.me}) if partitions else ()):
             if foreign := sorted(
-                [partition for partition in partitions if node not in self.wanted[partition]]
+                [partition for partition in partitions if node not in self.assigned[partition]]
             ):
                 session = self.sessions.begin(node, lambda message: None)
                 session.send(NoLeader(self.name, foreign))
@@ -569,13 +572,13 @@ class StrongBucket:
 
     def unready_partition(self) -> int | None:
         """Return a partition in which this node should be a voter with an intact copy but is not, or None."""
-        for partition, wanted in enumerate(self.wanted):
+        for partition, assigned in enumerate(self.assigned):
             voters = self.hard_state.cursors[partition].voters
             # Requests cannot reach a leader that has left the layout.
-            if self.me in wanted and (
-                self._leader_in_role(self.roles[partition]) not in wanted
+            if self.me in assigned and (
+                self._leader_in_role(self.roles[partition]) not in assigned
                 or len(voters) != 1
-                or {voter.node for voter in voters[0]} != {*wanted}
+                or {voter.node for voter in voters[0]} != {*assigned}
                 or self.hard_state.conditions[partition] != INTACT
             ):
                 return partition

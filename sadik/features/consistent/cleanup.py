@@ -2,7 +2,7 @@
 
 ``bucket.py`` runs this as background maintenance. A *spare* copy belongs to a partition that the layout no
 longer assigns to this node. It is removed only after a poll shows that a majority of the current voters has
-caught up with it (``voting.is_overtaken``).
+caught up with it (``voting.is_superseded``).
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import asyncio
 
 from sadik.errors import StorageError
 from sadik.features.consistent import voting
-from sadik.features.consistent.copying import PAGE_RECORDS, page_of
 from sadik.features.consistent.election import Answers, Candidate, poll_replicas
 from sadik.features.consistent.election_schedule import reaches_majority
+from sadik.features.consistent.state_transfer import PAGE_RECORDS, page_of
 from sadik.ids import NodeId
 from sadik.node.ranges import digest_range
 
@@ -30,14 +30,15 @@ def spare_copies(bucket: Candidate) -> list[int]:
         and _is_foreign(bucket, partition)
     ]
     can_ask = {
-        nodes: reaches_majority(bucket, nodes) for nodes in {bucket.wanted[partition] for partition in spare}
+        nodes: reaches_majority(bucket, nodes)
+        for nodes in {bucket.assigned[partition] for partition in spare}
     }
-    return [partition for partition in spare if can_ask[bucket.wanted[partition]]]
+    return [partition for partition in spare if can_ask[bucket.assigned[partition]]]
 
 
 def _is_foreign(bucket: Candidate, partition: int) -> bool:
     """Whether this node neither has a role in the partition nor is one of its replicas."""
-    return bucket.roles[partition] is None and bucket.me not in bucket.wanted[partition]
+    return bucket.roles[partition] is None and bucket.me not in bucket.assigned[partition]
 
 
 async def remove_spare_copies(bucket: Candidate, partitions: list[int]) -> None:
@@ -46,16 +47,16 @@ async def remove_spare_copies(bucket: Candidate, partitions: list[int]) -> None:
     answers: Answers = {partition: {} for partition in partitions}
     partitions_by_node: dict[NodeId, list[int]] = {}
     for spare in partitions:
-        for node in bucket.wanted[spare]:
+        for node in bucket.assigned[spare]:
             partitions_by_node.setdefault(node, []).append(spare)
     await poll_replicas(bucket, answers, partitions_by_node, None, lambda: False)
     for partition, copies in answers.items():
         after, last = digest_range(partition, hard_state.partition_bits)
-        while _is_foreign(bucket, partition) and voting.is_overtaken(
+        while _is_foreign(bucket, partition) and voting.is_superseded(
             hard_state.cursors[partition].position, copies, bucket.me
         ):
             page, after = page_of(hard_state, after, last, PAGE_RECORDS)
-            hard_state.lower([partition], voting.INCOMPLETE)
+            hard_state.downgrade([partition], voting.INCOMPLETE)
             try:
                 hard_state.adopt(None, [entry.digest for entry in page], {})
             except StorageError:

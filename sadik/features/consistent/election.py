@@ -1,9 +1,9 @@
 """Leader election for a set of partitions. ``bucket.py`` starts it when this replica's turn comes.
 
-1. Pre-vote. The candidate sends ``Ask`` without a ballot, and the other replicas reply with their states
-   (``Copies``). It stops if one of them has a leader, or if too few reply. An isolated node therefore does
+1. Pre-vote. The candidate sends ``Poll`` without a ballot, and the other replicas reply with their states
+   (``PollReply``). It stops if one of them has a leader, or if too few reply. An isolated node therefore does
    not disrupt a working leader.
-2. Promise. It sends ``Ask`` with a ballot higher than any that the replicas reported, and they promise to
+2. Promise. It sends ``Poll`` with a ballot higher than any that the replicas reported, and they promise to
    accept no writes under a lower one.
 3. State transfer. It copies each partition from the replica that has all confirmed writes
    (``voting.source_of``), using ``Compare`` and ``Differences``.
@@ -28,11 +28,11 @@ from sadik.comms.time_limits import TimeLimits
 from sadik.env.awaiting import result_of, woken
 from sadik.errors import Unavailable
 from sadik.features.consistent import voting
-from sadik.features.consistent.copying import WAIT_PAGES, CopyReceiver
 from sadik.features.consistent.hard_state import HardState, TermCursor
-from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, End, Message
+from sadik.features.consistent.messages import Compare, Differences, End, Message, Poll, PollReply
 from sadik.features.consistent.sessions import ReplicaSessions
-from sadik.features.consistent.voting import INTACT, NOWHERE, Ballot, Copy, Position, Voter, Voters
+from sadik.features.consistent.state_transfer import WAIT_PAGES, CopyReceiver
+from sadik.features.consistent.voting import INTACT, NO_POSITION, Ballot, Copy, Position, Voter, Voters
 from sadik.ids import NodeId
 
 log = logging.getLogger("sadik.exact")
@@ -54,7 +54,7 @@ class Candidate(Protocol):
     sessions: ReplicaSessions
     limits: TimeLimits
     timeout_ns: int
-    wanted: list[tuple[NodeId, ...]]
+    assigned: list[tuple[NodeId, ...]]
     degraded: Collection[NodeId]
     members: Callable[[], set[NodeId]]
 
@@ -86,7 +86,7 @@ class _Transfer(NamedTuple):
 
     source: NodeId
     is_salvaged: bool
-    copying: CopyReceiver
+    receiver: CopyReceiver
 
 
 async def poll_replicas(
@@ -96,7 +96,7 @@ async def poll_replicas(
     ballot: Ballot | None,
     is_enough: Callable[[], bool],
 ) -> None:
-    """Send ``Ask`` to each node, and collect the replicas' states in ``answers``.
+    """Send ``Poll`` to each node, and collect the replicas' states in ``answers``.
 
     Returns once all nodes have replied, ``is_enough`` returns True, or the timeout has passed. With a ballot,
     a state is recorded only if the replica has promised that ballot.
@@ -108,7 +108,7 @@ async def poll_replicas(
 
     def on_answer(node: NodeId, message: Message) -> None:
         waiting.discard(node)
-        if isinstance(message, Copies) and len(message.copies) == len(partitions_by_node[node]):
+        if isinstance(message, PollReply) and len(message.copies) == len(partitions_by_node[node]):
             bucket.hard_state.note_opened(message.opened)
             for partition, copy in zip(partitions_by_node[node], message.copies, strict=True):
                 if ballot is None or copy.promised == ballot:
@@ -119,7 +119,7 @@ async def poll_replicas(
     sessions = [bucket.sessions.begin(node, partial(on_answer, node)) for node in sorted(waiting)]
     try:
         for session in sessions:
-            if not session.send(Ask(bucket.name, partitions_by_node[session.node], ballot)):
+            if not session.send(Poll(bucket.name, partitions_by_node[session.node], ballot)):
                 waiting.discard(session.node)
         if waiting and not is_enough():
             await woken(is_over, REPLY_TIMEOUT_S + bucket.limits.extra_ms() / 1000)
@@ -197,7 +197,7 @@ class Election:
         while not self._has_enough_replies(answers):
             requests = self._new_requests(self._partitions_by_node(answers))
             if not requests:
-                members = bucket.members() - self._hard_state.unaware
+                members = bucket.members() - self._hard_state.absent_since_creation
                 nodes = members if all(map(bucket.is_up, members)) else self._asked
                 requests = self._new_requests(dict.fromkeys(nodes, self.partitions))
             if not requests:
@@ -210,10 +210,10 @@ class Election:
         alike: dict[tuple[tuple[NodeId, ...], tuple[Voters, ...]], list[int]] = {}
         for partition, copies in answers.items():
             voters = tuple([copy.position.voters for copy in copies.values()])
-            alike.setdefault((self._bucket.wanted[partition], voters), []).append(partition)
+            alike.setdefault((self._bucket.assigned[partition], voters), []).append(partition)
         named: dict[NodeId, list[int]] = {}
-        for (wanted, voters), partitions in alike.items():
-            for node in {*wanted}.union(*map(voting.nodes_of, voters)):
+        for (assigned, voters), partitions in alike.items():
+            for node in {*assigned}.union(*map(voting.nodes_of, voters)):
                 named.setdefault(node, []).extend(partitions)
         return named
 
@@ -230,13 +230,13 @@ class Election:
     def _has_enough_replies(self, answers: Answers) -> bool:
         """Whether the replies show, for each partition, either a copy to start from or a leader."""
         return all(
-            voting.source_of(copies, self._me) or any(copy.owner for copy in copies.values())
+            voting.source_of(copies, self._me) or any(copy.leader for copy in copies.values())
             for copies in answers.values()
         )
 
     def _may_lead(self, partition: int, copies: dict[NodeId, Copy]) -> bool:
         """Whether to start a ballot. If another replica has a leader, requests are routed via it instead."""
-        via = next(iter([node for node, copy in copies.items() if copy.owner]), None)
+        via = next(iter([node for node, copy in copies.items() if copy.leader]), None)
         self._bucket.route_via(partition, via)
         self.has_met_leader |= via is not None
         choice = None if via else self._choose(partition, copies)
@@ -250,14 +250,14 @@ class Election:
         """Choose the copy to continue from, salvaging one if necessary. None if too few have replied."""
         if source := voting.source_of(copies, self._me):
             return _ChosenCopy(source, copies[source], copies[source].position.voters, False)
-        wanted = self._bucket.wanted[partition]
-        silent = {*wanted, *self._bucket.members()} - copies.keys()
-        if self._me not in wanted or not silent <= self._hard_state.unaware:
+        assigned = self._bucket.assigned[partition]
+        silent = {*assigned, *self._bucket.members()} - copies.keys()
+        if self._me not in assigned or not silent <= self._hard_state.absent_since_creation:
             return None
         source = voting.last_resort(copies, self._me)
-        voters = tuple(sorted(Voter(node, copies[node].incarnation) for node in wanted if node in copies))
-        is_new = copies[source].position == NOWHERE and not self._hard_state.has_opened(partition)
-        if silent and not (is_new and 2 * len(voters) > len(wanted)):
+        voters = tuple(sorted(Voter(node, copies[node].incarnation) for node in assigned if node in copies))
+        is_new = copies[source].position == NO_POSITION and not self._hard_state.has_opened(partition)
+        if silent and not (is_new and 2 * len(voters) > len(assigned)):
             return None
         return _ChosenCopy(source, copies[source], (voters,), not is_new)
 
@@ -271,23 +271,23 @@ class Election:
             if choice.source != self._me:
                 sources.setdefault((choice.source, choice.is_salvaged), {})[partition] = choice.copy
         transfers = [
-            _Transfer(source, is_salvaged, self._copying(copies, is_salvaged=is_salvaged))
+            _Transfer(source, is_salvaged, self._receiver_for(copies, is_salvaged=is_salvaged))
             for (source, is_salvaged), copies in sources.items()
         ]
         pages, wait_pages = 0, WAIT_PAGES
-        while transfers := [other for other in transfers if other.copying.left]:
+        while transfers := [other for other in transfers if other.receiver.uncopied]:
             transfers.append(transfer := transfers.pop(0))
             await self._copy_page(transfer, choices)
             pages += 1
             if is_late := pages == wait_pages:
                 wait_pages *= 2
-                transfers += [other._replace(copying=other.copying.split()) for other in transfers]
-            if is_late or (pages > WAIT_PAGES and not transfer.copying.left):
-                left = {partition for other in transfers for partition in other.copying.left}
-                self._begin({partition: choices[partition] for partition in choices.keys() - left})
+                transfers += [other._replace(receiver=other.receiver.split()) for other in transfers]
+            if is_late or (pages > WAIT_PAGES and not transfer.receiver.uncopied):
+                uncopied = {partition for other in transfers for partition in other.receiver.uncopied}
+                self._begin({partition: choices[partition] for partition in choices.keys() - uncopied})
         self._begin(choices)
 
-    def _copying(self, copies: dict[int, Copy], *, is_salvaged: bool) -> CopyReceiver:
+    def _receiver_for(self, copies: dict[int, Copy], *, is_salvaged: bool) -> CopyReceiver:
         """Prepare to copy from one source the partitions that differ, and to adopt its positions."""
         hard_state = self._hard_state
         cursors = {
@@ -308,13 +308,13 @@ class Election:
         return CopyReceiver(hard_state, differing, cursor_of)
 
     async def _copy_page(self, transfer: _Transfer, choices: dict[int, _ChosenCopy]) -> None:
-        source, is_salvaged, copying = transfer
-        ranges = copying.next_request()
+        source, is_salvaged, receiver = transfer
+        ranges = receiver.next_request()
         positions = [choices[digests.partition].copy.position for digests in ranges]
         answer = await self._ask(source, Compare(self._bucket.name, ranges, positions, is_salvaged))
-        if len(self._still_contested(copying.left)) < len(copying.left):
+        if len(self._still_contested(receiver.uncopied)) < len(receiver.uncopied):
             raise Unavailable("another replica has a higher ballot")
-        copying.take(answer.ranges)
+        receiver.store_reply(answer.ranges)
 
     async def _ask(self, source: NodeId, request: Compare) -> Differences:
         def start(done: Callable[[Message], None]) -> None:
@@ -343,8 +343,8 @@ class Election:
         assert self.ballot is not None
         groups: dict[tuple[object, ...], dict[int, Position]] = {}
         for partition in self._still_contested(sorted(choices)):
-            choice, wanted = choices[partition], self._bucket.wanted[partition]
-            group = choice.voters, choice.is_salvaged, wanted[0], frozenset(wanted)
+            choice, assigned = choices[partition], self._bucket.assigned[partition]
+            group = choice.voters, choice.is_salvaged, assigned[0], frozenset(assigned)
             groups.setdefault(group, {})[partition] = choice.copy.position
         for bases in groups.values():
             first = choices[next(iter(bases))]
@@ -358,7 +358,7 @@ class Election:
 
     def _note_losses(self, bases: dict[int, Position]) -> None:
         name = self._bucket.name.decode(errors="replace")
-        if empty := [partition for partition, base in bases.items() if base == NOWHERE]:
+        if empty := [partition for partition, base in bases.items() if base == NO_POSITION]:
             self._hard_state.note_loss(empty, is_total=True)
             log.warning(
                 "%d partitions of the exact bucket %r have lost all of their copies, and begin empty",

@@ -35,7 +35,7 @@ class ElectionHost(Protocol):
     me: NodeId
     hard_state: HardState
     limits: TimeLimits
-    wanted: list[tuple[NodeId, ...]]
+    assigned: list[tuple[NodeId, ...]]
     degraded: Collection[NodeId]
 
     def is_up(self, node: NodeId) -> bool: ...
@@ -104,7 +104,11 @@ class ElectionSchedule:
         next_ns, rank_ns = NEVER_NS, RANK_NS + bucket.limits.extra_ns()
         ranks: dict[object, int | None] = {}
         for partition in sorted(self.vacant):
-            state = bucket.wanted[partition], hard_state.cursors[partition], hard_state.conditions[partition]
+            state = (
+                bucket.assigned[partition],
+                hard_state.cursors[partition],
+                hard_state.conditions[partition],
+            )
             if state not in ranks:
                 ranks[state] = self._rank(partition)
             if (rank := ranks[state]) is None:
@@ -125,16 +129,16 @@ class ElectionSchedule:
     def _rank(self, partition: int) -> int | None:
         """The number of replicas whose turn comes before this node's; None if this node is no replica."""
         bucket = self._bucket
-        wanted, sets = bucket.wanted[partition], bucket.hard_state.cursors[partition].voters
+        assigned, sets = bucket.assigned[partition], bucket.hard_state.cursors[partition].voters
         voters = voting.nodes_of(sets)
-        replicas = list(dict.fromkeys([*wanted, *voters]))
-        if bucket.me not in replicas or not wanted:
+        replicas = list(dict.fromkeys([*assigned, *voters]))
+        if bucket.me not in replicas or not assigned:
             return None
-        if bucket.me not in wanted and bucket.hard_state.conditions[partition] == voting.INCOMPLETE:
+        if bucket.me not in assigned and bucket.hard_state.conditions[partition] == voting.INCOMPLETE:
             return None
         # The voters that this replica knows of may be outdated, so a majority of any one set may suffice.
         if not any(
-            reaches_majority(bucket, nodes) for nodes in (wanted, *(dict(voter_set) for voter_set in sets))
+            reaches_majority(bucket, nodes) for nodes in (assigned, *(dict(voter_set) for voter_set in sets))
         ):
             return _CUT_OFF
         live = [node for node in replicas if bucket.is_up(node)]

@@ -2,7 +2,8 @@
 
 ``bucket.py`` creates a ``Following`` when a leader sends ``Join``. The follower stores the entries of each
 ``Round`` in order, and acknowledges the round with ``Confirm``. Meanwhile it copies the partitions that
-differ from the leader's (``copying.py``). Its acknowledgements count only once that transfer is complete.
+differ from the leader's (``state_transfer.py``). Its acknowledgements count only once that transfer is
+complete.
 """
 
 from __future__ import annotations
@@ -11,10 +12,10 @@ from collections.abc import Callable
 from functools import partial
 
 from sadik.errors import ProtocolError
-from sadik.features.consistent.copying import CopyReceiver
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Compare, Confirm, Differences, End, Join, Message, Round
 from sadik.features.consistent.sessions import ReplicaSession
+from sadik.features.consistent.state_transfer import CopyReceiver
 from sadik.features.consistent.voting import INTACT, is_unchanged
 
 
@@ -49,7 +50,7 @@ class Following:
             is_same = is_unchanged(own, base, changed) or is_unchanged(own, join.position, changed)
             (same if is_same and hard_state.conditions[partition] == INTACT else differing).append(partition)
         hard_state.mark_intact(same, cursor)
-        self._copying = CopyReceiver(hard_state, differing, lambda partition: cursor)
+        self._receiver = CopyReceiver(hard_state, differing, lambda partition: cursor)
 
     def begin(self) -> None:
         """Acknowledge to the leader, and request the next page of differing records, if any."""
@@ -64,7 +65,7 @@ class Following:
         """Acknowledge everything stored so far to the leader, once it is durable. Raises ``StorageError``."""
         self._hard_state.save()
         is_full = self._hard_state.store.memory.is_full
-        message = Confirm(self._round, self._hard_state.incarnation, not self._copying.left, is_full)
+        message = Confirm(self._round, self._hard_state.incarnation, not self._receiver.uncopied, is_full)
         self._hard_state.when_durable(partial(self._send, message))
 
     def _send(self, message: Message) -> None:
@@ -72,8 +73,10 @@ class Following:
         self._session.send(message)
 
     def _compare(self) -> None:
-        name, left = self._hard_state.bucket.name, list(self._copying.left)
-        if left and not self._session.send(Compare(name, self._copying.next_request(), [], left=left)):
+        name, uncopied = self._hard_state.bucket.name, list(self._receiver.uncopied)
+        if uncopied and not self._session.send(
+            Compare(name, self._receiver.next_request(), [], uncopied=uncopied)
+        ):
             # Otherwise this replica would acknowledge all rounds, but never finish its transfer.
             self.leave("the queue to the owner is full")
 
@@ -81,7 +84,7 @@ class Following:
         if isinstance(message, Round):
             self._on_round(message)
         elif isinstance(message, Differences):
-            self._copying.take(message.ranges)
+            self._receiver.store_reply(message.ranges)
             self.begin()
         elif isinstance(message, End):
             self._on_end(self)
@@ -93,8 +96,8 @@ class Following:
         packets: list[bytes] = []
         for entry in message.entries:
             packet, removed = entry.packet, entry.removed
-            if self._copying.left:
-                packet, removed = self._copying.sift(packet, removed)
+            if self._receiver.uncopied:
+                packet, removed = self._receiver.filter_entry(packet, removed)
             packets += [packet] if packet else []
             # Store entries in one write, unless a later one might write a record that this one removes.
             if removed or entry.voters is not None or entry is message.entries[-1]:

@@ -23,11 +23,11 @@ import numpy as np
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ProtocolError, StorageError, StorageFailed
 from sadik.features.consistent.voting import (
-    DOUBTED,
     INCOMPLETE,
     INTACT,
     NO_BALLOT,
-    NOWHERE,
+    NO_POSITION,
+    UNVERIFIED,
     Ballot,
     Position,
     Voters,
@@ -150,8 +150,8 @@ class HardState:
         opened: A bitmap of the partitions that have ever served requests, as far as this node knows. The
             first byte holds partitions 0 to 7.
         losses: The recent salvages by this node.
-        unaware: The members that have been absent since this process saw the bucket created. They have no
-            copy, so the first election does not wait for them.
+        absent_since_creation: The members that have been absent since this process saw the bucket created.
+            They have no copy, so the first election does not wait for them.
     """
 
     def __init__(
@@ -171,13 +171,13 @@ class HardState:
         self.store = store
         self.incarnation = random_uint64(entropy)
         self.promised = [NO_BALLOT] * count
-        self.cursors = [TermCursor(*NOWHERE)] * count
+        self.cursors = [TermCursor(*NO_POSITION)] * count
         self.conditions = [INCOMPLETE] * count
         self.changed = np.zeros(count, np.uint64)
         self.emptied: set[int] = set()
         self.opened = bytes(-(-count // 8))
         self.losses: list[SalvagedPartitions] = []
-        self.unaware: set[NodeId] = set()
+        self.absent_since_creation: set[NodeId] = set()
         self._sync = sync
         self._awaits_syncs = always_syncs or sync.is_always_awaited
         self._entropy = entropy
@@ -187,7 +187,7 @@ class HardState:
         # The rows of the last table, each partition's row, and the partitions whose state has changed since.
         self._rows: defaultdict[tuple[Ballot, TermCursor, int], set[int]] = defaultdict(set)
         self._row_of = [set[int]()] * count
-        self._moved = set(range(count))
+        self._dirty = set(range(count))
         self._is_saved = self._name in stored
         if self._is_saved:
             with reading("the state of an exact bucket"):
@@ -210,13 +210,13 @@ class HardState:
 
     def _table(self) -> bytes:
         rows = self._rows
-        for partition in self._moved:
+        for partition in self._dirty:
             self._row_of[partition].discard(partition)
             row = self._row_of[partition] = rows[
                 self.promised[partition], self.cursors[partition], self.conditions[partition]
             ]
             row.add(partition)
-        self._moved = set()
+        self._dirty = set()
         for state in [state for state, row in rows.items() if not row]:
             del rows[state]
         cursors = dict.fromkeys(cursor for _, cursor, _ in rows)
@@ -244,7 +244,7 @@ class HardState:
         for partition in partitions:
             if self.promised[partition] < ballot:
                 self.promised[partition] = ballot
-                self._moved.add(partition)
+                self._dirty.add(partition)
             self.emptied.discard(partition)
         self._is_saved = False
 
@@ -252,15 +252,15 @@ class HardState:
         """Mark partitions as intact: they have exactly the records of the cursor's position."""
         for partition in partitions:
             self.cursors[partition], self.conditions[partition] = cursor, INTACT
-            self._moved.add(partition)
+            self._dirty.add(partition)
         self._is_saved = False
 
-    def lower(self, partitions: Iterable[int], condition: int) -> None:
+    def downgrade(self, partitions: Iterable[int], condition: int) -> None:
         """Downgrade the condition of some partitions. Their positions still count in elections."""
         for partition in partitions:
             if self.conditions[partition] > condition:
                 self.conditions[partition] = condition
-                self._moved.add(partition)
+                self._dirty.add(partition)
                 self._is_saved = False
 
     def note_opened(self, bits: bytes) -> bool:
@@ -292,7 +292,7 @@ class HardState:
     def renew_incarnation(self) -> None:
         """Make this replica a new voter, because its disk may have lost promises and writes."""
         self.incarnation = random_uint64(self._entropy)
-        self.lower(range(len(self.cursors)), DOUBTED)
+        self.downgrade(range(len(self.cursors)), UNVERIFIED)
         self._is_saved = False
 
     # Steps. If the engine rejects one, it raises StorageError and stores nothing.
@@ -337,7 +337,7 @@ class HardState:
         except StorageError:
             for partition, cursor, condition in before:
                 self.cursors[partition], self.conditions[partition] = cursor, condition
-                self._moved.add(partition)
+                self._dirty.add(partition)
             raise
         for partition, cursor in cursors.items():
             self.changed[partition] = cursor.stamp

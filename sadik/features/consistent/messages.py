@@ -26,7 +26,7 @@ class _StrongMessage(msgspec.Struct, array_like=True, frozen=True):
     """A MessagePack array that begins with the tag of its class."""
 
 
-class Ask(_StrongMessage, tag=1, frozen=True):
+class Poll(_StrongMessage, tag=1, frozen=True):
     """Requests a replica's state of some partitions. With a ballot, the replica first promises it.
 
     Attributes:
@@ -39,8 +39,8 @@ class Ask(_StrongMessage, tag=1, frozen=True):
     opened: bytes = b""
 
 
-class Copies(_StrongMessage, tag=2, frozen=True):
-    """The answer to ``Ask``, in the order of the partitions, with the sender's ``HardState.opened``."""
+class PollReply(_StrongMessage, tag=2, frozen=True):
+    """The answer to ``Poll``, in the order of the partitions, with the sender's ``HardState.opened``."""
 
     copies: list[Copy]
     opened: bytes = b""
@@ -88,13 +88,13 @@ class Round(_StrongMessage, tag=4, frozen=True):
 class Confirm(_StrongMessage, tag=5, frozen=True):
     """A follower's acknowledgement of all rounds up to ``round``.
 
-    It counts towards a majority only if ``is_whole``, which means that the follower's state transfer is
+    It counts towards a majority only if ``is_caught_up``, which means that the follower's state transfer is
     complete.
     """
 
     round: int
     incarnation: int
-    is_whole: bool
+    is_caught_up: bool
     is_full: bool = False
     """The replica has reached its memory limit."""
 
@@ -115,14 +115,14 @@ class Compare(_StrongMessage, tag=6, frozen=True):
         positions: For each range, the position that the receiver's copy must still have. Empty if the sender
             is a follower of the receiver.
         is_salvaged: The sender accepts a copy that is not intact, because no better one is left.
-        left: All partitions that a follower has not copied yet, in the order in which it copies them.
+        uncopied: All partitions that a follower has not copied yet, in the order in which it copies them.
     """
 
     bucket: bytes
     ranges: list[Range]
     positions: list[Position]
     is_salvaged: bool = False
-    left: Sequence[int] = ()
+    uncopied: Sequence[int] = ()
 
 
 class Difference(NamedTuple):
@@ -157,5 +157,5 @@ class NoLeader(_StrongMessage, tag=9, frozen=True):
     partitions: list[int]
 
 
-Message = Ask | Copies | Join | Round | Confirm | Compare | Differences | End | NoLeader
+Message = Poll | PollReply | Join | Round | Confirm | Compare | Differences | End | NoLeader
 DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from sadik.features.consistent.election import Candidate
-from sadik.features.consistent.messages import Ask, Copies, Message
+from sadik.features.consistent.messages import Message, Poll, PollReply
 from sadik.features.consistent.sessions import ReplicaSession
 from sadik.ids import NodeId
 
@@ -39,10 +39,10 @@ class OpenedPartitions:
             session = self._sessions[node] = bucket.sessions.begin(
                 node, partial(self._on_answer, node, opened)
             )
-            session.send(Ask(bucket.name, [0], None, opened))
+            session.send(Poll(bucket.name, [0], None, opened))
         return bool(unaware)
 
     def _on_answer(self, node: NodeId, opened: bytes, message: Message) -> None:
         self._sessions.pop(node).forget()
-        if isinstance(message, Copies):
+        if isinstance(message, PollReply):
             self._known[node] = opened

@@ -25,7 +25,7 @@ class PartitionRoutesHost(Protocol):
     """The part of ``StrongBucket`` that ``PartitionRoutes`` uses."""
 
     me: NodeId
-    wanted: list[tuple[NodeId, ...]]
+    assigned: list[tuple[NodeId, ...]]
     degraded: Collection[NodeId]
 
     @property
@@ -70,8 +70,8 @@ class PartitionRoutes:
     def on_layout(self) -> None:
         """Invalidate all routes, because the layout has changed the replicas."""
         self._foreign = {}
-        for partition, wanted in enumerate(self._bucket.wanted):
-            for node in () if self._bucket.me in wanted else wanted:
+        for partition, assigned in enumerate(self._bucket.assigned):
+            for node in () if self._bucket.me in assigned else assigned:
                 self._foreign.setdefault(node, []).append(partition)
         self._stale.update(range(len(self._known)))
         self._must_check_guesses = True
@@ -136,17 +136,17 @@ class PartitionRoutes:
 
     def _guess(self, partition: int, guesses: dict[object, NodeId | None]) -> NodeId | None:
         """Return the best replica to forward to. ``guesses`` caches results, as many partitions are alike."""
-        bucket, wanted = self._bucket, self._bucket.wanted[partition]
-        if bucket.me in wanted:
+        bucket, assigned = self._bucket, self._bucket.assigned[partition]
+        if bucket.me in assigned:
             return None
         avoided = tuple([node for node, times in self._avoided.items() if partition in times])
-        if (wanted, avoided) not in guesses:
-            guesses[wanted, avoided] = min(
-                filter(self._serves, wanted),
+        if (assigned, avoided) not in guesses:
+            guesses[assigned, avoided] = min(
+                filter(self._serves, assigned),
                 key=lambda node: (node in avoided, node in bucket.degraded),
                 default=None,
             )
-        return guesses[wanted, avoided]
+        return guesses[assigned, avoided]
 
     def _serves(self, node: NodeId) -> bool:
         return self._bucket.is_up(node) and node not in self.down

@@ -5,7 +5,7 @@ local records, like a single-node cluster, and commits it immediately. The repli
 confirmed everything that the transaction read and wrote.
 
 Records of other partitions are *foreign*. The transaction reads copies of them, which their leaders return
-only after a majority has confirmed them (``records.py``).
+only after a majority has confirmed them (``leader_requests.py``).
 """
 
 from __future__ import annotations
@@ -27,7 +27,13 @@ from sadik.features.collections.remote_copies import (
 )
 from sadik.features.consistent import expiry
 from sadik.features.consistent.bucket import StrongBucket
-from sadik.features.consistent.records import COPIED, Mark, ReadCollection, ReadSets, StrongRecords
+from sadik.features.consistent.leader_requests import (
+    READ_ONLY_COPY,
+    LeaderRequests,
+    Mark,
+    ReadCollection,
+    ReadSets,
+)
 from sadik.features.consistent.request_errors import LEADER_CHANGED, no_leader, with_outcome
 from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.term import Term
@@ -69,7 +75,7 @@ class StrongReplication(Feature):
     def __init__(
         self,
         strong: StrongService,
-        records: StrongRecords,
+        records: LeaderRequests,
         store: Store,
         local: LocalCollections,
         limits: LimitsConfig,
@@ -167,9 +173,11 @@ class StrongReplication(Feature):
             partition = strong_bucket.hard_state.partition_of(record.digest)
             route = strong_bucket.routes()[partition]
             is_away = isinstance(options, HomePartitionOptions) and options.partition != partition
-            is_copied = record.digest in transaction.copies.asked
-            record.dot_source = route if isinstance(route, Term) and not (is_away or is_copied) else COPIED
-            record.is_foreign = record.dot_source is COPIED and (
+            is_copied = record.digest in transaction.copies.confirmed_records
+            record.dot_source = (
+                route if isinstance(route, Term) and not (is_away or is_copied) else READ_ONLY_COPY
+            )
+            record.is_foreign = record.dot_source is READ_ONLY_COPY and (
                 is_copied or not _allows_stale_read(strong_bucket, partition, options)
             )
         if record.is_foreign:
@@ -214,7 +222,7 @@ class StrongReplication(Feature):
     ) -> None:
         hard_state = self._buckets[transaction.bucket.name].hard_state
         by_partition: dict[int, dict[Record, None]] = {}
-        for record in transaction.unasked:
+        for record in transaction.unconfirmed_records:
             # Fetch an element together with its key's record, so that both are from the same state.
             wanted = by_partition.setdefault(hard_state.partition_of(record.digest), {})
             wanted[record.owner or record] = wanted[record] = None
@@ -226,11 +234,11 @@ class StrongReplication(Feature):
                     *(self._copy(copies, *part, deadline_ns) for part in by_partition.items()),
                     *(
                         self._copy_collection(copies, *part, deadline_ns)
-                        for part in transaction.uncompared.items()
+                        for part in transaction.unconfirmed_collections.items()
                     ),
                 )
             except Exception as error:  # noqa: BLE001  The commands get the error.
-                copies.late = Unavailable(
+                copies.deadline_error = Unavailable(
                     f"the copy of an exact partition is not usable: {error!r}; nothing was read"
                 )
             done(False)
@@ -254,7 +262,7 @@ class StrongReplication(Feature):
             copies.failed.update({record.digest: failure for record in records})
             return
         for record, (_, _, stored), exists in zip(records, reply.items, reply.exist, strict=True):
-            copies.asked.add(record.digest)
+            copies.confirmed_records.add(record.digest)
             copies.sets[record.digest] = stored
             copies.leader_metadata[record.digest] = reply.number, exists
 
@@ -286,10 +294,10 @@ class StrongReplication(Feature):
             key_record.name, reference[1], reply.number, amounts.add_up, self._store.buckets.hasher
         )
         collection.is_whole = True
-        copies.compared.add(reference)
+        copies.confirmed_collections.add(reference)
         for digest, name, stored in reply.items:
             collection.put(digest, name, stored)
-            copies.asked.add(digest)
+            copies.confirmed_records.add(digest)
             copies.sets[digest] = stored
 
     # Commits.
@@ -358,7 +366,7 @@ def _allows_stale_read(strong_bucket: StrongBucket, partition: int, options: Req
     """Whether a request may read this replica's possibly stale copy without asking the leader."""
     return (
         options.r == 1
-        and strong_bucket.me in strong_bucket.wanted[partition]
+        and strong_bucket.me in strong_bucket.assigned[partition]
         and strong_bucket.hard_state.conditions[partition] == INTACT
     )
 
@@ -366,7 +374,7 @@ def _allows_stale_read(strong_bucket: StrongBucket, partition: int, options: Req
 def _make_copy(transaction: Transaction, record: Record) -> None:
     """Give a foreign record the version set fetched from its leader, or an empty one until then."""
     copies = transaction.copies
-    record.is_current = record.digest in copies.asked
+    record.is_current = record.digest in copies.confirmed_records
     record.begin_with(copies.sets.get(record.digest, b""))
     if record.owner is not None:
         record.now_ms = record.owner.now_ms

@@ -12,7 +12,7 @@ from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import SalvagedPartitions as SalvagedPartitions
 from sadik.features.consistent.term import Term
-from sadik.features.consistent.voting import CONDITIONS, INTACT, NOWHERE, Ballot, Position, Voter, Voters
+from sadik.features.consistent.voting import CONDITIONS, INTACT, NO_POSITION, Ballot, Position, Voter, Voters
 
 Role = Literal["owner", "follower", "candidate", "none"]
 
@@ -34,7 +34,7 @@ class ReplicaState(NamedTuple):
     is_voter: bool
 
 
-class PartitionOwnership(NamedTuple):
+class PartitionLeadership(NamedTuple):
     """The leadership of a partition: the newest ballot that the replicas report, with its voters.
 
     Attributes:
@@ -81,15 +81,15 @@ def _is_voter(bucket: StrongBucket, partition: int) -> bool:
     return any(me in voters for voters in bucket.hard_state.cursors[partition].voters)
 
 
-def ownership_of(states: Mapping[str, ReplicaState]) -> PartitionOwnership:
+def leadership_of(states: Mapping[str, ReplicaState]) -> PartitionLeadership:
     """Derive a partition's leadership from the states of the replicas that have replied."""
-    ballot, _, voters = max((state.position for state in states.values()), default=NOWHERE)
+    ballot, _, voters = max((state.position for state in states.values()), default=NO_POSITION)
     if (own := states.get(ballot.node)) is not None:
         has_leader = own.role == "owner"
     else:
         # Trust the followers, because this node may be the only one that cannot reach the leader.
         has_leader = any(state.role == "follower" and state.promised == ballot for state in states.values())
-    return PartitionOwnership(ballot.node if has_leader else "", ballot, voters)
+    return PartitionLeadership(ballot.node if has_leader else "", ballot, voters)
 
 
 def summarize_roles(bucket: StrongBucket) -> RoleSummary:
@@ -99,12 +99,12 @@ def summarize_roles(bucket: StrongBucket) -> RoleSummary:
     for partition, (known, guessed) in enumerate(
         zip(bucket.routes(is_forwarded=True), bucket.routes(), strict=True)
     ):
-        is_wanted = bucket.me in bucket.wanted[partition]
+        is_assigned = bucket.me in bucket.assigned[partition]
         # A replica has a guessed route only if another replica has reported a leader to it.
-        is_served = known is not None or (is_wanted and guessed is not None)
+        is_served = known is not None or (is_assigned and guessed is not None)
         served |= is_served << partition
         owned += isinstance(known, Term)
-        if is_wanted:
+        if is_assigned:
             leaderless += not is_served
             behind += known is None or conditions[partition] != INTACT or not _is_voter(bucket, partition)
     bits = served.to_bytes(-(-len(conditions) // 8), "little")

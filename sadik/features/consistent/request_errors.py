@@ -26,7 +26,7 @@ def _missing_majority_error(bucket: StrongBucket, partition: int) -> QuorumMisse
     sets = (
         [[voter.node for voter in voter_set] for voter_set in cursor.voters]
         if is_voter
-        else [bucket.wanted[partition]]
+        else [bucket.assigned[partition]]
     )
     for nodes in sets:
         # A sole replica that is shutting down has no successor, so requests must not wait for one.

@@ -1,8 +1,8 @@
 """The leader's part of a restore: it writes the keys of a backup that its partition lacks.
 
-``records.py`` calls ``restore`` for each ``Restore`` request. An existing key is left unchanged. Timestamps
-cannot tell which value is newer, because those of a strongly consistent bucket may be ahead of any clock. The
-restored records keep their timestamps, and the term continues above them.
+``leader_requests.py`` calls ``restore`` for each ``Restore`` request. An existing key is left unchanged.
+Timestamps cannot tell which value is newer, because those of a strongly consistent bucket may be ahead of any
+clock. The restored records keep their timestamps, and the term continues above them.
 
 A large collection arrives as a sequence of *pieces*. Each piece includes the key's record, which is marked as
 unfinished in all pieces but the last. Only an unfinished collection accepts further elements. A restore can
@@ -104,21 +104,21 @@ async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], R
         StorageError: The engine rejected a write.
     """
     start = len(term.hard_state.bucket.prefix) + 2
-    waiting: list[Item] = []
+    buffered: list[Item] = []
     kept = 0
     for number, piece in enumerate(pieces, 1):
         key = piece.key[1][start:]
-        while _remove_remains(term, record := read(key), piece):
-            await _flush(term, waiting)
+        while _remove_hidden_records(term, record := read(key), piece):
+            await _flush(term, buffered)
         if _continues_collection(record, piece):
-            waiting += _missing_records(term, record, piece)
+            buffered += _missing_records(term, record, piece)
         elif not record.exists:
-            waiting += piece.records
+            buffered += piece.records
         elif not _is_unfinished(piece.key[2]):
             kept += record.stored != piece.key[2] or any(_differing(term, piece))
-        if len(waiting) >= _ENTRY_RECORDS or not number % _ENTRY_RECORDS:
-            await _flush(term, waiting)
-    _write(term, waiting)
+        if len(buffered) >= _ENTRY_RECORDS or not number % _ENTRY_RECORDS:
+            await _flush(term, buffered)
+    _write(term, buffered)
     return kept
 
 
@@ -129,10 +129,10 @@ def _write(term: Term, items: Sequence[Item]) -> None:
         term.write(term.hard_state.batch_of(packet), packet, timestamp=timestamp)
 
 
-async def _flush(term: Term, waiting: list[Item]) -> None:
+async def _flush(term: Term, buffered: list[Item]) -> None:
     """Write the buffered records before another request can change their keys, and then yield."""
-    _write(term, waiting)
-    waiting.clear()
+    _write(term, buffered)
+    buffered.clear()
     await asyncio.sleep(0)
     if not term.is_open:
         raise Misrouted(LEADER_CHANGED)
@@ -166,7 +166,7 @@ def _differing(term: Term, piece: Piece) -> Iterable[bool]:
     return (stored != item[2] for item, stored in zip(piece.elements, local_sets, strict=True))
 
 
-def _remove_remains(term: Term, record: Record, piece: Piece) -> bool:
+def _remove_hidden_records(term: Term, record: Record, piece: Piece) -> bool:
     """Remove a page of the records that a deleted key has left. Returns False if there is none.
 
     The restored key would show the hidden elements again. The key's own record goes last, because it hides

@@ -20,7 +20,7 @@ from sadik.features.consistent import expiry
 from sadik.features.consistent.bucket import ElectionCounts, StrongBucket
 from sadik.features.consistent.election import Answers, poll_replicas
 from sadik.features.consistent.hard_state import HardState
-from sadik.features.consistent.messages import Ask, Compare, Join, Message, NoLeader
+from sadik.features.consistent.messages import Compare, Join, Message, NoLeader, Poll
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import INTACT, Ballot, Position, Voter, source_of
@@ -122,7 +122,9 @@ class StrongService(Feature):
             )
             self.buckets[name].degraded = self._degraded
             if self._is_running and current.conversion and current.stops_writes:
-                self.buckets[name].hard_state.unaware = {*current.conversion.absent} & self._members.absent()
+                self.buckets[name].hard_state.absent_since_creation = {
+                    *current.conversion.absent
+                } & self._members.absent()
             self._store.observer.clear()
         self.buckets[name].on_view(self._view)
         if current.conversion is not None:
@@ -160,7 +162,7 @@ class StrongService(Feature):
         self._degraded = degraded
         for bucket in self.buckets.values():
             bucket.degraded = degraded
-            bucket.give_up_on(suspected)
+            bucket.on_suspected(suspected)
             bucket.on_cluster_change()
         if self.buckets:
             self._tick_soon()
@@ -189,7 +191,7 @@ class StrongService(Feature):
 
     def _on_link(self, node: NodeId) -> None:
         for bucket in self.buckets.values():
-            bucket.hard_state.unaware.discard(node)
+            bucket.hard_state.absent_since_creation.discard(node)
             bucket.on_link(node)
 
     def _may_elect(self) -> bool:
@@ -264,7 +266,7 @@ class StrongService(Feature):
         """Wait briefly until this replica has all writes confirmed before the call. False on timeout."""
         bucket, me = self.buckets[name], self._me
         answers: Answers = {partition: {} for partition in partitions}
-        others = {node for partition in partitions for node in bucket.wanted[partition]} - {me}
+        others = {node for partition in partitions for node in bucket.assigned[partition]} - {me}
         await poll_replicas(bucket, answers, dict.fromkeys(others, partitions), None, lambda: False)
 
         def is_current() -> bool:
@@ -279,7 +281,7 @@ class StrongService(Feature):
     # Data loss on the local disk.
 
     def on_unreadable(self, digest: bytes) -> None:
-        """Mark an unreadable record's partition as ``DOUBTED`` in each bucket that it may belong to."""
+        """Mark an unreadable record's partition as ``UNVERIFIED`` in each bucket that it may belong to."""
         for entry in self._store.engine.entries(digest) if self.buckets else ():
             for bucket in self.buckets.values():
                 if entry.value is None and (not entry.space or bucket.hard_state.bucket.has(entry.space)):
@@ -318,7 +320,7 @@ class StrongService(Feature):
                     hard_state.save()
 
     def _on_new(self, session: ReplicaSession, message: Message) -> None:
-        if not isinstance(message, Ask | Join | Compare | NoLeader):
+        if not isinstance(message, Poll | Join | Compare | NoLeader):
             session.end("the talk is over")
         elif message.bucket not in self.buckets or not self._is_running or self._is_unverified():
             raise Unavailable(f"node {self._me} takes no part in this exact bucket now")

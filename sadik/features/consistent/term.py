@@ -29,7 +29,6 @@ from sadik.comms.messages import encode
 from sadik.comms.time_limits import TimeLimits
 from sadik.env.clock import Clock
 from sadik.errors import QuorumMissed, StorageError, Unavailable
-from sadik.features.consistent.copying import WAIT_PAGES, UnreadableSource, differences
 from sadik.features.consistent.election_schedule import NEVER_NS
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import (
@@ -44,6 +43,7 @@ from sadik.features.consistent.messages import (
     Round,
 )
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
+from sadik.features.consistent.state_transfer import WAIT_PAGES, UnreadableSource, differences
 from sadik.features.consistent.voting import Position, Voter, Voters, is_majority, nodes_of
 from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import batch as columns
@@ -58,14 +58,14 @@ Confirmed = Callable[[Unavailable | None], None]
 
 The text of an error does not say whether a write was applied.
 """
-Used = Callable[[], Iterable[int]]
+PartitionsUsed = Callable[[], Iterable[int]]
 """Returns the partitions that a request has used. It is called only when a term is divided."""
 
 NO_MAJORITY_NS: Final = 2_000_000_000
 """A leader steps down after this long without a majority of followers."""
 _INVITE_NS: Final = 250_000_000
 """The time before a follower that has left is invited again."""
-_QUICK_NS: Final = 3_000_000
+_FAST_ROUND_NS: Final = 3_000_000
 """New requests wait for the round in flight only if the last measured round was faster than this."""
 _EXPIRED_MAX: Final = 4096
 """The most expired fields that one entry removes."""
@@ -82,7 +82,7 @@ class TermHost(Protocol):
     limits: TimeLimits
     timeout_ns: int
     due_ns: int
-    soon: Callable[[Callable[[], None]], object]
+    call_soon: Callable[[Callable[[], None]], object]
 
     def on_change(self, partitions: Iterable[int]) -> None: ...
 
@@ -102,23 +102,23 @@ class Follower:
     Attributes:
         session: None while the replica does not follow.
         incarnation: 0 until the replica has answered.
-        is_whole: The replica follows, and has all records.
+        is_caught_up: The replica follows, and has all records.
         is_full: The replica is at its memory limit, as of its last acknowledgement.
-        left: The partitions that the replica still has to copy, as of its last ``Compare``.
+        uncopied: The partitions that the replica still has to copy, as of its last ``Compare``.
         answered: The last round that the replica has acknowledged.
         confirmed: The last round that it acknowledged with all records. Only this counts for a majority.
-        silent_ns: The time since which an acknowledgement has been outstanding; 0 if none is.
+        silent_since_ns: The time since which an acknowledgement has been outstanding; 0 if none is.
         invite_ns: The replica is not invited again before this time.
     """
 
     session: ReplicaSession | None = None
     incarnation: int = 0
-    is_whole: bool = False
+    is_caught_up: bool = False
     is_full: bool = False
-    left: Sequence[int] = ()
+    uncopied: Sequence[int] = ()
     answered: int = 0
     confirmed: int = 0
-    silent_ns: int = 0
+    silent_since_ns: int = 0
     invite_ns: int = 0
 
 
@@ -126,7 +126,7 @@ class _RoundWaiter(NamedTuple):
     round: int
     deadline_ns: int
     done: Confirmed
-    used: Used | None
+    used: PartitionsUsed | None
 
 
 class Term(DotSource):
@@ -139,7 +139,7 @@ class Term(DotSource):
         wait_pages: The number of pages that followers may copy before a term that is not open is divided.
 
     Attributes:
-        wanted: The replicas according to the layout, with the preferred leader first.
+        assigned: The replicas according to the layout, with the preferred leader first.
         is_open: Requests may run, because a majority follows.
         is_idle: The term needs no ticks until something wakes it.
     """
@@ -149,14 +149,14 @@ class Term(DotSource):
         host: TermHost,
         bases: dict[int, Position],
         position: Position,
-        wanted: tuple[NodeId, ...],
+        assigned: tuple[NodeId, ...],
         *,
         is_salvaged: bool,
         wait_pages: int = WAIT_PAGES,
     ) -> None:
         super().__init__(STRONG_ACTOR, 0)
         self.partitions = sorted(bases)
-        self.wanted = wanted
+        self.assigned = assigned
         self.is_salvaged = is_salvaged
         self.is_open = self.is_idle = self.is_retiring = self.is_closed = False
         self.hard_state = host.hard_state
@@ -164,15 +164,15 @@ class Term(DotSource):
         self._host = host
         self._bases = bases
         self._wait_pages, self._pages = wait_pages, 0
-        self._own = Follower(incarnation=self.hard_state.incarnation, is_whole=True)
-        self._followers = {node: Follower() for node in (*wanted, *nodes_of(position.voters))}
+        self._own = Follower(incarnation=self.hard_state.incarnation, is_caught_up=True)
+        self._followers = {node: Follower() for node in (*assigned, *nodes_of(position.voters))}
         self._followers[host.me] = self._own
         self._last_issued = position.stamp
         # Round 1 is the invitation of the followers. The voters change only after a confirmed round.
         self._round = self._voters_round = 1
         self._confirmed = self._flushed = 0
         self._entries: list[Entry] = []
-        self._is_due = self._is_quick = False
+        self._is_round_due = self._is_round_fast = False
         # When to check next whether the voters must change, or a better leader is available.
         self._review_ns = 0
         # The round whose time is being measured, and when it was sent.
@@ -232,7 +232,7 @@ class Term(DotSource):
             self._send_round()
         self._flush_soon()
 
-    def confirm(self, done: Confirmed, deadline_ns: int, used: Used | None = None) -> None:
+    def confirm(self, done: Confirmed, deadline_ns: int, used: PartitionsUsed | None = None) -> None:
         """Call ``done`` once a majority has stored all entries so far, and still follows this leader."""
         if self.is_closed:
             done(self._quorum_error("the owner has changed"))
@@ -241,20 +241,20 @@ class Term(DotSource):
         self._flush_soon()
 
     def _flush_soon(self) -> None:
-        if not self._is_due:
-            self._is_due = True
-            self._host.soon(self.flush)
+        if not self._is_round_due:
+            self._is_round_due = True
+            self._host.call_soon(self.flush)
             self.wake()
 
     def flush(self) -> None:
         """Send the next round now, if anything waits for it."""
-        if not self._is_due or self.is_closed:
+        if not self._is_round_due or self.is_closed:
             return
         # Group commit: a round costs more than an operation, so requests accumulate while a quick round is in
         # flight. They also accumulate during the local fsync, as no disk would take them before it ends.
         is_syncing = max(self._own.confirmed, self._confirmed) < self._flushed
-        if (self._confirmed >= self._timed_round or not self._is_quick) and not is_syncing:
-            self._is_due = False
+        if (self._confirmed >= self._timed_round or not self._is_round_fast) and not is_syncing:
+            self._is_round_due = False
             if self._confirmed >= self._timed_round:
                 self._timed_round, self._timed_ns = self._round + 1, self._host.clock.monotonic_ns()
             self._send_round()
@@ -283,7 +283,7 @@ class Term(DotSource):
                 changed = self.hard_state.changed[self.partitions].tolist()
                 origins = list(map(Origin, self.partitions, bases, changed))
                 follower.session = sessions.begin(node, partial(self._on_message, follower))
-                follower.answered = follower.silent_ns = 0
+                follower.answered = follower.silent_since_ns = 0
                 if not follower.session.send(
                     Join(self.hard_state.bucket.name, self._round, self.cursor.position, origins)
                 ):
@@ -293,19 +293,19 @@ class Term(DotSource):
     def _drop(self, follower: Follower, reason: str) -> None:
         if follower.session is not None:
             follower.session.end(reason)
-        follower.session, follower.is_whole, follower.left = None, False, ()
+        follower.session, follower.is_caught_up, follower.uncopied = None, False, ()
         follower.invite_ns = self._host.clock.monotonic_ns() + _INVITE_NS
         self.wake()
         self._update_open()
 
     def _on_message(self, follower: Follower, message: Message) -> None:
         if isinstance(message, Confirm):
-            follower.answered, follower.silent_ns = message.round, 0
+            follower.answered, follower.silent_since_ns = message.round, 0
             if message.incarnation != follower.incarnation:
                 follower.incarnation, follower.confirmed, self._review_ns = message.incarnation, 0, 0
-            if message.is_whole:
-                if not follower.is_whole or follower.is_full != message.is_full:
-                    follower.is_whole, follower.is_full, follower.left = True, message.is_full, ()
+            if message.is_caught_up:
+                if not follower.is_caught_up or follower.is_full != message.is_full:
+                    follower.is_caught_up, follower.is_full, follower.uncopied = True, message.is_full, ()
                     self._update_open()
                 self._count_ack(follower, message.round)
         elif isinstance(message, Compare):
@@ -321,7 +321,7 @@ class Term(DotSource):
         if self._entries:
             # The follower must get all entries that the page reflects before it gets the page.
             self._send_round()
-        follower.left = message.left
+        follower.uncopied = message.uncopied
         self._pages = 0 if self.is_open else self._pages + 1
         if self._pages > self._wait_pages and not self.is_retiring and (groups := self._groups()):
             self._divide(groups)
@@ -340,10 +340,10 @@ class Term(DotSource):
         The result is empty if no division would help.
         """
         agreed, lacking = self._up_to_date_voters(), dict[int, None]()
-        copying = [(node, follower) for node, follower in self._followers.items() if follower.left]
-        for node, follower in sorted(copying, key=lambda pair: len(pair[1].left)):
+        copying = [(node, follower) for node, follower in self._followers.items() if follower.uncopied]
+        for node, follower in sorted(copying, key=lambda pair: len(pair[1].uncopied)):
             agreed.append(Voter(node, follower.incarnation))
-            lacking |= dict.fromkeys(follower.left)
+            lacking |= dict.fromkeys(follower.uncopied)
             if is_majority(self.cursor.voters, agreed):
                 late = [partition for partition in lacking if partition in self._bases]
                 groups = [
@@ -365,7 +365,7 @@ class Term(DotSource):
                 self._host,
                 {partition: self._bases[partition] for partition in group},
                 position,
-                self.wanted,
+                self.assigned,
                 is_salvaged=self.is_salvaged,
                 wait_pages=2 * self._wait_pages,
             )
@@ -383,7 +383,7 @@ class Term(DotSource):
         return [
             Voter(node, follower.incarnation)
             for node, follower in self._followers.items()
-            if follower.is_whole
+            if follower.is_caught_up
         ]
 
     def _update_open(self) -> None:
@@ -415,12 +415,12 @@ class Term(DotSource):
             )
             reached = min(reached, rounds[(len(rounds) - 1) // 2])
         if self._confirmed < self._timed_round <= reached:
-            self._is_quick = self._host.clock.monotonic_ns() - self._timed_ns < _QUICK_NS
+            self._is_round_fast = self._host.clock.monotonic_ns() - self._timed_ns < _FAST_ROUND_NS
         is_first, self._confirmed = reached and not self._confirmed, max(self._confirmed, reached)
         if is_first:
             self._host.on_confirmed(self)
-        if self._is_due:
-            self._host.soon(self.flush)
+        if self._is_round_due:
+            self._host.call_soon(self.flush)
         waiters = self._waiters
         while waiters and waiters[0].round <= reached:
             _notify(waiters.popleft().done, None)
@@ -428,7 +428,7 @@ class Term(DotSource):
     def _quorum_error(self, why: str) -> QuorumMissed:
         voters = self.cursor.voters[-1]
         reasons = tuple(
-            (str(node), "it has not confirmed" if follower.is_whole else "it does not follow")
+            (str(node), "it has not confirmed" if follower.is_caught_up else "it does not follow")
             for node, _ in voters
             if (follower := self._followers[node]).confirmed < self._round
         )
@@ -461,8 +461,8 @@ class Term(DotSource):
         extra_ns = self._host.limits.extra_ns()
         for follower in self._followers.values():
             if follower.session is not None and follower.answered < self._round:
-                follower.silent_ns = follower.silent_ns or now_ns
-                if now_ns - follower.silent_ns > max(self._host.timeout_ns, NO_MAJORITY_NS) + extra_ns:
+                follower.silent_since_ns = follower.silent_since_ns or now_ns
+                if now_ns - follower.silent_since_ns > max(self._host.timeout_ns, NO_MAJORITY_NS) + extra_ns:
                     self._drop(follower, "the follower has been silent for too long")
         if self.is_closed:
             return
@@ -473,7 +473,7 @@ class Term(DotSource):
         if self.is_open and self._confirmed >= self._voters_round:
             if now_ns >= self._review_ns:
                 self._review_leadership(now_ns, degraded)
-            if self._review_ns == NEVER_NS and not (self._waiters or self._is_due):
+            if self._review_ns == NEVER_NS and not (self._waiters or self._is_round_due):
                 self.is_idle = self.is_complete() and all(
                     follower.answered == self._round
                     for follower in self._followers.values()
@@ -498,7 +498,7 @@ class Term(DotSource):
         """
         has_changed = self._change_voters()
         old_ns = self._begun_ns + NO_MAJORITY_NS + 2 * self._host.limits.extra_ns()
-        if now_ns <= old_ns and self._host.me in self.wanted:
+        if now_ns <= old_ns and self._host.me in self.assigned:
             self._review_ns = 0 if has_changed else old_ns
         elif self._has_successor(degraded):
             self.retire()
@@ -509,13 +509,13 @@ class Term(DotSource):
         """Whether the term is open, and each connected replica has all records."""
         is_up = self._host.sessions.peers.is_up
         return self.is_open and all(
-            follower.is_whole or not is_up(node) for node, follower in self._followers.items()
+            follower.is_caught_up or not is_up(node) for node, follower in self._followers.items()
         )
 
-    def _wanted_voters(self) -> tuple[Voter, ...]:
+    def _assigned_voters(self) -> tuple[Voter, ...]:
         """Return the wanted replicas as voters, with their incarnations as followers or else as voters."""
         incarnations = dict(self.cursor.voters[-1]) | dict(self._up_to_date_voters())
-        return tuple(sorted(Voter(node, incarnations.get(node, 0)) for node in self.wanted))
+        return tuple(sorted(Voter(node, incarnations.get(node, 0)) for node in self.assigned))
 
     def _change_voters(self) -> bool:
         """Take the next step of a membership change (Raft's joint consensus). False if there is none.
@@ -523,13 +523,17 @@ class Term(DotSource):
         The voters go from the old set to both sets, and then to the new set. A new voter first copies all
         records.
         """
-        voters, whole, wanted = self.cursor.voters, self._up_to_date_voters(), self._wanted_voters()
+        voters, caught_up, assigned = self.cursor.voters, self._up_to_date_voters(), self._assigned_voters()
         if len(voters) > 1:
             next_voters = voters[1:]
-        elif wanted != voters[0] and {*wanted} <= {*voters[0], *whole} and is_majority((wanted,), whole):
-            next_voters = (voters[0], wanted)
+        elif (
+            assigned != voters[0]
+            and {*assigned} <= {*voters[0], *caught_up}
+            and is_majority((assigned,), caught_up)
+        ):
+            next_voters = (voters[0], assigned)
         else:
-            for node in sorted(self._followers.keys() - {self._host.me, *self.wanted, *nodes_of(voters)}):
+            for node in sorted(self._followers.keys() - {self._host.me, *self.assigned, *nodes_of(voters)}):
                 self._drop(self._followers.pop(node), "the follower is no replica any more")
             return False
         with suppress(StorageError):
@@ -540,12 +544,12 @@ class Term(DotSource):
 
     def _has_successor(self, degraded: Collection[NodeId]) -> bool:
         """Whether the preferred replica can take over, or any can if this node is degraded or no replica."""
-        if self.cursor.voters != (self._wanted_voters(),) or self._confirmed < self._voters_round:
+        if self.cursor.voters != (self._assigned_voters(),) or self._confirmed < self._voters_round:
             return False
-        whole = dict(self._up_to_date_voters())
-        healthy = [node for node in self.wanted if node in whole and node not in degraded]
+        caught_up = dict(self._up_to_date_voters())
+        healthy = [node for node in self.assigned if node in caught_up and node not in degraded]
         me = self._host.me
-        return bool(healthy) and healthy[0] != me and (healthy[0] == self.wanted[0] or me not in healthy)
+        return bool(healthy) and healthy[0] != me and (healthy[0] == self.assigned[0] or me not in healthy)
 
     # Ending the term.
 

@@ -27,11 +27,11 @@ from typing import Final, NamedTuple
 
 from sadik.ids import NodeId
 
-INCOMPLETE, DOUBTED, MIXED, INTACT = range(4)
+INCOMPLETE, UNVERIFIED, MIXED, INTACT = range(4)
 """The conditions of a replica's copy of a partition, from worst to best.
 
 - ``INCOMPLETE``: The copy is being filled for the first time, or emptied.
-- ``DOUBTED``: It may have lost records.
+- ``UNVERIFIED``: It may have lost records.
 - ``MIXED``: It has lost no records, but some are from a later position.
 - ``INTACT``: It is intact, that is, known to have exactly the records of its position.
 """
@@ -68,7 +68,7 @@ class Position(NamedTuple):
     voters: Voters
 
 
-NOWHERE: Final = Position(NO_BALLOT, 0, ())
+NO_POSITION: Final = Position(NO_BALLOT, 0, ())
 
 
 class Copy(NamedTuple):
@@ -77,7 +77,7 @@ class Copy(NamedTuple):
     Attributes:
         promised: The replica accepts no writes under a lower ballot.
         changed: The records have not changed since this timestamp.
-        owner: The leader whose writes the replica currently accepts; empty if there is none.
+        leader: The leader whose writes the replica currently accepts; empty if there is none.
     """
 
     incarnation: int
@@ -85,7 +85,7 @@ class Copy(NamedTuple):
     position: Position
     condition: int
     changed: int
-    owner: NodeId
+    leader: NodeId
 
 
 def is_majority(voters: Voters, agreed: Collection[Voter]) -> bool:
@@ -137,7 +137,7 @@ def last_resort(copies: Mapping[NodeId, Copy], me: NodeId) -> NodeId:
     return source_of(copies, me, MIXED) or max(copies, key=worth)
 
 
-def is_overtaken(own: Position, copies: Mapping[NodeId, Copy], me: NodeId) -> bool:
+def is_superseded(own: Position, copies: Mapping[NodeId, Copy], me: NodeId) -> bool:
     """Return True if this node may remove its copy, which has the position ``own``.
 
     The node must no longer be a voter, and a majority of the voters must have intact copies at that position

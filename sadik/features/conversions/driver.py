@@ -35,11 +35,11 @@ from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, LimitReached, SadikError, StorageError, Unavailable
 from sadik.features.capacity import bucket_shortages
-from sadik.features.consistent.records import StrongRecords
+from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.conversions.messages import Action, ConvertReply, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant, source_of
+from sadik.features.keyspace.bucket_requests import NOTHING_DONE
 from sadik.features.keyspace.flushing import BucketFlusher
-from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.ids import NodeId, node_of
 from sadik.members import levels
 from sadik.members.membership import Membership
@@ -110,7 +110,7 @@ class Conversions(Feature):
         pauses: WritePauses,
         participant: ConversionParticipant,
         flusher: BucketFlusher,
-        strong: StrongRecords,
+        strong: LeaderRequests,
         peers: Peers,
     ) -> None:
         self.waits: dict[bytes, str] = {}

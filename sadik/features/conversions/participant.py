@@ -50,15 +50,15 @@ _PROGRESS_S: Final = 0.5
 
 
 @dataclass(slots=True)
-class _Copy:
+class _ActiveCopy:
     """A copy in progress.
 
     Attributes:
-        stamp: The timestamp that identifies its conversion.
+        timestamp: The timestamp that identifies its conversion.
         losses: ``Engine.losses`` when the copy began.
     """
 
-    stamp: int
+    timestamp: int
     source: Bucket
     target: Bucket
     sender: CopySender
@@ -88,7 +88,7 @@ class ConversionParticipant:
         self._peers = peers
         self._strong = strong
         self._throttle = throttle
-        self._copies: dict[bytes, _Copy] = {}
+        self._copies: dict[bytes, _ActiveCopy] = {}
         self.endpoint = Endpoint(
             peers,
             Kind.CONVERT,
@@ -105,7 +105,7 @@ class ConversionParticipant:
 
     def on_bucket(self, name: bytes) -> None:
         """Stop the work on a copy that has become the bucket, or was cancelled."""
-        if name in self._copies and not self._buckets.get(name).has_staged(self._copies[name].stamp):
+        if name in self._copies and not self._buckets.get(name).has_staged(self._copies[name].timestamp):
             self._copies.pop(name).sender.stop()
 
     def _answer(
@@ -113,7 +113,7 @@ class ConversionParticipant:
     ) -> ConvertReply | Coroutine[Any, Any, ConvertReply]:
         order, began_ns = request.order, self._store.clock.monotonic_ns()
         if isinstance(order, Step):
-            return self._do(request, order)
+            return self._run_step(request, order)
         copy = self._copy_of(request)
         if isinstance(order, Fetch):
             reply = copy.sender.page_for(order)
@@ -123,15 +123,15 @@ class ConversionParticipant:
         if reply.packet or (isinstance(order, Records) and not order.is_paced):
             return reply
         self._throttle.count(self._store.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
-        return self._after_rest(reply)
+        return self._throttled(reply)
 
-    async def _after_rest(self, reply: ConvertReply) -> ConvertReply:
+    async def _throttled(self, reply: ConvertReply) -> ConvertReply:
         await self._throttle.rest_before_reply()
         return reply
 
-    def _copy_of(self, request: ConvertRequest) -> _Copy:
+    def _copy_of(self, request: ConvertRequest) -> _ActiveCopy:
         copy, engine = self._copies.get(request.bucket), self._store.engine
-        if copy is None or copy.stamp != request.stamp:
+        if copy is None or copy.timestamp != request.stamp:
             raise Unavailable(f"node {self._peers.node} has restarted, or has called the conversion off")
         if engine.losses != copy.losses or engine.in_doubt:
             raise Unavailable(f"node {self._peers.node} has lost data that is not repaired yet")
@@ -139,7 +139,7 @@ class ConversionParticipant:
 
     # The driver's steps.
 
-    async def _do(self, request: ConvertRequest, step: Step) -> ConvertReply:
+    async def _run_step(self, request: ConvertRequest, step: Step) -> ConvertReply:
         name, is_copied = request.bucket, False
         if step.action == Action.CANCEL:
             self.on_cancel(name)
@@ -167,9 +167,9 @@ class ConversionParticipant:
                 await self._finish(copy)
             case Action.PREPARE:
                 if copy.target.is_strong:
-                    self._strong.prepare(copy.target, incarnation=copy.stamp, timestamp=step.stamp)
+                    self._strong.prepare(copy.target, incarnation=copy.timestamp, timestamp=step.stamp)
                 await self._sync.on_disk(self._prepare(self._buckets.get(name)))
-        return ConvertReply(sender.sent, sender.checked, is_copied, sender.stamp)
+        return ConvertReply(sender.sent, sender.checked, is_copied, sender.timestamp_max)
 
     def _check_layout(self, step: Step) -> None:
         if self._view().layout.mark != step.layout:
@@ -197,7 +197,7 @@ class ConversionParticipant:
             throttle=self._throttle,
             call=partial(self._call, name, timestamp),
         )
-        self._copies[name] = _Copy(timestamp, source, target, sender, self._store.engine.losses)
+        self._copies[name] = _ActiveCopy(timestamp, source, target, sender, self._store.engine.losses)
         return ticket
 
     def _prepare(self, bucket: Bucket) -> int:
@@ -211,7 +211,7 @@ class ConversionParticipant:
     async def _call(self, name: bytes, timestamp: int, node: NodeId, order: Order) -> ConvertReply:
         return await self.endpoint.call(node, ConvertRequest(name, timestamp, order), lane=BULK)
 
-    async def _finish(self, copy: _Copy) -> None:
+    async def _finish(self, copy: _ActiveCopy) -> None:
         name, partitions = copy.source.name, copy.sender.partitions if copy.source.is_strong else []
         is_current = not partitions or await self._strong.wait_until_current(name, partitions)
         await copy.sender.catch_up(is_last=True)
@@ -220,7 +220,7 @@ class ConversionParticipant:
 
     # The staged copy.
 
-    def _save(self, copy: _Copy, records: Records) -> ConvertReply:
+    def _save(self, copy: _ActiveCopy, records: Records) -> ConvertReply:
         store, batch, timestamp = self._store, None, 0
         if records.packet:
             if store.memory.is_full:

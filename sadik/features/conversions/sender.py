@@ -45,7 +45,7 @@ _BYTES_MAX: Final = 4 << 20
 """The sender waits while more calls than ``_CALLS_MAX``, or more bytes than this, have no reply."""
 _GATHER_S: Final = 0.02
 """Changed records accumulate for this long, so that a hot key is sent once."""
-_KEY_BYTES_SHOWN: Final = 100
+_QUOTED_KEY_BYTES: Final = 100
 
 Ranges = list[tuple[bytes, bytes]]
 
@@ -81,7 +81,7 @@ class CopySender:
     Attributes:
         partitions: The partitions of the source for which this node is the sender.
         sent, checked: The number of records in the pages sent so far, and in those verified.
-        stamp: The greatest timestamp that the new replicas have reported.
+        timestamp_max: The greatest timestamp that the new replicas have reported.
     """
 
     def __init__(
@@ -98,11 +98,13 @@ class CopySender:
         self._source, self._target = source, target
         self._view, self._store, self._peers, self._throttle, self._call = view, store, peers, throttle, call
         self._old, self._new = (view.targets(bucket.properties.n).primaries for bucket in (source, target))
-        self._used = (
+        self._source_partitions = (
             [source.properties.partition or 0] if source.properties.together else range(len(self._old))
         )
-        self.partitions = [partition for partition in self._used if self._old[partition, 0] == view.me]
-        self.sent = self.checked = self.stamp = 0
+        self.partitions = [
+            partition for partition in self._source_partitions if self._old[partition, 0] == view.me
+        ]
+        self.sent = self.checked = self.timestamp_max = 0
         self._loses_siblings = target.is_strong and not source.is_strong
         self._resolve = partial(store.buckets.resolvers.resolve_or_none, source)
         # Both passes must choose the same sibling, so they use the same time for expiry.
@@ -112,19 +114,19 @@ class CopySender:
         self._page_calls, self._change_calls = _Window(), _Window()
         self._sending = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []
-        self._is_following = True
+        self._is_tracking = True
         store.changes.track(source.name, self._changed)
 
     def stop(self) -> None:
-        self._stop_following()
+        self._stop_tracking()
         for task in self._tasks:
             _drop(task)
         self._page_calls.cancel()
         self._change_calls.cancel()
 
-    def _stop_following(self) -> None:
-        if self._is_following:
-            self._is_following = False
+    def _stop_tracking(self) -> None:
+        if self._is_tracking:
+            self._is_tracking = False
             self._store.changes.track(self._source.name, None)
 
     # The steps of the driver. Each raises the first error of any work so far.
@@ -132,7 +134,10 @@ class CopySender:
     async def copy(self, timeout_s: float) -> bool:
         """Work on the pages. Returns False if they need more time."""
         if not self._tasks:
-            self._tasks = [asyncio.create_task(self._copy_pages()), asyncio.create_task(self._follow())]
+            self._tasks = [
+                asyncio.create_task(self._copy_pages()),
+                asyncio.create_task(self._stream_changes()),
+            ]
         done, _ = await asyncio.wait(self._tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         self._raise_failure()
         return bool(done)
@@ -144,7 +149,7 @@ class CopySender:
             while is_last and self._changed:
                 await self._send_changes()
             if is_last:
-                self._stop_following()
+                self._stop_tracking()
             await self._change_calls.wait()
         self._raise_failure()
 
@@ -168,7 +173,7 @@ class CopySender:
             # A former replica may have the only copy of a write, until its cleanup has handed that over.
             is_foreign = (self._old != self._view.me).all(axis=1)
             await self._walk(
-                [partition for partition in self._used if is_foreign[partition]], self._note_page
+                [partition for partition in self._source_partitions if is_foreign[partition]], self._note_page
             )
         groups: dict[frozenset[int], list[int]] = {}
         for partition in self.partitions:
@@ -239,7 +244,7 @@ class CopySender:
             page = pages.page_of([item for item in pages.items_of(page) if item[0] not in self._changed])
         page = self._converted(page)
         fingerprints = np.frombuffer(pages.fingerprints_of(page), np.uint64)
-        for node, index in self._shares(page):
+        for node, index in self._by_new_replica(page):
             check = Check(_digests_at(page, index), fingerprints[index].tobytes())
             self._page_calls.add(self._check(node, check, page, index))
         return 0
@@ -247,13 +252,13 @@ class CopySender:
     async def _check(self, node: NodeId, check: Check, page: PackedScan, index: NDArray[np.int32]) -> None:
         if (differing := (await self._call(node, check)).differing) is not None:
             name = pages.items_of(page)[index[differing % len(index)]][1]
-            key = name[len(self._target.prefix) + 2 : key_bytes(name)][:_KEY_BYTES_SHOWN]
+            key = name[len(self._target.prefix) + 2 : key_bytes(name)][:_QUOTED_KEY_BYTES]
             raise Unavailable(f"the copy of key {repr(key)[1:]} differs from its source on node {node}")
 
     # Changed records.
 
-    async def _follow(self) -> None:
-        while self._is_following:
+    async def _stream_changes(self) -> None:
+        while self._is_tracking:
             async with self._sending:
                 await self._send_changes()
             await asyncio.sleep(_GATHER_S)
@@ -292,7 +297,7 @@ class CopySender:
             ]
         self._send(self._placed(pages.page_of([item for item in items if item[2]])), self._change_calls)
         gone = self._placed(pages.page_of([item for item in items if not item[2]]))
-        for node, index in self._shares(gone):
+        for node, index in self._by_new_replica(gone):
             self._change_calls.add(self._save(node, Records(b"", _digests_at(gone, index))))
 
     # Sending to the new replicas.
@@ -311,12 +316,12 @@ class CopySender:
             )
         return pages.placed_in(self._target, page)
 
-    def _shares(self, page: PackedScan) -> Iterator[tuple[NodeId, NDArray[np.int32]]]:
+    def _by_new_replica(self, page: PackedScan) -> Iterator[tuple[NodeId, NDArray[np.int32]]]:
         return pages.shares(self._view, self._new, page.taken, page.digests)
 
     def _send(self, page: PackedScan, window: _Window) -> None:
         whole, batch = packets.join_sets([page], EXCHANGE), None
-        for node, index in self._shares(page):
+        for node, index in self._by_new_replica(page):
             packet = whole
             if len(index) < page.taken:
                 batch = packets.decode_sets([whole])[0] if batch is None else batch
@@ -325,7 +330,7 @@ class CopySender:
 
     async def _save(self, node: NodeId, records: Records) -> None:
         reply = await self._call(node, records)
-        self.stamp = max(self.stamp, reply.stamp)
+        self.timestamp_max = max(self.timestamp_max, reply.stamp)
 
 
 def _split(ranges: Ranges, last: bytes) -> tuple[Ranges, Ranges]:

@@ -31,14 +31,15 @@ class ExpiredRecord(NamedTuple):
     """A key, or a field of a hash, that has expired in this node's replica.
 
     Attributes:
-        stamp: The record's newest timestamp here. A newer write means that it did not last until this expiry.
+        timestamp: The record's newest timestamp here. A newer write means that it did not last until this
+            expiry.
         announce: Called if the quorum confirms the expiry.
         on_failure: Called if no quorum has answered.
     """
 
     key: bytes
     field: bytes | None
-    stamp: int
+    timestamp: int
     announce: Callable[[], None]
     on_failure: Callable[[], None]
 
@@ -84,10 +85,10 @@ class ExpiryChecks(Feature):
         with contextlib.suppress(SadikError):
             with contextlib.closing(self._replication.begin(bucket, options, copies)) as transaction:
                 verdicts = [_is_gone(transaction, record) for record in records]
-            if not transaction.unasked:
+            if not transaction.unconfirmed_records:
                 results = verdicts
-            elif copies.asks < _READS_MAX:
-                copies.asks += 1
+            elif copies.read_rounds < _READS_MAX:
+                copies.read_rounds += 1
                 self._replication.ask(transaction, options, deadline_ns, check_again)
                 return
         for record, is_gone in zip(records, results, strict=True):
@@ -103,6 +104,6 @@ def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool | None:
         record = transaction.key(expired.key)
         if expired.field is not None:
             record = transaction.element(record, typed.HASH, expired.field)
-        return versions.timestamp_max(record.stored) <= expired.stamp and not has_value(record.view)
+        return versions.timestamp_max(record.stored) <= expired.timestamp and not has_value(record.view)
     except (Unread, SadikError):
         return None

@@ -1,8 +1,8 @@
 """Publishes one keyspace event per expired or evicted key, even if the key's coordinator changes.
 
 An *ending* is the expiry or eviction of a record on one replica. To *announce* it is to publish its event to
-subscribers. Every replica expires or evicts a key on its own, and ``events.py`` passes each ending to this
-module.
+subscribers. Every replica expires or evicts a key on its own, and ``notifications.py`` passes each ending to
+this module.
 
 Normally the key's coordinator announces the ending, for an expiry after a read quorum has confirmed it
 (``expiry_checks.py``). But the coordinator may stop just then, or a node may become coordinator after it has
@@ -80,7 +80,7 @@ class Removal(NamedTuple):
     Attributes:
         field: The field of a hash, or None for a whole key.
         time_ms: The time of the expiry or eviction. No node has announced it before this time.
-        stamp: The newest timestamp that this replica has of the record.
+        timestamp: The newest timestamp that this replica has of the record.
         announce: Publishes the event.
     """
 
@@ -89,7 +89,7 @@ class Removal(NamedTuple):
     field: bytes | None
     id: EventId
     time_ms: int
-    stamp: int
+    timestamp: int
     announce: Callable[[], None]
 
 
@@ -115,7 +115,7 @@ class RemovalAnnouncer(Feature):
         self._linked: dict[NodeId, int] = {}
         self._reports_received_from: set[NodeId] = set()
         # When this node reconnected to a majority. It is None once checks are no longer deferred.
-        self._returned_ns: int | None = None
+        self._deferring_since_ns: int | None = None
         self._rejoined_ns = 0
         self._deferred: deque[tuple[Bucket, ExpiredRecord]] = deque(maxlen=_EVENTS_MAX)
         # By the hash of an event, its latest number and the node that has announced it. There are two
@@ -171,7 +171,7 @@ class RemovalAnnouncer(Feature):
         if not self.is_on:
             return
         if was_cut_off:
-            self._returned_ns = self._rejoined_ns = self._clock.monotonic_ns()
+            self._deferring_since_ns = self._rejoined_ns = self._clock.monotonic_ns()
         # The report shares its frame with this node's LISTEN, which leaves in the next turn.
         asyncio.get_running_loop().call_soon(self._send, [peer.node], list(self._reported))
 
@@ -245,8 +245,8 @@ class RemovalAnnouncer(Feature):
             return
         announce = partial(self._announce, removal, self._clock.wall_ms() - _KEPT_MS)
         wait = partial(self.wait_for, removal)
-        record = ExpiredRecord(removal.key, removal.field, removal.stamp, announce, wait)
-        if self._returned_ns is None:
+        record = ExpiredRecord(removal.key, removal.field, removal.timestamp, announce, wait)
+        if self._deferring_since_ns is None:
             self._read(removal.bucket, record)
         else:
             self._deferred.append((removal.bucket, record))
@@ -287,14 +287,14 @@ class RemovalAnnouncer(Feature):
             routed_by := (view, routes.inputs.demoted, routes.site and routes.site.inputs)
         ) != self._routed_by:
             self._routed_by, self._rerouted_ms = routed_by, self._clock.wall_ms()
-        if self._returned_ns is None and not (self._waiting or self._waiting_long):
+        if self._deferring_since_ns is None and not (self._waiting or self._waiting_long):
             return
         wait_ns = _WAIT_MS * 1_000_000 + self._peers.limits.extra_ns(_WAIT_ROUND_TRIPS)
-        if self._returned_ns is not None:
+        if self._deferring_since_ns is not None:
             has_heard_all = self._reports_received_from.issuperset(set(view.nodes) - {self._batches.node})
             # A node that is down sends no report.
-            if has_heard_all or now_ns - self._returned_ns > wait_ns:
-                self._returned_ns = None
+            if has_heard_all or now_ns - self._deferring_since_ns > wait_ns:
+                self._deferring_since_ns = None
                 while self._deferred:
                     self._read(*self._deferred.popleft())
         while self._waiting and now_ns - self._waiting[0][0] > wait_ns:

@@ -6,8 +6,8 @@ partitions have the same weight, as in a healthy cluster, dividing by it gives t
 of the partitions with a lower weight are listed, to make up the difference. If one node holds all partitions,
 its total is used directly.
 
-Nothing is extrapolated, because sites and hash tags spread keys unevenly. ``requests.py`` exposes the counter
-to commands.
+Nothing is extrapolated, because sites and hash tags spread keys unevenly. ``bucket_requests.py`` exposes the
+counter to commands.
 """
 
 from __future__ import annotations

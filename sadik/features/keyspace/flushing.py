@@ -32,8 +32,8 @@ from sadik.comms.endpoint import Endpoint, all_replies, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.errors import QuorumMissed, SadikError, Unavailable
+from sadik.features.keyspace.bucket_requests import NOTHING_DONE
 from sadik.features.keyspace.messages import TruncateReply, TruncateRequest
-from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.ids import NodeId, timestamp_at
 from sadik.kernels import versions
 from sadik.members.membership import Membership

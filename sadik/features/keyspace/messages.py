@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from sadik.comms.messages import Packed, Unsigned
-from sadik.features.consistent.report import PartitionOwnership, ReplicaState
+from sadik.features.consistent.report import PartitionLeadership, ReplicaState
 from sadik.ids import NodeId
 from sadik.node.buckets.quorum_names import Quorum
 
@@ -121,4 +121,4 @@ class KeyExplanation(NamedTuple):
     r: Quorum
     w: Quorum
     replicas: list[ReplicaView]
-    exact: PartitionOwnership | None = None
+    exact: PartitionLeadership | None = None

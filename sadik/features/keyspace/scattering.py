@@ -33,7 +33,7 @@ def is_scattered(bucket: Bucket, layout: Layout) -> bool:
     )
 
 
-def still_whole(buckets: BucketRegistry, layout: Layout) -> list[Bucket]:
+def not_yet_scattered(buckets: BucketRegistry, layout: Layout) -> list[Bucket]:
     """The buckets whose transactions work only because each node of a layout holds all of their keys."""
     return [bucket for bucket in at_risk(buckets) if not is_scattered(bucket, layout)]
 

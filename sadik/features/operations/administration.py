@@ -22,7 +22,7 @@ import msgspec
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.features.capacity import layout_shortages
-from sadik.features.keyspace.scattering import at_risk, is_scattered, still_whole, warning
+from sadik.features.keyspace.scattering import at_risk, is_scattered, not_yet_scattered, warning
 from sadik.features.operations.bucket_summaries import count_like, sample_buckets
 from sadik.features.operations.rebalancing import RebalancingOverview
 from sadik.features.operations.status_documents import StatusDocuments
@@ -45,7 +45,7 @@ from sadik.node.repair.hints.store import HintStore
 
 log = logging.getLogger("sadik.administration")
 
-_LOSSES_SHOWN: Final = 3
+_LISTED_MAX: Final = 3
 """The maximum number of buckets, and of broken links, that the refusal of a stop lists."""
 _SHORTAGE_ADVICE: Final = "make room or add a node, or commit with --force"
 
@@ -249,7 +249,7 @@ class Administration:
         if plan.shortages and not force:
             raise InvalidRequest(f"{plan.shortages[0]}: {_SHORTAGE_ADVICE}")
         for bucket in (
-            () if force or not plan.changes else still_whole(self._buckets, self._members.state.layout)
+            () if force or not plan.changes else not_yet_scattered(self._buckets, self._members.state.layout)
         ):
             if is_scattered(bucket, plan.after):
                 raise InvalidRequest(f"{warning(bucket.name)}. Then commit again")
@@ -310,7 +310,7 @@ class Administration:
         )
         lost = [
             f"{self._named(bucket) if names_buckets else 'a bucket'} with {what}"
-            for bucket, what in islice(find_losses(), _LOSSES_SHOWN)
+            for bucket, what in islice(find_losses(), _LISTED_MAX)
         ]
         if not lost:
             return None
@@ -322,7 +322,7 @@ class Administration:
             *dict.fromkeys(reason for other, reason in reasons.items() if name not in (other, node_of(other)))
         ]
         links = sorted(" and ".join(sorted(ends)) for ends in broken)
-        causes += [f"{ends} have no working link" for ends in links[:_LOSSES_SHOWN]]
+        causes += [f"{ends} have no working link" for ends in links[:_LISTED_MAX]]
         if not layout.is_settled:
             causes.append("rebalancing is in progress")
         running = [NodeId(member["node"]) for member in members if member["state"] == "alive"]

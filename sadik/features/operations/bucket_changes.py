@@ -18,11 +18,11 @@ from sadik.causality.resolvers import load_resolver
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.features.access.permissions import refuse_spare
 from sadik.features.capacity import bucket_shortages
-from sadik.features.consistent.records import StrongRecords
+from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.consistent.service import BUCKETS_MAX
 from sadik.features.conversions.driver import Conversions
+from sadik.features.keyspace.bucket_requests import NOTHING_DONE, BucketRequests
 from sadik.features.keyspace.flushing import BucketFlusher
-from sadik.features.keyspace.requests import NOTHING_DONE, BucketRequests
 from sadik.ids import NodeId
 from sadik.members.copies import Copies
 from sadik.members.membership import Membership
@@ -49,7 +49,7 @@ class BucketChanges(PropertyChanges):
         sync: SyncService,
         requests: BucketRequests,
         flusher: BucketFlusher,
-        strong: StrongRecords,
+        strong: LeaderRequests,
         paused: WritePauses,
         conversions: Conversions,
         usages_of: Callable[[bytes], Awaitable[Mapping[NodeId, Usage]]],

@@ -18,7 +18,7 @@ from sadik.features.collections.comparison cimport OtherReplicas
 cpdef list fingerprints_of(
     BatchStore store, CollectionCache cache, Bucket bucket, list keys, OtherReplicas replicas, node
 )
-@cython.locals(copies=RemoteCopies, record=Record, cached=CacheEntry, reference=tuple, unasked=list)
+@cython.locals(copies=RemoteCopies, record=Record, cached=CacheEntry, reference=tuple, unconfirmed=list)
 cpdef confirm(Transaction transaction, OtherReplicas replicas, SentFingerprints sent)
 cdef CacheEntry _read_if_short(CollectionCache cache, bytes name, bytes key_digest, tuple summary)
 @cython.locals(key_record=Record)

@@ -100,21 +100,21 @@ def _read_if_short(
 
 def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentFingerprints) -> None:
     """Mark the records and collections of a run as confirmed if the sender has the same fingerprints."""
-    copies, unasked = transaction.copies, []
-    for record in transaction.unasked:
+    copies, unconfirmed = transaction.copies, []
+    for record in transaction.unconfirmed_records:
         if _has_same(record, replicas, sent) or _is_of_new_key(record, replicas, sent):
-            copies.asked.add(record.digest)
+            copies.confirmed_records.add(record.digest)
         else:
-            unasked.append(record)
-    transaction.unasked = unasked
-    for reference, record in list(transaction.uncompared.items()):
+            unconfirmed.append(record)
+    transaction.unconfirmed_records = unconfirmed
+    for reference, record in list(transaction.unconfirmed_collections.items()):
         remote, cached = sent.by_digest.get(record.digest), transaction.index.get(record.digest)
         if remote is None or cached is None or remote.kind != reference[1]:
             continue
         if remote.elements == cached.collection.fingerprint and _has_same(record, replicas, sent):
             cached.note(sent.node, remote.incarnation, remote.mark, 0)
-            copies.compared.add(reference)
-            del transaction.uncompared[reference]
+            copies.confirmed_collections.add(reference)
+            del transaction.unconfirmed_collections[reference]
 
 
 def _is_of_new_key(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -> bool:

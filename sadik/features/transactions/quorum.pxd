@@ -58,6 +58,6 @@ cdef class QuorumReplication:
 
 
 @cython.locals(record=Record)
-cdef _note_asked(RemoteCopies copies, list records)
+cdef _note_confirmed(RemoteCopies copies, list records)
 @cython.locals(record=Record)
 cdef list _uncovered(list records, covered)

@@ -18,7 +18,7 @@ from sadik.config import LimitsConfig
 from sadik.errors import SadikError, Unavailable
 from sadik.features.collections.comparison import OtherReplicas
 from sadik.features.collections.local import LocalCollections
-from sadik.features.collections.reading import CollectionReader, LocalCopy
+from sadik.features.collections.quorum_reads import CollectionReader, LocalCopy
 from sadik.features.collections.remote_copies import (
     CLOCKS,
     CollectionRef,
@@ -232,19 +232,23 @@ class QuorumReplication:
     ) -> None:
         pending, given = PendingReads(transaction, done), None if options is DEFAULT else options
         if is_update and self._batches.touched.is_recording:
-            asked = [*transaction.unasked, *transaction.uncompared.values()]
+            asked = [*transaction.unconfirmed_records, *transaction.unconfirmed_collections.values()]
             self._batches.touched.note(b"".join([record.digest[:8] for record in asked]))
         self._peers.hold()
         try:
-            if transaction.uncompared:
-                pending.outstanding += len(transaction.uncompared)
+            if transaction.unconfirmed_collections:
+                pending.outstanding += len(transaction.unconfirmed_collections)
                 bucket = transaction.bucket
                 quorum_sizes = self._sizes_for(bucket, options)
                 covered = self._collections.compare(
-                    bucket, transaction.uncompared, quorum_sizes, deadline_ns, pending.take_collection
+                    bucket,
+                    transaction.unconfirmed_collections,
+                    quorum_sizes,
+                    deadline_ns,
+                    pending.take_collection,
                 )
                 # A failed comparison may have met a different key record, so later asks read the records too.
-                if transaction.copies.asks == 1:
+                if transaction.copies.read_rounds == 1:
                     pending.records = _uncovered(pending.records, covered)
             if pending.records:
                 pending.outstanding += 1
@@ -259,7 +263,7 @@ class QuorumReplication:
     ) -> None:
         batch, records, copies = pending_batch.batch, pending.records, pending.transaction.copies
         if not remote_sets and not batch.errors and not batch.has_place(columns.END):
-            _note_asked(copies, records)
+            _note_confirmed(copies, records)
             pending.count()
             return
         pending.is_same = False
@@ -272,7 +276,7 @@ class QuorumReplication:
                 copies.failed[record.digest] = batch.errors[i]
             if i in batch.errors or batch.routing[i] == columns.END:
                 continue
-            copies.asked.add(record.digest)
+            copies.confirmed_records.add(record.digest)
             if i in remote_sets:
                 copies.sets[record.digest] = merged = versions.merge(
                     copies.sets.get(record.digest, b""), remote_sets[i]
@@ -295,25 +299,27 @@ class QuorumReplication:
         is_update: bool = False,
     ) -> Failures | None:
         records, bucket = transaction.changes(), transaction.bucket
-        given, tell = None if options is DEFAULT else options, partial(_report_commit, done)
+        given, on_replicated = None if options is DEFAULT else options, partial(_report_commit, done)
         # Taking or releasing a guard is not a result that later reads must see.
-        may_write_back = is_update and transaction.asks and not transaction.changes_guards
+        may_write_back = is_update and transaction.needs_quorum and not transaction.changes_guards
         if (
             may_write_back
             and self._sizes_for(bucket, options).needs_write_back(self._quorums_of(bucket).n)
             and (read := records_to_write_back(transaction))
         ):
             batches, store = self._batches, self._store
-            tell = partial(write_back, batches, store, read, given, deadline_ns, tell, bool(records))
+            on_replicated = partial(
+                write_back, batches, store, read, given, deadline_ns, on_replicated, bool(records)
+            )
         if not records:
-            tell({})
+            on_replicated({})
             return None
-        return self._updates.commit(records, given, deadline_ns, tell, is_update)
+        return self._updates.commit(records, given, deadline_ns, on_replicated, is_update)
 
 
-def _note_asked(copies: RemoteCopies, records: list[Record]) -> None:
+def _note_confirmed(copies: RemoteCopies, records: list[Record]) -> None:
     for record in records:
-        copies.asked.add(record.digest)
+        copies.confirmed_records.add(record.digest)
 
 
 def _uncovered(records: list[Record], covered: set[bytes]) -> list[Record]:
@@ -335,7 +341,7 @@ class PendingReads:
 
     def __init__(self, transaction: Transaction, done: Callable[[bool], None]) -> None:
         self.transaction = transaction
-        self.records = transaction.unasked
+        self.records = transaction.unconfirmed_records
         self.outstanding = 1
         self.is_same = True
         self._done = done
@@ -353,14 +359,14 @@ class PendingReads:
             self.is_same = False
         if isinstance(result, SadikError):
             copies.failed[reference] = result
-            if isinstance(result, Unavailable) and reference[0] not in copies.asked:
+            if isinstance(result, Unavailable) and reference[0] not in copies.confirmed_records:
                 copies.failed[reference[0]] = result
         elif result is None:
-            copies.asked.discard(reference[0])
+            copies.confirmed_records.discard(reference[0])
         else:
-            copies.compared.add(reference)
+            copies.confirmed_collections.add(reference)
             if (result is True or result is False) and reference[1] != CLOCKS:
-                copies.asked.add(reference[0])
+                copies.confirmed_records.add(reference[0])
             elif isinstance(result, LocalCopy):
                 copies.collections[reference[0]] = result.visible
                 copies.sets.update(

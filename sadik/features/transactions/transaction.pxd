@@ -20,10 +20,10 @@ cdef Py_ssize_t _NAME_BYTES_MAX, _SIBLINGS_MAX
 cdef class Transaction(RecordOwner):
     cdef public object store, now_ms, default_expiry_ms, on_key, on_progress, loaded
     cdef public RemoteCopies copies
-    cdef public bint asks, is_blind, has_read, is_dependent, is_fragile, changes_guards, is_guessed, is_one_group
-    cdef public list unasked, used, log
-    cdef public dict uncompared
-    cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
+    cdef public bint needs_quorum, is_blind, has_read, is_dependent, is_fragile, changes_guards, is_guessed, is_one_group
+    cdef public list unconfirmed_records, used, log
+    cdef public dict unconfirmed_collections
+    cdef public Py_ssize_t size, read_bytes_max, missing_locally, draws, hits, misses
     cdef object _first_actor, _foreign_actor, _local, _prepare, _get, _flushed_at, _ticket, _name, _rule, _hasher
     cdef uint64_t _timestamp, _timestamp_limit, _step_timestamp, _earliest
     cdef BatchStore _store
@@ -38,29 +38,29 @@ cdef class Transaction(RecordOwner):
     @cython.locals(record=Record)
     cpdef Record key(self, bytes key)
     @cython.locals(record=Record, elements=UsedElements)
-    cpdef Record element(self, Record owner, Py_ssize_t kind, bytes name)
+    cpdef Record element(self, Record key_record, Py_ssize_t kind, bytes name)
     @cython.locals(record=Record)
-    cpdef Record new_element(self, Record owner, Py_ssize_t kind, bytes name)
+    cpdef Record new_element(self, Record key_record, Py_ssize_t kind, bytes name)
     @cython.locals(record=Record, elements=UsedElements)
-    cdef Record _element(self, Record owner, int kind, bytes element, bint is_new=*)
-    cdef UsedElements _elements_of(self, Record owner)
+    cdef Record _element(self, Record key_record, int kind, bytes element, bint is_new=*)
+    cdef UsedElements _elements_of(self, Record key_record)
     @cython.locals(record=Record, readable=bint)
-    cdef Record _load(self, bytes key, bytes name, bytes record_digest, Record owner, int kind, bytes base)
+    cdef Record _load(self, bytes key, bytes name, bytes record_digest, Record key_record, int kind, bytes base)
     cdef _note_unconfirmed(self, Record record)
     cdef _check_failed(self, target)
     @cython.locals(elements=UsedElements)
     cpdef before_change(self, Record record, bint ends_key)
     @cython.locals(elements=UsedElements)
-    cpdef CollectionIndex members(self, Record owner, int kind)
+    cpdef CollectionIndex members(self, Record key_record, int kind)
     @cython.locals(record=Record, elements=UsedElements, collection=CollectionIndex, kind=int)
-    cdef CollectionIndex _visible_collection(self, Record owner)
+    cdef CollectionIndex _visible_collection(self, Record key_record)
     @cython.locals(
         collection=CollectionIndex, first_kind=int, cleared_at=uint64_t, is_compared=bint, is_whole=bint
     )
-    cdef CollectionIndex _unmodified(self, Record owner, UsedElements elements, int kind)
+    cdef CollectionIndex _unmodified(self, Record key_record, UsedElements elements, int kind)
     @cython.locals(cached=CacheEntry)
     cdef CollectionIndex _own_collection(
-        self, Record owner, int kind, uint64_t cleared_at, CollectionIndex copy
+        self, Record key_record, int kind, uint64_t cleared_at, CollectionIndex copy
     )
     cpdef uint64_t timestamp_above(self, uint64_t timestamp) except? 0
     cpdef overwrite(self)
@@ -70,15 +70,15 @@ cdef class Transaction(RecordOwner):
     ) except? 0
     cpdef uint64_t update_earliest(self) except? 0
     @cython.locals(cached=CacheEntry)
-    cdef bint _is_unchanged(self, Record owner, UsedElements elements) except -1
+    cdef bint _is_unchanged(self, Record key_record, UsedElements elements) except -1
     @cython.locals(record=Record, elements=UsedElements)
-    cpdef bint has_elements(self, Record owner) except -1
+    cpdef bint has_elements(self, Record key_record) except -1
     @cython.locals(record=Record)
-    cdef bint _find_live(self, Record owner, UsedElements elements) except -1
+    cdef bint _find_live(self, Record key_record, UsedElements elements) except -1
     @cython.locals(elements=UsedElements)
-    cpdef bint is_guarded(self, Record owner) except -1
+    cpdef bint is_guarded(self, Record key_record) except -1
     @cython.locals(elements=UsedElements)
-    cpdef bint is_found(self, Record owner) except -1
+    cpdef bint is_found(self, Record key_record) except -1
     cpdef Py_ssize_t begin_step(self) except -1
     @cython.locals(record=Record, at=Py_ssize_t, stored=bytes)
     cpdef check_changes(self, Py_ssize_t mark)
@@ -96,8 +96,8 @@ cdef class Transaction(RecordOwner):
     cpdef release(self)
     cpdef read_ahead(self, list keys)
     @cython.locals(elements=UsedElements)
-    cpdef delete(self, Record owner)
-    cpdef learn_timestamps(self, Record owner)
+    cpdef delete(self, Record key_record)
+    cpdef learn_timestamps(self, Record key_record)
 
 
 cdef int _kind_of(Record record) except -1

@@ -4,7 +4,8 @@ Handlers get records and whole collections from the transaction, which tracks th
 writes. It never waits, and has no effect on the node before its commit. One attempt to execute some commands
 is a *run*. ``commands/execution/loop.py`` takes it through these stages:
 
-1. Execute. Data that other replicas must confirm is only listed, in ``unasked`` and ``uncompared``.
+1. Execute. Data that other replicas must confirm is only listed, in ``unconfirmed_records`` and
+   ``unconfirmed_collections``.
 2. ``close``. A cached collection is shared with the whole node. The transaction applies its changes to it in
    place when a command reads it, and ``close`` reverts them.
 3. Ask. The bucket's ``Replication`` fetches the listed data into ``RemoteCopies``. If that brings newer data,
@@ -67,14 +68,15 @@ class Transaction(RecordOwner):
     A *step* is one client command, including the commands nested in it, as in EXEC or a script.
 
     Args:
-        asks: Other replicas must confirm what the commands read.
+        needs_quorum: Other replicas must confirm what the commands read.
         prepare: Called with each newly opened record. It may replace its version set or its source of dots.
         set_bytes_max, siblings_max: The limits of one version set.
 
     Attributes:
         now_ms: The wall-clock time against which the run checks expiry.
         default_expiry_ms: The expiry of a value that has no TTL of its own; -1 for none.
-        unasked, uncompared: The records and the collections that must still be read from other nodes.
+        unconfirmed_records, unconfirmed_collections: The records and the collections that must still be read
+            from other nodes.
         used: The record of a key, once for each use of the key.
         log: The record of each change, in order. A *mark* is an index into this list.
         size: The bytes that commands have read and written.
@@ -82,7 +84,7 @@ class Transaction(RecordOwner):
         has_read: An earlier command of the current step has read, or the step has watched keys.
         is_dependent: The current command's writes may depend on what the step has read.
         is_fragile: Any write to this node's data invalidates the run.
-        blanks: How many unconfirmed records and collections had no local data at all.
+        missing_locally: How many unconfirmed records and collections had no local data at all.
         on_key: Called with each key before its use. It may raise to reject the key.
         loaded: By digest, collections that were loaded for the current command. The cache may have evicted
             them.
@@ -100,7 +102,7 @@ class Transaction(RecordOwner):
         local: LocalCollections,
         bucket: Bucket,
         copies: RemoteCopies,
-        asks: bool,
+        needs_quorum: bool,
         prepare: Callable[[Transaction, Record], None] | None,
         set_bytes_max: int,
         siblings_max: int,
@@ -109,15 +111,15 @@ class Transaction(RecordOwner):
         self.read_bytes_max = self._store.read_bytes_max
         self.bucket = bucket
         self.copies = copies
-        self.asks = asks
+        self.needs_quorum = needs_quorum
         self.now_ms = wall_ms(self._store.clock)
-        self.unasked: list[Record] = []
-        self.uncompared: dict[CollectionRef, Record] = {}
+        self.unconfirmed_records: list[Record] = []
+        self.unconfirmed_collections: dict[CollectionRef, Record] = {}
         self.used: list[Record] = []
         self.log: list[Record] = []
         # For each change, the argument of ``Record.restore`` that undoes it.
         self._undo_log: list[bytes | None] = []
-        self.size = self.blanks = self.draws = self.hits = self.misses = 0
+        self.size = self.missing_locally = self.draws = self.hits = self.misses = 0
         self.is_blind = self.is_fragile = self.changes_guards = self.is_guessed = self.is_one_group = False
         self.has_read = self.is_dependent = False
         self.on_progress: Callable[[], None] | None = None
@@ -175,10 +177,10 @@ class Transaction(RecordOwner):
         self.used.append(record)
         return record
 
-    def element(self, owner: Record, kind: int, name: bytes) -> Record:
+    def element(self, key_record: Record, kind: int, name: bytes) -> Record:
         """The record of an element of a key. Raises ``Unread``."""
-        record = self._element(owner, kind, name)
-        elements = owner.collection
+        record = self._element(key_record, kind, name)
+        elements = key_record.collection
         if not (record.is_current or elements.is_compared or elements.is_ended):
             self._note_unconfirmed(record)
         elif not (record.is_current or record.readable or elements.is_ended):
@@ -189,28 +191,30 @@ class Transaction(RecordOwner):
                 elements.visible, elements.is_shared = elements.visible.above(0), False
         return record
 
-    def new_element(self, owner: Record, kind: int, name: bytes) -> Record:
+    def new_element(self, key_record: Record, kind: int, name: bytes) -> Record:
         """Return the record of an element whose name was never used, so that no replica is asked for it."""
-        record = self._element(owner, kind, name, True)
+        record = self._element(key_record, kind, name, True)
         record.is_current = True
         return record
 
-    def _element(self, owner: Record, kind: int, element: bytes, is_new: bool = False) -> Record:
-        name = digest.name_under(owner.name, kind, element)
+    def _element(self, key_record: Record, kind: int, element: bytes, is_new: bool = False) -> Record:
+        name = digest.name_under(key_record.name, kind, element)
         record = self._elements.get(name)
         if record is None:
             if len(name) > _NAME_BYTES_MAX:
                 raise LimitReached(_LONG_NAME)
-            element_digest = digest.element_digest(name, owner.digest, self._hasher)
-            record = self._load(owner.key, name, element_digest, owner, kind, b"" if is_new else None)
+            element_digest = digest.element_digest(name, key_record.digest, self._hasher)
+            record = self._load(
+                key_record.key, name, element_digest, key_record, kind, b"" if is_new else None
+            )
             self._elements[name] = record
-            self._elements_of(owner).add(record)
+            self._elements_of(key_record).add(record)
         return record
 
-    def _elements_of(self, owner: Record) -> UsedElements:
-        if owner.collection is None:
-            owner.collection = UsedElements()
-        elements: UsedElements = owner.collection
+    def _elements_of(self, key_record: Record) -> UsedElements:
+        if key_record.collection is None:
+            key_record.collection = UsedElements()
+        elements: UsedElements = key_record.collection
         return elements
 
     def _load(
@@ -218,7 +222,7 @@ class Transaction(RecordOwner):
         key: bytes,
         name: bytes,
         record_digest: bytes,
-        owner: Record | None,
+        key_record: Record | None,
         kind: int,
         base: bytes | None,
     ) -> Record:
@@ -241,8 +245,8 @@ class Transaction(RecordOwner):
         record = Record(
             self._name, key, name, record_digest, stored, base, readable, self._flushed_at, self.now_ms, self
         )
-        record.owner, record.element_kind, record.journal = owner, kind, self
-        record.is_current = not self.asks or record_digest in self.copies.asked
+        record.owner, record.element_kind, record.journal = key_record, kind, self
+        record.is_current = not self.needs_quorum or record_digest in self.copies.confirmed_records
         self._records.append(record)
         self.size += len(stored)
         if self._prepare is not None:
@@ -255,11 +259,15 @@ class Transaction(RecordOwner):
         """Note that other replicas must confirm a record."""
         self._check_failed(record.digest)
         record.is_current = True
-        self.unasked.append(record)
-        self.blanks += not record.stored
+        self.unconfirmed_records.append(record)
+        self.missing_locally += not record.stored
 
     def _check_failed(self, target: bytes | CollectionRef) -> None:
-        failure = self.copies.failed.get(target, self.copies.late) if self.copies.failed else self.copies.late
+        failure = (
+            self.copies.failed.get(target, self.copies.deadline_error)
+            if self.copies.failed
+            else self.copies.deadline_error
+        )
         if failure is not None:
             raise Unread(failure)
 
@@ -271,7 +279,7 @@ class Transaction(RecordOwner):
             hybrid = self._store.hybrid
             if self._timestamp:
                 hybrid.advance(self._timestamp)
-            elif self.asks:
+            elif self.needs_quorum:
                 hybrid.reserve(GAP)
             self._timestamp, self._timestamp_limit = hybrid.mint(timestamp), self._store.timestamp_limit()
         return self._timestamp
@@ -289,7 +297,7 @@ class Transaction(RecordOwner):
         as a whole. A write that ends elements keeps its ``fresh`` timestamp, because it must be above all of
         them.
         """
-        if not (self.asks and record.readable):
+        if not (self.needs_quorum and record.readable):
             return fresh
         is_backdated = False
         if record.owner is None:
@@ -333,7 +341,7 @@ class Transaction(RecordOwner):
     def fenced(self, record: Record, known: int, timestamp: int, fresh: int) -> int:
         """Raise a backdated timestamp above the failed updates of earlier coordinators (``RecordOwner``)."""
         backdating = self._store.backdating
-        if not self.asks or timestamp > backdating.fence:
+        if not self.needs_quorum or timestamp > backdating.fence:
             return timestamp
         least = backdating.lowest_timestamp(
             record.digest, record.stored, known, self.actor, self.bucket.evicts
@@ -345,7 +353,7 @@ class Transaction(RecordOwner):
 
         These are the updates that race with blind writes. 0 means no backdating.
         """
-        if not self.asks or record.is_foreign or record.element_kind > _HASH:
+        if not self.needs_quorum or record.is_foreign or record.element_kind > _HASH:
             return 0
         return self._store.backdating.series_earliest(fresh, self.bucket.evicts)
 
@@ -369,7 +377,7 @@ class Transaction(RecordOwner):
 
     # Whole collections.
 
-    def members(self, owner: Record, kind: int) -> kernel.CollectionIndex | None:
+    def members(self, key_record: Record, kind: int) -> kernel.CollectionIndex | None:
         """Return a key's collection with the transaction's changes; None if the key has no elements.
 
         Later changes appear in the result only after another call.
@@ -379,125 +387,136 @@ class Transaction(RecordOwner):
             LimitReached: The collection takes too much memory.
             Unread, Unloaded: The command cannot continue.
         """
-        if _kind_of(owner) != kind:
-            if owner._exists():
+        if _kind_of(key_record) != kind:
+            if key_record._exists():
                 raise WrongType
             return None
-        collection = self._visible_collection(owner)
-        self._elements_of(owner).read_in = self._step
+        collection = self._visible_collection(key_record)
+        self._elements_of(key_record).read_in = self._step
         return collection if len(collection) else None
 
-    def _visible_collection(self, owner: Record) -> kernel.CollectionIndex:
+    def _visible_collection(self, key_record: Record) -> kernel.CollectionIndex:
         """Return a key's collection, after applying the transaction's element changes to it."""
-        elements, kind = self._elements_of(owner), _kind_of(owner)
+        elements, kind = self._elements_of(key_record), _kind_of(key_record)
         collection = elements.visible
         if collection is None or collection.kind != kind:
-            collection = self._unmodified(owner, elements, kind)
+            collection = self._unmodified(key_record, elements, kind)
             elements.is_shared = collection is not None
             if collection is None:
                 collection = kernel.CollectionIndex(
-                    owner.name, kind, owner.cleared_at, amounts.add_up, self._hasher
+                    key_record.name, kind, key_record.cleared_at, amounts.add_up, self._hasher
                 )
             for record in elements.records:
                 if record.changed:
                     elements.note_change(record)
             elements.visible = collection
-        if owner.changed and collection.cleared_at < owner.cleared_at:
+        if key_record.changed and collection.cleared_at < key_record.cleared_at:
             # The transaction has ended elements. Use a private copy, as other clients must not see that yet.
-            collection = elements.visible = collection.above(owner.cleared_at)
+            collection = elements.visible = collection.above(key_record.cleared_at)
             elements.is_shared = False
         if elements.unapplied:
             for record in elements.unapplied:
                 if collection.put(record.digest, record.name, record.stored) and elements.is_shared:
                     self._applied_to_cache[record] = collection
             elements.unapplied.clear()
-            collection.expire(owner.now_ms)
+            collection.expire(key_record.now_ms)
         return collection
 
-    def _unmodified(self, owner: Record, elements: UsedElements, kind: int) -> kernel.CollectionIndex | None:
+    def _unmodified(
+        self, key_record: Record, elements: UsedElements, kind: int
+    ) -> kernel.CollectionIndex | None:
         """The collection of a key before the transaction; None if it has ended, or was of another kind."""
-        first_kind, cleared_at = kind, owner.cleared_at
-        if owner.changed:
-            first = typed.glance(owner.first, owner.flushed_at, owner.now_ms, False)
+        first_kind, cleared_at = kind, key_record.cleared_at
+        if key_record.changed:
+            first = typed.glance(key_record.first, key_record.flushed_at, key_record.now_ms, False)
             first_kind, cleared_at = first[0], first[2]
         if elements.is_ended or first_kind != kind:
             return None
-        is_compared = bool(self.copies.compared) and (owner.digest, kind, cleared_at) in self.copies.compared
-        collection = self.copies.collections.get(owner.digest) if is_compared else None
-        if not owner.is_foreign:
-            collection = self._own_collection(owner, kind, cleared_at, collection)
-        if collection is not None and collection.count_expired(owner.now_ms):
-            owner.dot_source.expire_fields(owner.digest, collection, owner.now_ms)
+        is_compared = (
+            bool(self.copies.confirmed_collections)
+            and (key_record.digest, kind, cleared_at) in self.copies.confirmed_collections
+        )
+        collection = self.copies.collections.get(key_record.digest) if is_compared else None
+        if not key_record.is_foreign:
+            collection = self._own_collection(key_record, kind, cleared_at, collection)
+        if collection is not None and collection.count_expired(key_record.now_ms):
+            key_record.dot_source.expire_fields(key_record.digest, collection, key_record.now_ms)
         is_whole = collection is not None and collection.is_whole
-        if (self.asks or not is_whole) and not is_compared:
-            reference = owner.digest, kind, cleared_at
+        if (self.needs_quorum or not is_whole) and not is_compared:
+            reference = key_record.digest, kind, cleared_at
             self._check_failed(reference)
-            self.uncompared[reference] = owner
-            self.blanks += collection is None
+            self.unconfirmed_collections[reference] = key_record
+            self.missing_locally += collection is None
         if collection is not None and not elements.is_compared:
             elements.seen, elements.seen_fingerprint = collection, collection.fingerprint
         elements.is_compared = True
         return collection
 
     def _own_collection(
-        self, owner: Record, kind: int, cleared_at: int, copy: kernel.CollectionIndex | None
+        self, key_record: Record, kind: int, cleared_at: int, copy: kernel.CollectionIndex | None
     ) -> kernel.CollectionIndex:
-        cached = self.index.find(owner.name, owner.digest, kind, cleared_at)
+        cached = self.index.find(key_record.name, key_record.digest, kind, cleared_at)
         # If the clock was set back, expired fields become live again, so the hash must be reloaded.
-        if cached is not None and cached.collection.expired_at_ms <= owner.now_ms:
+        if cached is not None and cached.collection.expired_at_ms <= key_record.now_ms:
             return cached.collection
         if copy is None and self.loaded is not None:
-            copy = self.loaded.get(owner.digest)
+            copy = self.loaded.get(key_record.digest)
         if copy is not None and copy.kind == kind and copy.cleared_at == cleared_at and not copy.is_outdated:
             return copy
-        collection = self.index.read_small(owner.name, owner.digest, kind, cleared_at)
+        collection = self.index.read_small(key_record.name, key_record.digest, kind, cleared_at)
         if collection is None:
-            raise Unloaded(HashedKey(self.bucket, owner.key, owner.name, owner.digest), kind, cleared_at)
+            raise Unloaded(
+                HashedKey(self.bucket, key_record.key, key_record.name, key_record.digest), kind, cleared_at
+            )
         return collection
 
-    def has_elements(self, owner: Record) -> bool:
+    def has_elements(self, key_record: Record) -> bool:
         """Whether a collection has a live element. One is enough, so the rest need not be loaded."""
-        elements = self._elements_of(owner)
+        elements = self._elements_of(key_record)
         if elements.visible is not None or elements.is_ended:
-            return len(self._visible_collection(owner)) > 0
+            return len(self._visible_collection(key_record)) > 0
         if elements.witness is not None and elements.witness.exists:
             return True
         for record in islice(reversed(elements.records), _SEARCHED_MAX):
             if (record.is_current or record.changed) and record.readable and record.exists:
                 elements.witness = record
                 return True
-        if elements.exists is not None and not owner.changed:
+        if elements.exists is not None and not key_record.changed:
             return elements.exists
-        if not owner.is_foreign and self.index.get(owner.digest) is None and self._find_live(owner, elements):
+        if (
+            not key_record.is_foreign
+            and self.index.get(key_record.digest) is None
+            and self._find_live(key_record, elements)
+        ):
             return True
         try:
-            return len(self._visible_collection(owner)) > 0
+            return len(self._visible_collection(key_record)) > 0
         except LimitReached:
             # Only live elements take memory, so a collection that is too large has some.
             return True
 
-    def is_found(self, owner: Record) -> bool:
+    def is_found(self, key_record: Record) -> bool:
         """Whether a read of a key counts as a hit. This asks for no further data."""
-        if not owner.readable:
+        if not key_record.readable:
             return False
-        if not _kind_of(owner):
-            return owner._exists()
-        elements = owner.collection
+        if not _kind_of(key_record):
+            return key_record._exists()
+        elements = key_record.collection
         return elements is None or elements.visible is None or len(elements.visible) > 0
 
-    def trust(self, owner: Record, exists: bool) -> None:
+    def trust(self, key_record: Record, exists: bool) -> None:
         """Accept another node's report on whether a stored collection has an element."""
-        self._elements_of(owner).exists = exists
+        self._elements_of(key_record).exists = exists
 
-    def _find_live(self, owner: Record, elements: UsedElements) -> bool:
+    def _find_live(self, key_record: Record, elements: UsedElements) -> bool:
         """Look for a live element in the engine."""
-        stored = search_elements(self.store.engine, self.bucket, owner, self.store.clock.wall_ms())
+        stored = search_elements(self.store.engine, self.bucket, key_record, self.store.clock.wall_ms())
         for name in islice(stored, _SEARCHED_MAX):
             if name is not None:
-                record = self._element(owner, owner.kind, name)
+                record = self._element(key_record, key_record.kind, name)
                 if record.exists:
                     if not (record.is_current or self.is_blind):
-                        if self.copies.asks > 1:
+                        if self.copies.read_rounds > 1:
                             # Other replicas may have removed many elements, and each would cost a round trip.
                             return False
                         self._note_unconfirmed(record)
@@ -505,59 +524,59 @@ class Transaction(RecordOwner):
                     return True
         return False
 
-    def delete(self, owner: Record) -> None:
+    def delete(self, key_record: Record) -> None:
         """Delete a key.
 
         A key's tombstone also hides elements that another node is writing concurrently. A step that has read
         the whole collection has not seen those, so it instead removes the elements that it read, one by one.
         """
-        elements = owner.collection
-        if self.asks and elements is not None and elements.read_in == self._step and owner.kind:
-            collection = self._visible_collection(owner)
+        elements = key_record.collection
+        if self.needs_quorum and elements is not None and elements.read_in == self._step and key_record.kind:
+            collection = self._visible_collection(key_record)
             if len(collection) <= _REMOVED_SINGLY_MAX:
                 for name in collection.names():
-                    self.element(owner, collection.kind, name).delete()
-                owner.forget_expiry()
+                    self.element(key_record, collection.kind, name).delete()
+                key_record.forget_expiry()
                 return
-        self.learn_timestamps(owner)
-        owner.delete()
+        self.learn_timestamps(key_record)
+        key_record.delete()
 
-    def learn_timestamps(self, owner: Record) -> None:
+    def learn_timestamps(self, key_record: Record) -> None:
         """Have the replicas' timestamps fetched before a write that ends a collection.
 
         A node with a fast clock may have written an element that this node lacks, and the write's timestamp
         must be above it. A small collection is compared instead, which usually needs no extra message.
         """
-        if self.asks and not owner.is_foreign and _kind_of(owner):
-            cached = self.index.get(owner.digest)
+        if self.needs_quorum and not key_record.is_foreign and _kind_of(key_record):
+            cached = self.index.get(key_record.digest)
             if cached is None or len(cached.collection) <= _COMPARED_MAX:
                 # A collection that cannot be read can still be deleted.
                 with suppress(Unloaded, Unread, LimitReached):
-                    self._visible_collection(owner)
+                    self._visible_collection(key_record)
                     return
             if (
-                reference := (owner.digest, CLOCKS, 0)
-            ) not in self.copies.compared and not self.bucket.is_strong:
-                self.uncompared[reference] = owner
+                reference := (key_record.digest, CLOCKS, 0)
+            ) not in self.copies.confirmed_collections and not self.bucket.is_strong:
+                self.unconfirmed_collections[reference] = key_record
 
-    def has_hidden(self, owner: Record, kind: int) -> bool:
+    def has_hidden(self, key_record: Record, kind: int) -> bool:
         """Whether this node stores elements of a key that its current kind hides (``RecordOwner``)."""
-        stored = search_elements(self.store.engine, self.bucket, owner, self.store.clock.wall_ms(), kind)
+        stored = search_elements(self.store.engine, self.bucket, key_record, self.store.clock.wall_ms(), kind)
         return any(name is not None for name in stored)
 
     # Guards of watched keys.
 
-    def is_guarded(self, owner: Record) -> bool:
+    def is_guarded(self, key_record: Record) -> bool:
         """Whether a key has a guard, after the transaction's own changes."""
-        elements = self._elements_of(owner)
-        elements.was_guarded = owner.digest in self._local.guards
-        return self._guarded.get(owner.digest, elements.was_guarded)
+        elements = self._elements_of(key_record)
+        elements.was_guarded = key_record.digest in self._local.guards
+        return self._guarded.get(key_record.digest, elements.was_guarded)
 
-    def set_guard(self, owner: Record, is_taken: bool) -> None:
+    def set_guard(self, key_record: Record, is_taken: bool) -> None:
         """Take or release a key's guard at the commit. Taking raises ``Misrouted`` during shutdown."""
         if is_taken and self._local.guards.check_new is not None:
-            self._local.guards.check_new(owner.bucket, owner.key)
-        self.changes_guards, self._guarded[owner.digest] = True, is_taken
+            self._local.guards.check_new(key_record.bucket, key_record.key)
+        self.changes_guards, self._guarded[key_record.digest] = True, is_taken
 
     # Steps.
 
@@ -583,9 +602,9 @@ class Transaction(RecordOwner):
 
     def refusal_of(self, mark: int) -> SadikError | None:
         """Return the error of an earlier rejected commit that the changes since a mark would hit again."""
-        for owner in self.keys_written(mark, len(self.log)) if self.copies.refused else ():
-            if owner.digest in self.copies.refused:
-                return self.copies.refused[owner.digest]
+        for key_record in self.keys_written(mark, len(self.log)) if self.copies.refused else ():
+            if key_record.digest in self.copies.refused:
+                return self.copies.refused[key_record.digest]
         return None
 
     def keys_written(self, first: int, stop: int) -> dict[Record, None]:
@@ -676,15 +695,17 @@ class Transaction(RecordOwner):
                 return False
         return True
 
-    def _is_unchanged(self, owner: Record, elements: UsedElements) -> bool:
+    def _is_unchanged(self, key_record: Record, elements: UsedElements) -> bool:
         """True if the key's collection and guard have not changed since the transaction read them."""
         if elements.seen is not None:
-            cached = self.index.get(owner.digest)
+            cached = self.index.get(key_record.digest)
             if cached is None or cached.collection is not elements.seen:
                 return False
             if cached.collection.fingerprint != elements.seen_fingerprint:
                 return False
-        return elements.was_guarded is None or elements.was_guarded == (owner.digest in self._local.guards)
+        return elements.was_guarded is None or elements.was_guarded == (
+            key_record.digest in self._local.guards
+        )
 
     def changes(self) -> list[Record]:
         """The records to store."""
@@ -707,7 +728,13 @@ class Transaction(RecordOwner):
         for record in self._records:
             record.journal = record.collection = None
         self._keys, self._elements, self._records, self._guarded = {}, {}, [], {}
-        self.unasked, self.uncompared, self.used, self.log, self._undo_log = [], {}, [], [], []
+        self.unconfirmed_records, self.unconfirmed_collections, self.used, self.log, self._undo_log = (
+            [],
+            {},
+            [],
+            [],
+            [],
+        )
 
 
 def _has_kinds(stored: bytes) -> bool:

@@ -1,6 +1,6 @@
 """The hook through which strongly consistent buckets replace quorum replication by their own protocol.
 
-``features/consistent/protocol.py`` implements it, so that the core does not import that feature.
+``features/consistent/core_hooks.py`` implements it, so that the core does not import that feature.
 """
 
 from __future__ import annotations

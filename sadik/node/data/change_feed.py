@@ -6,7 +6,7 @@ batch. A record *ends* when it expires, is evicted or is removed.
 
 | listener | listens to |
 |---|---|
-| waiting clients (``features/collections/watches.py``), WATCH (``marks.py``) | single keys |
+| waiting clients (``features/collections/wakeups.py``), WATCH (``watch_marks.py``) | single keys |
 | client caches (``notices.py``) | buckets |
 | the events ``expired`` and ``evicted`` (``events.py``) | records that are replaced or removed |
 | conversions (``features/conversions/sender.py``) | the names of a bucket's changed records |

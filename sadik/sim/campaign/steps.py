@@ -10,11 +10,20 @@ import asyncio
 import random
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, NamedTuple, get_args, get_type_hints
+from typing import Final, NamedTuple, get_args
 
 from sadik.comms.messages import REPLY, Kind, decoded
 from sadik.errors import ProtocolError
-from sadik.features.caches.messages import EvictRequest, Forget, Notice
+from sadik.features.caches.messages import (
+    AccessReport,
+    DeleteKeys,
+    EvictionHistory,
+    EvictRequest,
+    Exclusion,
+    Notice,
+    PreparePurge,
+    Purge,
+)
 from sadik.features.conversions.messages import Action, ConvertRequest, Order, Step
 from sadik.ids import NodeId, node_of
 from sadik.node.barrier import Probe
@@ -45,13 +54,20 @@ def _named(protocol: str, names: Iterable[str]) -> list[str]:
     return [f"{protocol} {name.lower()}" for name in names]
 
 
-_EVICTION_ORDERS: Final = (*get_args(get_type_hints(EvictRequest)["order"]), Forget)
+_EVICTION_STEPS: Final[dict[type, str]] = {
+    DeleteKeys: "bury",
+    PreparePurge: "settle",
+    Exclusion: "exclusion",
+    Purge: "forget",
+}
+"""The names by which plans refer to the messages of the eviction protocol."""
+_EVICTION_NOTICES: Final = _EVICTION_STEPS | {AccessReport: "used", EvictionHistory: "past"}
 STEPS: Final = (
     *dict.fromkeys(_BY_KIND.values()),
     *_named("takeover", ("demote", "demoted", "return")),
     *_named("conversion", (action.name for action in Action if action is not Action.CANCEL)),
     *_named("conversion", (order.__name__ for order in get_args(Order) if order is not Step)),
-    *_named("eviction", (order.__name__ for order in _EVICTION_ORDERS if order is not Probe)),
+    *_named("eviction", _EVICTION_STEPS.values()),
     *_named("proof", (step.name for step in ProofStep)),
     "barrier probe",
     "expiry confirm",
@@ -75,9 +91,9 @@ def step_of(sender: str, kind: int, payload: bytes) -> str:
             return f"conversion {name.lower()}"
         case Kind.EVICT:
             order_type = type(decoded(payload, EvictRequest).order)
-            return "barrier probe" if order_type is Probe else f"eviction {order_type.__name__.lower()}"
+            return "barrier probe" if order_type is Probe else f"eviction {_EVICTION_STEPS[order_type]}"
         case Kind.CACHE:
-            return f"eviction {type(decoded(payload, Notice).news).__name__.lower()}"
+            return f"eviction {_EVICTION_NOTICES[type(decoded(payload, Notice).news)]}"
         case Kind.PROOF:
             return f"proof {decoded(payload, ProofRequest).step.name.lower()}"
     return _BY_KIND.get(kind, "")

@@ -152,7 +152,7 @@ class StrongBucketChecks:
         if len(buckets) < len(self._cluster.up()) or self._cluster.is_moving():
             yield "the layout is still changing, or a node does not know the strongly consistent bucket"
             return
-        for partition, wanted in enumerate(next(iter(buckets.values())).wanted):
+        for partition, wanted in enumerate(next(iter(buckets.values())).assigned):
             live = [buckets[name] for name in wanted if name in buckets]
             terms = [role for bucket in live if isinstance(role := bucket.routes()[partition], Term)]
             if len(terms) != 1:
@@ -171,7 +171,7 @@ class StrongBucketChecks:
                     record_id = hard_state.partition_of(entry.digest), entry.digest
                     held.setdefault(record_id, {})[name] = entry.value
         for (partition, digest), values in held.items():
-            wanted = [name for name in next(iter(buckets.values())).wanted[partition] if name in buckets]
+            wanted = [name for name in next(iter(buckets.values())).assigned[partition] if name in buckets]
             label = f"the record {digest.hex()} of partition {partition}"
             # A node repairs a damaged record only after a read.
             readable = {value for value in values.values() if value is not None}

@@ -20,15 +20,15 @@ from sadik.comms.messages import REPLY, ErrorMessage, Kind, decoded
 from sadik.errors import CorruptRecord, ProtocolError
 from sadik.features.consistent.messages import (
     DECODER,
-    Ask,
     Compare,
     Confirm,
-    Copies,
     Differences,
     End,
     Join,
     Message,
     NoLeader,
+    Poll,
+    PollReply,
     Round,
 )
 from sadik.features.consistent.voting import CONDITIONS, Position
@@ -345,11 +345,11 @@ def fault_words(kind: FaultKind, nodes: Sequence[str], others: Sequence[str] = (
 def _describe_strong(message: Message) -> str:
     """Describe a message between the replicas of a strongly consistent bucket."""
     match message:
-        case Ask(_, partitions, ballot):
+        case Poll(_, partitions, ballot):
             return f"ask {partitions}" + (f" to promise {ballot.number}" if ballot else "")
-        case Copies(copies):
+        case PollReply(copies):
             return "copies " + ", ".join(
-                f"{CONDITIONS[copy.condition]} at {_format_position(copy.position)} {copy.owner}".rstrip()
+                f"{CONDITIONS[copy.condition]} at {_format_position(copy.position)} {copy.leader}".rstrip()
                 for copy in copies
             )
         case Join(_, number, position, origins):

@@ -136,10 +136,10 @@ def test_pages_have_each_key_once_even_if_a_follower_is_asked():
             for name in one.names:
                 assert await listed(one, name) == keys
             bucket = bucket_at(one, "n1")
-            foreign = [number for number, wanted in enumerate(bucket.wanted) if "n1" not in wanted]
+            foreign = [number for number, wanted in enumerate(bucket.assigned) if "n1" not in wanted]
             assert foreign
             for partition in foreign:
-                bucket.route_via(partition, bucket.wanted[partition][-1])
+                bucket.route_via(partition, bucket.assigned[partition][-1])
             assert await listed(one, "n1") == keys
 
     run(story())

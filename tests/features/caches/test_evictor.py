@@ -84,7 +84,7 @@ def test_a_former_replica_keeps_its_share_until_rebalancing_ends():
         async with cache_on(4) as cache:
             evictor, state = await stopped(cache)
             for is_over in (False, True):
-                state.part, evictor._core.moves.is_over = 1.0, is_over.__bool__
+                state.partition_fraction, evictor._core.moves.is_over = 1.0, is_over.__bool__
                 evictor._compute_share(state)
                 assert (state.share < LIMIT) == is_over
 
@@ -106,9 +106,9 @@ def test_a_cache_holds_shrinks_and_grows_with_the_memory_of_its_node():
                 (74, True, 30, math.inf),
             ]:
                 evictor._store = SimpleNamespace(memory=SimpleNamespace(used_bytes=used, bytes_max=100))
-                evictor._replicas.bytes_of = lambda bucket, stored=stored: stored * MIB
+                evictor._protocol.bytes_of = lambda bucket, stored=stored: stored * MIB
                 evictor._fit_memory(state, is_due=is_due)
-                assert state.room == pytest.approx(room * MIB)
+                assert state.memory_cap == pytest.approx(room * MIB)
 
     run(story())
 
@@ -138,7 +138,7 @@ def test_writes_wait_above_the_ceiling_but_not_forever(end):
             evictor, state = await stopped(cache)
             await cache.one.pass_s(3)
             for stored, is_write_throttled in ((state.ceiling, False), (state.ceiling + 1, True)):
-                evictor._replicas.bytes_of = lambda bucket, stored=stored: stored
+                evictor._protocol.bytes_of = lambda bucket, stored=stored: stored
                 evictor._on_use(state.bucket, bytes(16), True, True)
                 assert state.bucket.is_write_throttled == is_write_throttled
             await cache.one.pass_s(1.9)
@@ -160,7 +160,7 @@ def test_writes_wait_above_the_ceiling_but_not_forever(end):
 def test_purging_resumes_after_a_failed_settlement():
     async def story():
         async with cache_on(3) as cache:
-            replicas = cache.one.node("n1").evictor._replicas
+            replicas = cache.one.node("n1").evictor._protocol
             replicas.has_failed = True
             await cache.one.pass_s(1.1)
             assert not replicas.has_failed
@@ -184,11 +184,11 @@ def test_eviction_waits_at_its_limits_of_pending_work(monkeypatch):
         async with cache_on(1) as cache:
             evictor, state = await stopped(cache)
             await load(cache, 105)
-            for limit in ("evictor._TASKS_MAX", "replicas._AWAITING_PURGE_MAX"):
+            for limit in ("evictor._TASKS_MAX", "protocol._AWAITING_PURGE_MAX"):
                 with monkeypatch.context() as patch:
                     patch.setattr(f"sadik.features.caches.{limit}", 0)
                     await evictor._step()
-            evictor._replicas.sweeping.append(BUCKET)
+            evictor._protocol.removing_elements.append(BUCKET)
             await evictor._step()
             monkeypatch.setattr("sadik.features.caches.evictor._STEP_NS", -1)
             await evictor._evict(state)

@@ -10,7 +10,7 @@ from msgspec import UNSET
 
 from sadik.comms.messages import encode
 from sadik.errors import Unavailable
-from sadik.features.caches.messages import EvictRequest, Exclusion, Notice, Past
+from sadik.features.caches.messages import EvictionHistory, EvictRequest, Exclusion, Notice
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketProperties
 from tests.features.caches.harness import cache_on
@@ -23,7 +23,7 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
             one, node = cache.one, cache.one.node("n1")
             exclusions, exclusion = node.evictor.exclusions, Exclusion("n3", 1, (BUCKET,))
             with pytest.raises(Unavailable, match="cannot do without"):
-                await one.node("n2").evictor._replicas._endpoint.call("n1", EvictRequest(exclusion))
+                await one.node("n2").evictor._protocol._endpoint.call("n1", EvictRequest(exclusion))
             await one.isolate("n3")
             await one.set("n1", b"k", b"v")
             with pytest.raises(Unavailable, match="is comparing"):
@@ -53,9 +53,9 @@ def test_a_write_of_the_excluded_node_reaches_both_other_replicas_first():
             await one.set("n3", b"k", b"v", w=3)
             roll_back()
             await one.isolate("n3")
-            replicas = one.node("n1").evictor._replicas
+            replicas = one.node("n1").evictor._protocol
             while not replicas.exclusions.latest.node:
-                await replicas.settle()
+                await replicas.run_purge_round()
                 await one.pass_s(0.3)
             assert one.holds("n2", b"k") == one.holds("n1", b"k")
 
@@ -66,11 +66,11 @@ def test_only_an_allkeys_cache_with_two_copies_of_each_write_excludes():
     async def story():
         async with cache_on(3) as cache:
             node = cache.one.node("n1")
-            assert not node.evictor._replicas.can_exclude(node.buckets.get(BUCKET))
+            assert not node.evictor._protocol.can_exclude(node.buckets.get(BUCKET))
             await cache.one.isolate("n3")
             for properties in ({}, {"n": 2}, {"w": 1}, {"eviction": "volatile-lru"}):
                 node.buckets.set_properties(b"b", BucketProperties(evict=True, **properties))
-                assert node.evictor._replicas.can_exclude(node.buckets.get(b"b")) == (not properties)
+                assert node.evictor._protocol.can_exclude(node.buckets.get(b"b")) == (not properties)
 
     run(story())
 
@@ -99,7 +99,7 @@ def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_settlement
                 exclusions.applies_to_this_node(own),
                 exclusions.applies_to_this_node(Exclusion("n2", 7, ())),
             ) == (True, False)
-            exclusions.take(own)
+            exclusions.apply(own)
             assert (exclusions.applies_to_this_node(own), dropped) == (False, [b"a"])
 
     run(story())
@@ -119,8 +119,8 @@ def test_an_excluded_node_durably_drops_its_copy_despite_an_obstacle(obstacle):
                 metadata = b"cannot be merged"
             else:
                 (node.sync if obstacle == "data sync" else node.hint_sync).sync_soon()
-            notice = Notice(Past(metadata, 0, Exclusion("n1", 7, (BUCKET,))))
-            node.evictor._replicas._on_notices([("n2", SimpleNamespace(payload=encode(notice)))])
+            notice = Notice(EvictionHistory(metadata, 0, Exclusion("n1", 7, (BUCKET,))))
+            node.evictor._protocol._on_notices([("n2", SimpleNamespace(payload=encode(notice)))])
             assert node.engine.count(node.buckets.get(BUCKET).space) == 0
             assert node.evictor.exclusions.latest.stamp == 7
             assert all(log.durable_ticket >= ticket for log, ticket in tickets.items())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from sadik.features.caches.messages import Past
+from sadik.features.caches.messages import EvictionHistory
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.identity import FROM_BACKUP
 from tests.backup.stories import disk_of
@@ -87,7 +87,7 @@ def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_ba
                 await one.stop(name)
             for name in one.names:
                 await one.restart(name, files=disks[name], agreed=False)
-            await one.settle()
+            await one.run_purge_round()
             assert await cache.read_everywhere(COUNT) == {b":40\r\n"}
             assert (spaces == [one.node(name).buckets.get(BUCKET).space for name in one.names]) == is_backup
 
@@ -115,8 +115,8 @@ def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(node
             node, dropped = await one.restart("n1"), []
             node.evictor.exclusions.drop_copies = dropped.extend
             for complete in reports * 2:
-                one.node("n2").evictor._replicas.tell(
-                    "n1", Past(node.buckets.export([]), timestamp, None, complete)
+                one.node("n2").evictor._protocol.send_notice(
+                    "n1", EvictionHistory(node.buckets.export([]), timestamp, None, complete)
                 )
             await one.pass_s(0.01)
             assert dropped == [BUCKET] * drops
@@ -131,13 +131,13 @@ def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
             await evict(cache)
             await one.stop("n4")
             await one.restart("n4")
-            replicas = one.node("n1").evictor._replicas
-            replicas.tell = lambda node, past: told.append(sorted(past.complete))
-            replicas._send_past(["n4"])
+            replicas = one.node("n1").evictor._protocol
+            replicas.send_notice = lambda node, history: told.append(sorted(history.complete))
+            replicas._send_history(["n4"])
             for name in ("n2", "n1"):
                 one.node(name).exchange.is_empty = True
                 await one.pass_s(0.15)
-                replicas._send_past(["n4"])
+                replicas._send_history(["n4"])
             assert told == [["n1", "n2", "n3"], ["n1"], []]
 
     run(story())
@@ -180,7 +180,7 @@ def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
             await one.pass_s(1.1)
             assert not one.holds(first, b"k")
             await one.restart(fallback)
-            await one.settle()
+            await one.run_purge_round()
             assert (await cache.read_everywhere("GET k"), cache.was_emptied()) == ({NULL}, False)
 
     run(story())
@@ -210,10 +210,12 @@ def test_a_linked_node_is_told_of_earlier_evictions_when_it_enters_the_layout():
             one, told = cache.one, []
             await evict(cache)
             node = one.node("n1")
-            node.evictor._replicas.tell = lambda peer, news: told.append((peer, news))
+            node.evictor._protocol.send_notice = lambda peer, news: told.append((peer, news))
             staged = await node.administration.stage({"action": "join", "node": "n4"})
             await node.administration.commit(staged["version"], force=False)
             await one.wait_until(lambda: "n4" in node.batches.view.nodes)
-            assert [(peer, news.stamp > 0) for peer, news in told if isinstance(news, Past)] == [("n4", True)]
+            assert [(peer, news.stamp > 0) for peer, news in told if isinstance(news, EvictionHistory)] == [
+                ("n4", True)
+            ]
 
     run(story())

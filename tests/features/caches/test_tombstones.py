@@ -12,7 +12,7 @@ from sadik.node.buckets.registry import ELEMENTS
 from tests.features.caches.harness import LocalCache
 
 
-def bury(cache: LocalCache):
+def delete_keys(cache: LocalCache):
     items = cache.tombstones.make(cache.bucket, cache.choose())
     assert cache.tombstones.store(cache.bucket, items) == items == cache.tombstones.store(cache.bucket, items)
     cache.tombstones.add_lot("n1", 1, cache.bucket, items)
@@ -27,7 +27,7 @@ def test_a_tombstone_is_backdated_only_if_its_key_cannot_have_parts(kind, age_ms
     if kind != "head":
         cache.put("k", value=kind.encode())
     cache.clock.now_ms += 5000
-    ((_, _, dead),) = bury(cache)
+    ((_, _, dead),) = delete_keys(cache)
     assert cache.clock.now_ms - stamp_ms(versions.timestamp_max(dead)) == age_ms
     assert cache.tombstones.evicted_by_bucket == {cache.bucket.name: 1}
 
@@ -49,32 +49,32 @@ def test_only_the_tombstone_of_a_key_with_parts_reaches_its_elapsed_expiry(is_co
 def test_a_purge_removes_only_a_key_with_nothing_but_its_tombstone(meanwhile):
     cache = LocalCache()
     cache.put("k")
-    ((digest, name, dead),) = bury(cache)
+    ((digest, name, dead),) = delete_keys(cache)
     if meanwhile in ("write", "delete"):
         cache.put("k", value=b"new" if meanwhile == "write" else None)
     elif meanwhile in ("sibling", "older delete"):
         flags = 0 if meanwhile == "sibling" else versions.TOMBSTONE
         cache.store.merge_items([(digest, name, versions.replace(b"", 7, 5, flags, 0, -1, b"", b""))])
     elif meanwhile == "give up":
-        cache.tombstones.give_up("n1", 1)
+        cache.tombstones.untrack("n1", 1)
     cache.bucket.is_strong = meanwhile == "conversion"
-    cache.tombstones.forget("n1", 1)
+    cache.tombstones.purge("n1", 1)
     assert (not cache.store.engine.get(digest)) == (meanwhile in ("", "older delete"))
     assert (cache.tombstones.awaiting_purge, cache.tombstones.awaiting_purge_bytes.total()) == (set(), 0)
     if not meanwhile:
         restarted = EvictionTombstones(cache.store, CounterChild())
-        assert restarted.forgotten[cache.bucket.name] > versions.timestamp_max(dead)
+        assert restarted.purged_below[cache.bucket.name] > versions.timestamp_max(dead)
 
 
 def test_a_sweep_takes_pages_and_spares_newer_elements(monkeypatch):
     monkeypatch.setattr("sadik.features.caches.tombstones._PAGE_KEYS", 4)
     cache = LocalCache()
     cache.hset("k", range(7))
-    items = bury(cache)
-    cache.tombstones.forget("n1", 1)
+    items = delete_keys(cache)
+    cache.tombstones.purge("n1", 1)
     assert cache.record("k").stored == items[0][2]
     cache.hset("k", [7])
-    assert len(list(cache.tombstones.sweep(cache.bucket, items))) == 2
+    assert len(list(cache.tombstones.remove_elements(cache.bucket, items))) == 2
     assert cache.store.engine.count(cache.bucket.space | ELEMENTS) == 1
 
 
@@ -85,13 +85,13 @@ def test_pending_tombstones_count_once_until_they_are_overdue(seconds, all_of_th
     cache = LocalCache()
     cache.put("k")
     cache.clock.monotonic_ns = lambda: 0
-    items, tombstones = bury(cache), cache.tombstones
+    items, tombstones = delete_keys(cache), cache.tombstones
     size = tombstones.awaiting_purge_bytes.total()
     for node in ("n1", "n2"):
         tombstones.add_lot(node, 1, cache.bucket, items)
     assert tombstones.awaiting_purge_bytes.total() == size > 0
     cache.clock.monotonic_ns = lambda: seconds * 10**9
-    tombstones.give_up_overdue(all_of_them=all_of_them)
+    tombstones.untrack_overdue(all_of_them=all_of_them)
     assert (len(tombstones.awaiting_purge), tombstones.awaiting_purge_bytes.total()) == (stays, size * stays)
 
 
@@ -101,7 +101,7 @@ def test_revoking_restores_a_record_unless_it_was_written_since(is_hash, is_rewr
     cache, gaps = LocalCache(), []
     cache.store.on_gap, actor = gaps.append, cache.store.actor
     cache.hset("k", [1]) if is_hash else cache.put("k")
-    old, items = cache.record("k"), bury(cache)
+    old, items = cache.record("k"), delete_keys(cache)
     cache.put(*"k" * is_rewritten)
     cache.tombstones.revoke(items, {old.digest: old.stored})
     assert (cache.record("k").stored == old.stored) != is_rewritten
@@ -113,7 +113,7 @@ def test_revoking_keeps_a_concurrent_increment():
     record = cache.record("k")
     record.add(1)
     cache.store.commit([record])
-    before, items = record.stored, bury(cache)
+    before, items = record.stored, delete_keys(cache)
     record.add(2)
     cache.store.merge_items([(record.digest, record.name, record.stored)])
     cache.tombstones.revoke(items, {record.digest: before})
@@ -123,7 +123,7 @@ def test_revoking_keeps_a_concurrent_increment():
 def test_the_purge_timestamp_stays_strictly_above_each_purged_tombstone():
     cache = LocalCache()
     cache.put("k")
-    ((_, _, dead),) = bury(cache)
-    timestamp = cache.tombstones.forgotten[cache.bucket.name] = versions.timestamp_max(dead)
-    cache.tombstones.forget("n1", 1)
-    assert cache.tombstones.forgotten[cache.bucket.name] > timestamp
+    ((_, _, dead),) = delete_keys(cache)
+    timestamp = cache.tombstones.purged_below[cache.bucket.name] = versions.timestamp_max(dead)
+    cache.tombstones.purge("n1", 1)
+    assert cache.tombstones.purged_below[cache.bucket.name] > timestamp

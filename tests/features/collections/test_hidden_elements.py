@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.features.collections import revival, sweeping
+from sadik.features.collections import hidden_elements, revival
 from sadik.ids import timestamp_at
 from sadik.kernels import typed
 from sadik.node.data.pages import page_of
@@ -24,7 +24,7 @@ from tests.node.garbage_collection.crafted import (
 
 @pytest.fixture
 def node(monkeypatch):
-    for module in (sweeping, revival):
+    for module in (hidden_elements, revival):
         monkeypatch.setattr(module, "_PAGE_KEYS", 2)
     return Replica()
 
@@ -71,7 +71,7 @@ def test_the_elements_of_a_flushed_key_are_left_to_the_full_scan(node):
 
 
 def test_the_latest_large_live_collections_are_not_read_again_for_the_same_bottom(node, monkeypatch):
-    monkeypatch.setattr(sweeping, "_REMEMBERED_MAX", 2)
+    monkeypatch.setattr(hidden_elements, "_REMEMBERED_MAX", 2)
     a, b, c = (
         node.plant(head(30, flushed_at=20), key=key, fields=[string(40)] * 4) for key in (b"a", b"b", b"c")
     )
@@ -104,7 +104,7 @@ def test_a_request_during_a_pass_needs_another_pass_with_the_earliest_time(node)
     [("_STEP_ELEMENTS", 4), ("_PAGE_BYTES", 2 * len(set_of(delete(50)) + set_of(string(1))))],
 )
 def test_a_step_is_bounded(node, limit, amount, monkeypatch):
-    monkeypatch.setattr(sweeping, limit, amount)
+    monkeypatch.setattr(hidden_elements, limit, amount)
     for name in (b"a", b"b", b"c"):
         key = node.plant(delete(50), key=name, fields=[string(1)])
         node.hidden.add(key, node.bucket, 0)
@@ -118,7 +118,7 @@ def test_a_step_is_bounded(node, limit, amount, monkeypatch):
 def test_an_ended_collection_leaves_the_cache_and_is_read_only_if_needed(
     node, field, counted, steps, monkeypatch
 ):
-    monkeypatch.setattr(sweeping, "_COUNTED_BUCKETS", counted)
+    monkeypatch.setattr(hidden_elements, "_COUNTED_BUCKETS", counted)
     key = node.plant(delete(50), fields=[field])
     node.load()
     assert (clear(node, key), len(node.store.observer)) == (steps, 0)

@@ -49,12 +49,12 @@ from itertools import count
 
 from sadik.features.consistent import voting
 from sadik.features.consistent.voting import (
-    DOUBTED,
     INCOMPLETE,
     INTACT,
     MIXED,
     NO_BALLOT,
-    NOWHERE,
+    NO_POSITION,
+    UNVERIFIED,
     Ballot,
     Copy,
     Position,
@@ -75,7 +75,7 @@ class State:
 
     incarnation: int
     promised: Ballot = NO_BALLOT
-    position: Position = NOWHERE
+    position: Position = NO_POSITION
     condition: int = INCOMPLETE
     changed: int = 0
     records: dict = field(default_factory=dict)
@@ -97,7 +97,7 @@ class Talk:
     # The follower's.
     taken: int = 0
     round: int = 0
-    position: Position = NOWHERE
+    position: Position = NO_POSITION
 
 
 @dataclass(eq=False)
@@ -169,7 +169,7 @@ class Node:
             return value
         if self.lacks("unreadable"):
             return None
-        self.state.condition, self.role = min(self.state.condition, DOUBTED), None
+        self.state.condition, self.role = min(self.state.condition, UNVERIFIED), None
         return ROTTEN
 
     # Elections.
@@ -208,9 +208,9 @@ class Node:
             source = next((name for name, one in copies.items() if one.condition == INTACT), None)
         if source:
             election.voters = copies[source].position.voters
-        elif len(copies) == len(NAMES) and self.name in self.world.wanted:
+        elif len(copies) == len(NAMES) and self.name in self.world.assigned:
             source = voting.last_resort(copies, self.name)
-            election.voters = (tuple(Voter(name, copies[name].incarnation) for name in self.world.wanted),)
+            election.voters = (tuple(Voter(name, copies[name].incarnation) for name in self.world.assigned),)
             election.is_salvaged = True
             self.world.on_salvage(copies[source])
         else:
@@ -278,7 +278,7 @@ class Node:
         self.role = Term(base, Talk(self.name, self.name))
         self.send_durably(self.name, "on_confirm", self.role.own, 1, state.incarnation)
         for name in NAMES:
-            if name != self.name and name in (*self.world.wanted, *voting.nodes_of(election.voters)):
+            if name != self.name and name in (*self.world.assigned, *voting.nodes_of(election.voters)):
                 self.invite(name)
 
     def invite(self, name):
@@ -355,7 +355,7 @@ class Node:
     def tick(self):
         """Invite a replica again, or take the next step towards the wanted voters."""
         term, voters, world = self.role, self.state.position.voters, self.world
-        name = world.rng.choice((*world.wanted, *voting.nodes_of(voters)))
+        name = world.rng.choice((*world.assigned, *voting.nodes_of(voters)))
         is_absent = name not in term.talks or (term.talks[name].confirmed < term.round and world.chance(0.2))
         if name != self.name and is_absent:
             self.invite(name)
@@ -363,7 +363,7 @@ class Node:
             return
         whole = self.agreed(1)
         lives = dict(voters[-1]) | dict(whole)
-        wanted = tuple(Voter(name, lives.get(name, 0)) for name in world.wanted)
+        wanted = tuple(Voter(name, lives.get(name, 0)) for name in world.assigned)
         is_ready = {*wanted} <= {*voters[0], *whole} and voting.is_majority((wanted,), whole)
         if len(voters) > 1:
             self.send_round({}, voters[1:])
@@ -417,10 +417,10 @@ class Node:
 
     def give_back(self):
         """Remove a copy that the layout wants elsewhere, by answers that may be old."""
-        state, wanted = self.state, self.world.wanted
-        if self.role is not None or self.name in wanted or state.position == NOWHERE:
+        state, wanted = self.state, self.world.assigned
+        if self.role is not None or self.name in wanted or state.position == NO_POSITION:
             return
-        if self.lacks("overtaken") or voting.is_overtaken(state.position, self.survey, self.name):
+        if self.lacks("overtaken") or voting.is_superseded(state.position, self.survey, self.name):
             state.condition, state.records = INCOMPLETE, {}
             self.world.counts["copies given back"] += 1
         self.survey = {name: self.world.nodes[name].disk.copy() for name in wanted}
@@ -448,8 +448,8 @@ class World:
         # The links on which messages are under way, and those that stand still.
         self.links, self.frozen = {}, set()
         self.nodes = {name: Node(self, name) for name in NAMES}
-        self.wanted = sorted(rng.sample(NAMES, 3))
-        self.loser = self.nodes[rng.choice(self.wanted)]
+        self.assigned = sorted(rng.sample(NAMES, 3))
+        self.loser = self.nodes[rng.choice(self.assigned)]
         # Each schedule has its own faults. They come in bursts, after one kind of message.
         self.faults = ["elect", "cut", *rng.choices(FAULTS, k=rng.randrange(1, 6))]
         self.moment, self.syncs = rng.choice(MOMENTS), rng.choice((0.2, 0.7, 1))
@@ -518,7 +518,7 @@ class World:
             assert scripts[0] == scripts[1], f"a script has run in part: {seen}"
 
     def on_salvage(self, copy):
-        if copy.position != NOWHERE:
+        if copy.position != NO_POSITION:
             self.counts["salvages"] += 1
         # A mixed copy may have a part of a script whose outcome was unknown.
         self.is_intact &= copy.condition != MIXED
@@ -531,7 +531,7 @@ class World:
                 getattr(self, fault)(self.rng.choice(nodes))
 
     def elect(self, node):
-        (node if self.chance(0.3) else self.nodes[self.rng.choice(self.wanted)]).elect()
+        (node if self.chance(0.3) else self.nodes[self.rng.choice(self.assigned)]).elect()
 
     def lose(self, node):
         if self.links:
@@ -555,11 +555,11 @@ class World:
         node.skew = self.rng.choice((-500, 0, 500))
 
     def move(self, node):
-        self.wanted = sorted(self.rng.sample(NAMES, 3))
+        self.assigned = sorted(self.rng.sample(NAMES, 3))
 
     def give_back(self, node):
         for one in self.nodes.values():
-            if one.name not in self.wanted and self.chance(0.7):
+            if one.name not in self.assigned and self.chance(0.7):
                 one.role = None
                 one.give_back()
 
@@ -584,7 +584,7 @@ class World:
 
     def replace_disk(self, disk):
         if not self.lacks("new life"):
-            disk = replace(disk, incarnation=self.number(), condition=min(disk.condition, DOUBTED))
+            disk = replace(disk, incarnation=self.number(), condition=min(disk.condition, UNVERIFIED))
         self.loser.disk = disk
         self.crash(self.loser)
 

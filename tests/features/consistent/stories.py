@@ -36,7 +36,7 @@ def partition_of(one, key):
 
 def replicas_of(one, key):
     """The replicas that a key should have, the usual owner first."""
-    return list(bucket_at(one, next(iter(one.lives))).wanted[partition_of(one, key)])
+    return list(bucket_at(one, next(iter(one.lives))).assigned[partition_of(one, key)])
 
 
 def owners_of(one, key):
@@ -54,7 +54,7 @@ def is_at_rest(one, under_load=False):
     if not one.is_settled() or any(BUCKET not in one.node(name).exact.buckets for name in one.lives):
         return False
     buckets = {name: bucket_at(one, name) for name in one.lives}
-    for partition, wanted in enumerate(next(iter(buckets.values())).wanted):
+    for partition, wanted in enumerate(next(iter(buckets.values())).assigned):
         live = [buckets[name] for name in wanted if name in buckets]
         terms = [place for bucket in live if isinstance(place := bucket.routes()[partition], Term)]
         if len(terms) != 1 or (wanted[0] in buckets and terms[0] not in buckets[wanted[0]].terms):

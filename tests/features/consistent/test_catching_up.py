@@ -9,7 +9,7 @@ import random
 
 import pytest
 
-from sadik.features.consistent import copying
+from sadik.features.consistent import state_transfer
 from tests.features.consistent.stories import at_rest, exact_cluster, records_at, replicas_of, until_served
 from tests.node.cluster import run
 
@@ -74,8 +74,8 @@ async def contents(one, name):
 def test_a_replica_that_was_away_ends_with_the_records_of_the_others(kind, seed, monkeypatch):
     """With an odd seed the owner dies, so the replica copies as a candidate."""
     rng = random.Random(f"{kind} {seed}")
-    monkeypatch.setattr(copying, "PAGE_RECORDS", rng.randint(2, 5))
-    monkeypatch.setattr(copying, "HELD_BYTES", rng.choice((0, 300, 1 << 20)))
+    monkeypatch.setattr(state_transfer, "PAGE_RECORDS", rng.randint(2, 5))
+    monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", rng.choice((0, 300, 1 << 20)))
 
     async def story():
         async with exact_cluster(3, partitions=4, seed=seed) as one:

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from sadik.features.consistent import copying
+from sadik.features.consistent import state_transfer
 from sadik.features.consistent.following import Following
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
@@ -28,7 +28,7 @@ DELAY_S = 0.005
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
-    monkeypatch.setattr(copying, "PAGE_RECORDS", 2)
+    monkeypatch.setattr(state_transfer, "PAGE_RECORDS", 2)
 
 
 def keys_of_one_term(one):
@@ -84,7 +84,7 @@ def test_only_the_large_partition_waits_after_its_owner_has_died(behind, place):
             await one.pass_s(5)
             assert records_at(one, second) == records_at(one, third)
             for name in (second, third):
-                firsts = [term.wanted[0] for term in bucket_at(one, name).terms]
+                firsts = [term.assigned[0] for term in bucket_at(one, name).terms]
                 assert len(firsts) == len({*firsts}), "the parts are one term again"
 
     run(story())

@@ -204,7 +204,7 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
                 return [
                     promised
                     for bucket in buckets
-                    for wanted, promised in zip(bucket.wanted, bucket.hard_state.promised, strict=True)
+                    for wanted, promised in zip(bucket.assigned, bucket.hard_state.promised, strict=True)
                     if bucket.me not in wanted
                 ]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.features.consistent import following
 from sadik.features.consistent.messages import End, Join, Origin
-from sadik.features.consistent.voting import NOWHERE, Ballot
+from sadik.features.consistent.voting import NO_POSITION, Ballot
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
     UNKNOWN,
@@ -38,7 +38,7 @@ def test_a_follower_that_misses_a_round_leaves_and_catches_up():
 def test_an_invitation_under_an_old_ballot_is_refused():
     async def story():
         async with exact_cluster(3) as one:
-            heard, old = [], NOWHERE._replace(ballot=Ballot(0, "n1", 0))
+            heard, old = [], NO_POSITION._replace(ballot=Ballot(0, "n1", 0))
             role = bucket_at(one, "n2").roles[0]
             bucket_at(one, "n1").sessions.begin("n2", heard.append).send(
                 Join(BUCKET, 1, old, [Origin(0, old, 0)])

@@ -8,8 +8,8 @@ import random
 import pytest
 
 from sadik.errors import StorageFull
+from sadik.features.consistent.leader_requests import Clear
 from sadik.features.consistent.messages import Compare
-from sadik.features.consistent.records import Clear
 from sadik.features.consistent.sessions import ReplicaSession
 from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk

@@ -28,7 +28,7 @@ def test_a_killed_replica_knows_its_promises_and_positions():
             await at_rest(one)
             hard_state = bucket_at(one, "n2").hard_state
             hard_state.promise([3], Ballot(99, "n3", 7))
-            hard_state.lower([4], MIXED)
+            hard_state.downgrade([4], MIXED)
             hard_state.save()
             before = state_of(hard_state)
             one.crash("n2")

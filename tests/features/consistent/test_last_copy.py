@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from sadik.errors import CorruptRecord
-from sadik.features.consistent import copying
+from sadik.features.consistent import state_transfer
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.sessions import ReplicaSession
@@ -125,8 +125,8 @@ def test_a_follower_stays_sound_while_it_copies_and_the_owner_writes(monkeypatch
 
 
 def test_a_salvage_keeps_the_acknowledged_writes_of_a_mixed_copy(monkeypatch):
-    monkeypatch.setattr(copying, "PAGE_RECORDS", 2)
-    monkeypatch.setattr(copying, "HELD_BYTES", 0)
+    monkeypatch.setattr(state_transfer, "PAGE_RECORDS", 2)
+    monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", 0)
 
     async def story():
         async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as one:

@@ -48,7 +48,7 @@ def test_the_loss_of_all_copies_is_counted_and_remembered_for_a_day(nodes, n, ca
             key = key_apart_from(one, "n1")
             assert await call(one, "n1", "INCR", key) == b":1\r\n"
             assert emptied(one) == []
-            losers, wanted = replicas_of(one, key), bucket_at(one, "n1").wanted
+            losers, wanted = replicas_of(one, key), bucket_at(one, "n1").assigned
             await wipe(one, losers)
             assert await until_served(one, "n1", "INCR", key) == b":1\r\n"
             lost = [partition for partition, replicas in enumerate(wanted) if {*replicas} == {*losers}]
@@ -70,7 +70,7 @@ def test_the_loss_of_all_copies_is_counted_and_remembered_for_a_day(nodes, n, ca
 def test_the_doctor_names_the_partitions_that_have_lost_data():
     async def story():
         async with exact_cluster(4, engine="log") as one:
-            wanted = bucket_at(one, "n1").wanted
+            wanted = bucket_at(one, "n1").assigned
             await wipe(one, ["n2", "n3", "n4"])
             made = [overview_of(one, name) for name in one.names]
             await one.pass_s(3)

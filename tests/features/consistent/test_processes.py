@@ -43,7 +43,7 @@ def test_keys_stay_and_counters_count_while_the_number_of_processes_changes(node
                 assert await call(one, "n1", "SCARD", "set") == b":20\r\n"
                 for key in "abc":
                     assert await call(one, "n1", "DEL", key) == b":1\r\n"
-                for wanted in bucket_at(one, "n1").wanted:
+                for wanted in bucket_at(one, "n1").assigned:
                     assert len({*map(node_of, wanted)}) == len(wanted) == nodes
                 await one.pass_s(5)
                 await one.collect(0)

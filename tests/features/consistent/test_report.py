@@ -7,7 +7,7 @@ from sadik.errors import Unavailable
 from sadik.features.consistent.report import (
     ReplicaState,
     RoleSummary,
-    ownership_of,
+    leadership_of,
     summarize_roles,
     without_majority,
 )
@@ -42,11 +42,11 @@ def test_owner_is_that_of_the_newest_ballot():
     def state(role, ballot):
         return ReplicaState(role, ballot, Position(ballot, 5, voters), "sound", True)
 
-    assert ownership_of({}) == ("", NO_BALLOT, ())
-    assert ownership_of({"a": state("owner", old), "b": state("owner", new)}) == ("b", new, voters)
-    assert ownership_of({"a": state("owner", old), "c": state("follower", new)}).owner == "b"
-    assert ownership_of({"a": state("owner", old), "c": state("none", new)}).owner == ""
-    assert ownership_of({"b": state("candidate", new), "c": state("follower", new)}).owner == ""
+    assert leadership_of({}) == ("", NO_BALLOT, ())
+    assert leadership_of({"a": state("owner", old), "b": state("owner", new)}) == ("b", new, voters)
+    assert leadership_of({"a": state("owner", old), "c": state("follower", new)}).owner == "b"
+    assert leadership_of({"a": state("owner", old), "c": state("none", new)}).owner == ""
+    assert leadership_of({"b": state("candidate", new), "c": state("follower", new)}).owner == ""
 
 
 def test_metrics_follow_takeovers_and_the_loss_of_a_majority():
@@ -88,7 +88,7 @@ def test_overview_names_the_partitions_without_a_majority():
             assert [sum(it[name] for it in counts) for name in ("owned", "ownerless", "behind")] == [32, 0, 0]
             assert not [it for it in document["troubles"] if it["level"] == "error"]
 
-            wanted = bucket_at(one, "n1").wanted
+            wanted = bucket_at(one, "n1").assigned
             down = next(nodes for nodes in wanted if "n1" not in nodes)
             lost = [number for number, nodes in enumerate(wanted) if len({*nodes} & {*down[:2]}) == 2]
             for name in down[:2]:
@@ -117,7 +117,7 @@ def test_can_stop_counts_only_primaries_that_vote():
         async with exact_cluster(5) as one:
             made = {name: overview_of(one, name) for name in one.names}
             administration = one.node("n1").administration
-            wanted = bucket_at(one, "n1").wanted
+            wanted = bucket_at(one, "n1").assigned
             first, second, _ = next(nodes for nodes in wanted if "n1" not in nodes)
 
             async def refusal():

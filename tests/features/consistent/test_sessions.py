@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.features.consistent.messages import Ask, Copies, End, Round
+from sadik.features.consistent.messages import End, Poll, PollReply, Round
 from tests.features.consistent.stories import bucket_at, exact_cluster, is_at_rest
 from tests.node.cluster import BUCKET, run
 
@@ -13,9 +13,9 @@ from tests.node.cluster import BUCKET, run
     ("message", "reason"),
     [
         (b"\xc1", "MessagePack"),
-        (Ask(b"plain", [0]), "takes no part"),
-        (Ask(BUCKET, [16]), "partitions must be 0 to 15"),
-        (Ask(BUCKET, []), "partitions must be"),
+        (Poll(b"plain", [0]), "takes no part"),
+        (Poll(BUCKET, [16]), "partitions must be 0 to 15"),
+        (Poll(BUCKET, []), "partitions must be"),
         (Round(5, []), "the talk is over"),
     ],
 )
@@ -36,10 +36,10 @@ def test_a_broken_link_ends_the_open_talks():
     async def story():
         async with exact_cluster(3) as one:
             heard, talks = [], bucket_at(one, "n1").sessions
-            talks.begin("n2", heard.append).send(Ask(BUCKET, [0]))
+            talks.begin("n2", heard.append).send(Poll(BUCKET, [0]))
             await one.wait_until(lambda: bool(heard))
             await one.isolate("n1", "n2")
-            assert [type(message) for message in heard] == [Copies, End]
+            assert [type(message) for message in heard] == [PollReply, End]
             assert not [node for node, _ in talks.open if node == "n2"]
 
     run(story())

@@ -7,12 +7,12 @@ from itertools import combinations, product
 import pytest
 
 from sadik.features.consistent.voting import (
-    DOUBTED,
     INCOMPLETE,
     INTACT,
     MIXED,
     NO_BALLOT,
-    NOWHERE,
+    NO_POSITION,
+    UNVERIFIED,
     Ballot,
     Copy,
     Position,
@@ -42,7 +42,7 @@ def test_a_source_has_every_write_that_a_majority_had(nodes):
     for had in product(states, repeat=len(nodes)):
         confirmed = sorted(timestamp for timestamp, _ in had)[(len(nodes) - 1) // 2]
         copies = {
-            node: Copy(2, NO_BALLOT, NOWHERE, INCOMPLETE, 0, "")
+            node: Copy(2, NO_BALLOT, NO_POSITION, INCOMPLETE, 0, "")
             if fate == "wiped"
             else copy(timestamp, [nodes], condition=fate)
             for node, (timestamp, fate) in zip(nodes, had, strict=True)
@@ -79,13 +79,13 @@ def test_half_is_no_majority_and_no_voters_have_none():
 def test_the_last_resort_is_the_latest_copy_that_is_not_incomplete():
     copies = {"a": copy(9, condition=INCOMPLETE), "b": copy(7, condition=MIXED), "c": copy(5)}
     assert last_resort(copies, "a") == "b"
-    assert last_resort(copies | {"b": copy(7, condition=DOUBTED, life=2)}, "c") == "b"
+    assert last_resort(copies | {"b": copy(7, condition=UNVERIFIED, life=2)}, "c") == "b"
 
 
 def test_a_mixed_copy_with_all_confirmed_writes_comes_before_a_later_doubted_copy():
-    copies = {"a": copy(9, condition=DOUBTED), "b": copy(7, condition=MIXED), "c": copy(5)}
+    copies = {"a": copy(9, condition=UNVERIFIED), "b": copy(7, condition=MIXED), "c": copy(5)}
     assert last_resort(copies, "a") == "b"
-    assert last_resort(copies | {"c": copy(9, condition=DOUBTED)}, "a") == "a"
+    assert last_resort(copies | {"c": copy(9, condition=UNVERIFIED)}, "a") == "a"
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,8 @@ from __future__ import annotations
 import struct
 from array import array
 
+from sadik.features.collections.hidden_elements import CollectionSweeper, HiddenElements
 from sadik.features.collections.revival import Reviver
-from sadik.features.collections.sweeping import CollectionSweeper, HiddenElements
 from sadik.ids import timestamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.data.items import HashedKey, key_bytes

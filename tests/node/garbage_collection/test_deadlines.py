@@ -186,11 +186,11 @@ def test_a_deadline_of_zero_or_an_unfinished_first_scan_holds_up_proofs():
 # Limits.
 
 
-@pytest.mark.parametrize("limit", ["_ASKED_MAX", "_ENDED_MAX"])
+@pytest.mark.parametrize("limit", ["_ASKED_MAX", "_EXPIRED_MAX"])
 def test_a_backlog_pauses_the_search_for_expired_keys(limit, monkeypatch):
     monkeypatch.setattr(f"sadik.features.collections.collector.{limit}", 2)
     monkeypatch.setattr(collector, "_PAGE_KEYS", 1)
-    monkeypatch.setattr("sadik.features.collections.sweeping._PAGE_KEYS", 1)
+    monkeypatch.setattr("sadik.features.collections.hidden_elements._PAGE_KEYS", 1)
     node = Replica(has_peers=limit == "_ASKED_MAX")
     plant_many(node, 3, head(10, 50), fields=[string(20)] * 20)
     node.collector.expire()

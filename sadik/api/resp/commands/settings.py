@@ -32,7 +32,7 @@ from sadik.commands.core.glob import matcher
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import OK, Reply
 from sadik.errors import InvalidRequest
-from sadik.features.events import events
+from sadik.features.events import notifications
 from sadik.node.buckets.properties import policy_of
 from sadik.node.buckets.registry import BucketProperties
 
@@ -194,7 +194,7 @@ SETTABLE: Final = {
     "maxmemory-samples": _count_setting(5, 1, _INT32_MAX),
     "min-replicas-max-lag": _count_setting(10, 0, _INT32_MAX),
     "min-replicas-to-write": _count_setting(0, 0, _INT32_MAX),
-    events.SETTING: RedisSetting("", events.normal_form),
+    notifications.SETTING: RedisSetting("", notifications.normal_form),
     "rdbcompression": _YES,
     "save": RedisSetting("3600 1 300 100 60 10000", _save),
     "set-max-intset-entries": _count_setting(512),
@@ -237,7 +237,7 @@ def get(call: Call) -> Reply:
     settings = server_of(call).settings | bucket_settings(
         server_of(call).node.buckets.properties(call.session.bucket)
     )
-    settings[events.SETTING] = server_of(call).node.settings.get(events.SETTING)
+    settings[notifications.SETTING] = server_of(call).node.settings.get(notifications.SETTING)
     return {
         name: value.encode("utf-8", "surrogateescape")
         for name, value in sorted(settings.items())
@@ -276,8 +276,10 @@ async def set_(call: Call) -> Reply:
     with audited(call.session.user.name, call.session.address, "CONFIG SET", lambda: audit_arguments):
         if for_bucket:
             await _change_bucket(call, for_bucket)
-        if events.SETTING in changes:
-            await server_of(call).node.settings.change(events.SETTING, changes.pop(events.SETTING))
+        if notifications.SETTING in changes:
+            await server_of(call).node.settings.change(
+                notifications.SETTING, changes.pop(notifications.SETTING)
+            )
         _change_node(call, changes)
     return OK
 
@@ -332,7 +334,9 @@ def rewrite(call: Call) -> Reply:
 _ADMIN: Final = ("admin", "noscript", "loading", "stale")
 _GROUP: Final = "server"
 _LIVE: Final = ", ".join(
-    name for name, setting in SETTABLE.items() if setting.apply or name in (*_BUCKET_SETTINGS, events.SETTING)
+    name
+    for name, setting in SETTABLE.items()
+    if setting.apply or name in (*_BUCKET_SETTINGS, notifications.SETTING)
 )
 
 ROWS: Final = (

@@ -1,8 +1,9 @@
 """Client-side caching (CLIENT TRACKING): records the keys that clients have read, and invalidates them.
 
-Each replica sends this node a *notice* of each write in a tracked bucket (``features/events/notices.py``). A
-notice names the key and a *fingerprint* of the written record, which identifies the write across replicas. A
-*gap* means that any key may have changed unnoticed, so the client must invalidate all keys.
+Each replica sends this node a *notice* of each write in a tracked bucket
+(``features/events/invalidations.py``). A notice names the key and a *fingerprint* of the written record,
+which identifies the write across replicas. A *gap* means that any key may have changed unnoticed, so the
+client must invalidate all keys.
 
 A notice may overtake the reply of a read that still saw the old value. So if a key changes while it is being
 read, its invalidation is sent after the reply.
@@ -23,7 +24,7 @@ from sadik.commands.execution.admission import QUEUED
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.features.access.permissions import Permission
-from sadik.features.events.notices import FOLLOW_MS, ChangeNotice, ChangeNotices
+from sadik.features.events.invalidations import FOLLOW_MS, ChangeNotice, ChangeNotices
 from sadik.features.limit_hits import LimitHits
 from sadik.features.transactions.calls import CallOrigin
 from sadik.node.coordinator.batches import BatchCoordinator

@@ -29,7 +29,7 @@ from sadik.commands.handlers.datatypes.scores import parse_score
 from sadik.commands.handlers.datatypes.sorted_set_ranges import pop_members as pop_part_of_members
 from sadik.commands.handlers.keyspace.copying import run
 from sadik.commands.handlers.waiting import Pops, first_of
-from sadik.features.collections.watches import Watched
+from sadik.features.collections.wakeups import Watched
 from sadik.features.transactions.interface import ONE_NODE
 from sadik.kernels import typed
 

@@ -85,7 +85,7 @@ def sweep(
 
 def _is_only_writer(call: Call, collection: kernel.CollectionIndex) -> bool:
     """False if another node may be changing an element. A renewal would undo that change."""
-    if not call.transaction.asks:
+    if not call.transaction.needs_quorum:
         return True
     services, properties = call.server.node, call.transaction.bucket.properties
     return collection.kind != typed.SORTED and not (
@@ -111,7 +111,7 @@ def _max_clear_timestamp(call: Call, collection: kernel.CollectionIndex) -> int:
     """The highest clear timestamp that is safe to write; 0 if none is."""
     if call.record.is_foreign or not collection.is_whole:
         return 0
-    if not call.transaction.asks:
+    if not call.transaction.needs_quorum:
         return _TIMESTAMP_MAX
     # Writes of other nodes that are newer than this may still be in flight.
     latest = timestamp_at(call.now_ms - call.server.in_flight_ms)

@@ -234,11 +234,11 @@ class ScriptRun:
                     self._commit_scope.claim(key)
             except CommandError as failure:
                 return refusal(failure)
-        blanks = transaction.blanks
+        blanks = transaction.missing_locally
         reply = run_command(call.server, call.pipeline, session, transaction, call.job, nested)
         self._check_size()
-        if transaction.copies.asks >= _ASKS_BEFORE_GUESSING and not nested.writes:
-            return self._guess((command.name, protocol), reply, transaction.blanks > blanks)
+        if transaction.copies.read_rounds >= _ASKS_BEFORE_GUESSING and not nested.writes:
+            return self._guess((command.name, protocol), reply, transaction.missing_locally > blanks)
         return reply
 
     def may(self, words: Sequence[bytes]) -> bool | None:
@@ -255,7 +255,7 @@ class ScriptRun:
     def _write_lines(self) -> None:
         """Log the buffered lines. A run on data that is not yet validated drops them and forces a rerun."""
         transaction, lines, self._lines = self._call.transaction, self._lines, []
-        if transaction.unasked or transaction.uncompared:
+        if transaction.unconfirmed_records or transaction.unconfirmed_collections:
             transaction.is_guessed = True
             return
         for level, text in lines:

@@ -86,7 +86,7 @@ class ConsumerGroup:
     def _read_progress(self) -> GroupProgress:
         name = records.GROUPS + self.name
         values = {self.members.get(name) or b""}
-        if self.call.transaction.asks and (stored := self.record(name).stored):
+        if self.call.transaction.needs_quorum and (stored := self.record(name).stored):
             values.update(
                 [sibling.payload for sibling in versions.siblings(stored, self.owner.cleared_at, 0)]
             )

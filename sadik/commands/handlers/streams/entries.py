@@ -49,7 +49,7 @@ from sadik.features.collections.stream_records import (
     NAME_BYTES,
     ranks_of_ids,
 )
-from sadik.features.collections.watches import Watched
+from sadik.features.collections.wakeups import Watched
 from sadik.features.transactions.interface import REPLICA
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import resp, typed
@@ -300,7 +300,7 @@ def add(call: Call) -> Reply:
         return None
     dot_source, last = call.record.dot_source, _last_name(stream.members)
     name = _new_name(given, last, call.now_ms, mark_of(dot_source.actor, dot_source.timestamp_above(0)))
-    if given == b"*" and call.transaction.asks:
+    if given == b"*" and call.transaction.needs_quorum:
         name = _own_id(call, name)
     stream.open()
     stream.add(link(call, stream.members, name, last), value)

@@ -31,7 +31,7 @@ from sadik.commands.handlers.streams.entries import (
 from sadik.commands.handlers.streams.group_cursor import EntryPortion, take_undelivered
 from sadik.errors import SadikError
 from sadik.features.collections.stream_records import GROUPS, PendingEntry, count_of, id_in
-from sadik.features.collections.watches import Watched
+from sadik.features.collections.wakeups import Watched
 from sadik.features.transactions.interface import ONE_NODE
 from sadik.kernels import typed
 

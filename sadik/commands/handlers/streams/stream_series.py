@@ -31,7 +31,7 @@ _ABOVE_TAGS: Final = b"\xff" * TAG_BYTES
 
 def is_settled(call: Call, key_record: Record, written_ms: int) -> bool:
     """True if this node is known to have all writes to a key up to ``written_ms`` (decision 11)."""
-    if not call.transaction.asks:
+    if not call.transaction.needs_quorum:
         return True
     store = call.transaction.store
     proven_ms = max(store.proven, store.horizon) >> TIMESTAMP_LOGIC_BITS

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from sadik.api.resp.commands.table import COMMANDS
-from sadik.features.collections.reading import CollectionReader
+from sadik.features.collections.quorum_reads import CollectionReader
 from sadik.kernels import versions
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.purging import leader

@@ -32,7 +32,7 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 _PAGE_COLLECTIONS: Final = 64
 _STEP_ELEMENTS: Final = 1536
 _REMEMBERED_MAX: Final = 4096
-_LASTING_MS: Final = 3_600_000
+_LONG_LIVED_MS: Final = 3_600_000
 """A collection whose head is this old counts as long-lived."""
 _COUNTED_BUCKETS: Final = 16_000
 """With more buckets, the engine's counts are incomplete. It counts 65,534 spaces, up to four a bucket."""
@@ -44,7 +44,7 @@ def _may_hold_elements(store: Store, bucket: Bucket) -> bool:
 
 
 @dataclass(slots=True)
-class _EndedKey:
+class _ClearedKey:
     """A queued key that may be hiding elements.
 
     Attributes:
@@ -81,7 +81,7 @@ class HiddenElements:
         self._skew = timestamp_at(skew_ms)
         self._store = store
         self._to_leaders = to_leaders
-        self._keys: OrderedDict[bytes, _EndedKey] = OrderedDict()
+        self._keys: OrderedDict[bytes, _ClearedKey] = OrderedDict()
         # For large live collections, the clear timestamp up to which elements were removed. Without it each
         # EXPIRE would cost a read of all elements.
         self._cleared: dict[bytes, int] = {}
@@ -90,17 +90,17 @@ class HiddenElements:
         return len(self._keys)
 
     def add(self, key: Entry, bucket: Bucket, since_ms: int, confirmed_ms: int = 0) -> None:
-        """Queue a key for the removal of its hidden elements. ``_EndedKey`` explains the times."""
+        """Queue a key for the removal of its hidden elements. ``_ClearedKey`` explains the times."""
         if not _may_hold_elements(self._store, bucket):
             self._store.observer.forget_empty(key.digest)
             return
-        if (ended := self._keys.get(key.digest)) is None:
-            ended = self._keys[key.digest] = _EndedKey(key.name, since_ms)
-        elif not ended.after:
-            ended.since_ms = min(ended.since_ms, since_ms)
-        elif ended.again_ms is None or since_ms < ended.again_ms:
-            ended.again_ms = since_ms
-        ended.confirmed_ms = max(ended.confirmed_ms, confirmed_ms)
+        if (queued := self._keys.get(key.digest)) is None:
+            queued = self._keys[key.digest] = _ClearedKey(key.name, since_ms)
+        elif not queued.after:
+            queued.since_ms = min(queued.since_ms, since_ms)
+        elif queued.again_ms is None or since_ms < queued.again_ms:
+            queued.again_ms = since_ms
+        queued.confirmed_ms = max(queued.confirmed_ms, confirmed_ms)
 
     def has_cleared(self, since_ms: int) -> bool:
         """Return True if no queued key may have hidden elements at ``since_ms``."""
@@ -116,20 +116,20 @@ class HiddenElements:
         # Reread the keys' records for each page, because a later expiry may have arrived.
         waiting = list(islice(self._keys.items(), _PAGE_COLLECTIONS))
         heads = self._store.sets([digest for digest, _ in waiting], _PAGE_BYTES)
-        for (digest, ended), head in zip(waiting, heads, strict=False):
+        for (digest, queued), head in zip(waiting, heads, strict=False):
             if count <= 0 or size <= 0:
                 break
-            bucket = self._store.buckets.of(ended.name)
+            bucket = self._store.buckets.of(queued.name)
             stored, at_ms = head or b"", now_ms
             if not bucket.is_strong and is_unconfirmed(stored, bucket.flushed_at, now_ms):
-                at_ms = min(now_ms, ended.confirmed_ms)
+                at_ms = min(now_ms, queued.confirmed_ms)
             if not (cleared_at := self._cleared_at_of(digest, stored, bucket, at_ms)):
                 reached.append((digest, b""))
                 continue
-            if not ended.after:
-                ended.cleared_at = cleared_at
+            if not queued.after:
+                queued.cleared_at = cleared_at
             first, last = range_of(digest)
-            scan = partial(engine.scan_packed, ended.after or first, last, _PAGE_KEYS, _PAGE_BYTES, flushed)
+            scan = partial(engine.scan_packed, queued.after or first, last, _PAGE_KEYS, _PAGE_BYTES, flushed)
             try:
                 page = self._store.cold_reads.in_step(scan)
             except ColdRead:
@@ -139,8 +139,8 @@ class HiddenElements:
             count, size = count - page.taken, size - len(page.values)
             reached.append((digest, b"" if page.last == last else page.last))
             if not bucket.is_strong:
-                cleared_at = self._settle_newer(digest, ended, stored, cleared_at, page, at_ms)
-            digests, fingerprints = versions.hidden_elements(*page[1:6], ended.name, cleared_at)
+                cleared_at = self._revive_if_newer(digest, queued, stored, cleared_at, page, at_ms)
+            digests, fingerprints = versions.hidden_elements(*page[1:6], queued.name, cleared_at)
             if digests and bucket.is_strong:
                 self._to_leaders(
                     [entry for entry in engine.entries(b"".join(digests)) if entry.value], now_ms
@@ -156,21 +156,27 @@ class HiddenElements:
             self._advance(digest, after)
         return bool(reached)
 
-    def _settle_newer(
-        self, digest: bytes, ended: _EndedKey, stored: bytes, cleared_at: int, page: PackedScan, now_ms: int
+    def _revive_if_newer(
+        self,
+        digest: bytes,
+        queued: _ClearedKey,
+        stored: bytes,
+        cleared_at: int,
+        page: PackedScan,
+        now_ms: int,
     ) -> int:
         """Revive an ended key if the page has a newer element. Returns the timestamp to remove up to."""
-        flushed_at = self._store.buckets.of(ended.name).flushed_at
+        flushed_at = self._store.buckets.of(queued.name).flushed_at
         if has_value(typed.look(stored, flushed_at, now_ms)):
             return cleared_at
         has_expired = is_expired(stored, flushed_at, now_ms)
-        if has_expired and not is_expired(stored, flushed_at, ended.confirmed_ms or -1):
+        if has_expired and not is_expired(stored, flushed_at, queued.confirmed_ms or -1):
             # Do not revive yet: the head would end the older elements on a replica that knows a later expiry.
             return cleared_at
         # A node with a fast clock that had not seen the expiry may have timestamped an element after it.
         last = cleared_at + self._skew if has_expired else cleared_at
-        if kind := newer_kind(page, ended.name, last, now_ms):
-            self._reviver.revive(digest, ended.name, stored, cleared_at, kind)
+        if kind := newer_kind(page, queued.name, last, now_ms):
+            self._reviver.revive(digest, queued.name, stored, cleared_at, kind)
             return cleared_at
         return last
 
@@ -185,16 +191,16 @@ class HiddenElements:
 
     def _advance(self, digest: bytes, after: bytes) -> None:
         """Record the scan position of a key. An unfinished key moves to the back of the queue."""
-        ended = self._keys.pop(digest)
+        queued = self._keys.pop(digest)
         if after:
-            ended.after = after
-            self._keys[digest] = ended
+            queued.after = after
+            self._keys[digest] = queued
             return
         self._store.observer.forget_empty(digest)
-        if ended.after:
-            _remember(self._cleared, digest, ended.cleared_at)
-        if ended.again_ms is not None:
-            self._keys[digest] = _EndedKey(ended.name, ended.again_ms, confirmed_ms=ended.confirmed_ms)
+        if queued.after:
+            _remember(self._cleared, digest, queued.cleared_at)
+        if queued.again_ms is not None:
+            self._keys[digest] = _ClearedKey(queued.name, queued.again_ms, confirmed_ms=queued.confirmed_ms)
 
 
 class CollectionSweeper(TombstoneSweeper):
@@ -214,7 +220,7 @@ class CollectionSweeper(TombstoneSweeper):
         proven = self._store.proven_max
         for half, name in {entry.digest[:KEY_DIGEST_BYTES]: entry.name for entry in elements}.items():
             for key in self._store.engine.entries(digest_in(bucket, name[: key_bytes(name)])):
-                if versions.timestamp_max(key.value or b"") < proven - timestamp_at(_LASTING_MS):
+                if versions.timestamp_max(key.value or b"") < proven - timestamp_at(_LONG_LIVED_MS):
                     _remember(self._used, half, proven)
 
     def _begin(self) -> bool:

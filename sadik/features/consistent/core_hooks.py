@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from sadik.env.awaiting import until
 from sadik.features.consistent.batches import StrongBatches, leave_to_handlers
-from sadik.features.consistent.records import StrongRecords
+from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.consistent.service import StrongService
 from sadik.ids import NodeId
 from sadik.kernels import quorum
@@ -24,7 +24,7 @@ from sadik.storage.engine import Entry
 class LeaderProtocol(BucketProtocol):
     """Sends each operation to the leader of its partition."""
 
-    def __init__(self, strong: StrongService, records: StrongRecords, batches: StrongBatches) -> None:
+    def __init__(self, strong: StrongService, records: LeaderRequests, batches: StrongBatches) -> None:
         self._strong, self._records, self._batches = strong, records, batches
 
     def route(self, pending: PendingBatch, span: BatchSpan, source: int, view: View) -> None:

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from sadik.errors import Unavailable
-from sadik.features.collections.confirming import ExpiryConfirmer
+from sadik.features.collections.expiry_confirmation import ExpiryConfirmer
 from sadik.kernels import batch as columns
 from tests.node.garbage_collection.crafted import HOUR, Replica, head, set_of
 
@@ -58,5 +58,5 @@ def test_all_live_primaries_must_answer(live):
 )
 def test_an_answer_counts_once_it_is_merged(errors, place, newer, is_confirmed):
     asked = Confirmation(3)
-    asked.on_read(SimpleNamespace(batch=SimpleNamespace(errors=errors, places=[place])), {0: set_of(*newer)})
+    asked.on_read(SimpleNamespace(batch=SimpleNamespace(errors=errors, routing=[place])), {0: set_of(*newer)})
     assert (asked.outcomes, asked.node.values()[1:]) == ([is_confirmed], newer * is_confirmed)

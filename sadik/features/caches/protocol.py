@@ -3,22 +3,22 @@
 An ordinary tombstone stays too long for a cache. So the node that evicts (``evictor.py``) groups its
 tombstones into *lots*, and takes each lot through three steps (``messages.py``):
 
-1. ``Bury``, to the keys' replicas: each merges the tombstones. From here on the keys are deleted, as after a
-   DEL.
+1. ``DeleteKeys``, to the keys' replicas: each merges the tombstones. From here on the keys are deleted, as
+   after a DEL.
 
-2. ``Settle``, to all nodes: each syncs its log and runs a barrier (``node/barrier.py``). This confirms that
-   the tombstones are on disk, and that no older value is in flight or in a hint.
+2. ``PreparePurge``, to all nodes: each syncs its log and runs a barrier (``node/barrier.py``). This confirms
+   that the tombstones are on disk, and that no older value is in flight or in a hint.
 
-3. ``Forget``, to all nodes: each replica purges the tombstones.
+3. ``Purge``, to all nodes: each replica purges the tombstones.
 
 Invariant: a tombstone is purged only after all nodes have settled. If a step fails, the tombstones stay, and
 repair spreads them like any others. While one node is unreachable, the steps can continue without it
 (``exclusion.py``).
 
-Each node persists the timestamps of its latest ``Settle`` and ``Forget``, and sends the latter in a ``Past``
-notice to each node that connects. A receiver that has not settled that timestamp has started on an old copy
-of its disk, which may have values whose tombstones are purged. It drops its copy of the caches, and is
-refilled.
+Each node persists the timestamps of its latest ``PreparePurge`` and ``Purge``, and sends the latter in a
+``EvictionHistory`` notice to each node that connects. A receiver that has not settled that timestamp has
+started on an old copy of its disk, which may have values whose tombstones are purged. It drops its copy of
+the caches, and is refilled.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.comms.transport import Frame
 from sadik.env.listeners import Listeners
 from sadik.errors import ClockError, SadikError, Unavailable
-from sadik.features.caches.conditional import confirmed_tombstones, is_taken_over
 from sadik.features.caches.exclusion import Exclusions
 from sadik.features.caches.messages import (
-    Bury,
+    AccessReport,
+    DeleteKeys,
+    EvictionHistory,
     EvictRequest,
     Exclusion,
-    Forget,
     Notice,
-    Past,
-    Settle,
-    Used,
+    PreparePurge,
+    Purge,
 )
 from sadik.features.caches.tombstones import EvictionTombstones
 from sadik.features.caches.use_reports import other_replicas
+from sadik.features.caches.volatile_eviction import confirmed_tombstones, is_taken_over
 from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId, node_of
 from sadik.kernels import versions
@@ -72,9 +72,9 @@ _NOMINATION_MS: Final = 500
 """After this time a node nominates other keys, because the coordinator may hang."""
 _UNANSWERED_MAX: Final = 256
 _AWAITING_PURGE_MAX: Final = 1 << 16
-_SETTLED: Final = b"caches:settled"
-_FORGOTTEN: Final = b"caches:forgotten"
-"""The system table keys for the timestamps of the latest ``Settle`` and the latest ``Forget``."""
+_PREPARED: Final = b"caches:settled"
+_PURGED: Final = b"caches:forgotten"
+"""The system table keys for the timestamps of the latest ``PreparePurge`` and the latest ``Purge``."""
 
 
 class EvictionProtocol(Feature):
@@ -84,10 +84,10 @@ class EvictionProtocol(Feature):
         on_change: Called when space was freed, or this node may evict more.
 
     Attributes:
-        on_buried: Called with each ``Bury`` from another node.
+        on_remote_delete: Called with each ``DeleteKeys`` from another node.
         on_used: Called with the digests of keys that clients have accessed at another node.
-        has_failed: The latest ``settle`` has failed.
-        sweeping: The buckets of which elements are being removed.
+        has_failed: The latest ``run_purge_round`` has failed.
+        removing_elements: The buckets of which elements are being removed.
     """
 
     def __init__(
@@ -97,11 +97,11 @@ class EvictionProtocol(Feature):
         on_change: Callable[[], None],
     ) -> None:
         self.tombstones = EvictionTombstones(core.store, core.instruments.evicted)
-        self.on_buried: Listeners[[NodeId, Bury]] = Listeners()
+        self.on_remote_delete: Listeners[[NodeId, DeleteKeys]] = Listeners()
         self.on_used: Listeners[[bytes]] = Listeners()
         self.exclusions = Exclusions(core)
         self.has_failed = False
-        self.sweeping: list[bytes] = []
+        self.removing_elements: list[bytes] = []
         self._core, self._me = core, core.id
         self._buckets, self._engine = core.store.buckets, core.store.engine
         self._peers = peers = core.peers
@@ -114,12 +114,12 @@ class EvictionProtocol(Feature):
         self._unanswered = 0
         self._revocations: list[Callable[[], None]] = []
         core.takeover.on_demoted.subscribe(self._on_demoted)
-        self._timestamps = dict.fromkeys((_SETTLED, _FORGOTTEN), 0)
+        self._timestamps = dict.fromkeys((_PREPARED, _PURGED), 0)
         self._timestamps |= {
             k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._timestamps
         }
-        self._advance_clock(self._timestamps[_SETTLED])
-        self._limit_backdating(self._timestamps[_SETTLED])
+        self._advance_clock(self._timestamps[_PREPARED])
+        self._limit_backdating(self._timestamps[_PREPARED])
         # The buckets that had data when this node started, each with whether it was a cache then.
         self._from_disk = {
             name: name in self._buckets.caches
@@ -129,7 +129,7 @@ class EvictionProtocol(Feature):
         # Nodes with complete data that have settled evictions which this node's disk has missed.
         self._newer_nodes: set[NodeId] = set()
         # The nodes that have stayed connected since the latest Settle, and so still have the same disks.
-        self._settled_with: set[NodeId] = set()
+        self._prepared_with: set[NodeId] = set()
         self._nodes = core.batches.view.nodes
         # Settle waits for the requests in flight, and then probes all nodes.
         self._endpoint = Endpoint(
@@ -142,7 +142,7 @@ class EvictionProtocol(Feature):
             round_trips=2 + REQUEST_ROUND_TRIPS,
         )
         peers.on_batch(Kind.CACHE, self._on_notices)
-        peers.watch(lambda peer: self._send_past([peer.node]), self._on_link_down)
+        peers.watch(lambda peer: self._send_history([peer.node]), self._on_link_down)
 
     def bytes_of(self, bucket: Bucket) -> int:
         """The bytes of a bucket on this node."""
@@ -180,19 +180,19 @@ class EvictionProtocol(Feature):
         )
 
     @property
-    def has_buried(self) -> bool:
-        """Whether a lot of this node has reached all its replicas, and is waiting for ``settle``."""
+    def has_purgeable_lots(self) -> bool:
+        """Whether a lot of this node has reached all its replicas, and is waiting for ``run_purge_round``."""
         return any(not waiting for waiting, _ in self._lots.values())
 
     # The sending side: the node that evicts.
 
-    async def bury(
+    async def delete_keys(
         self, bucket: Bucket, items: Sequence[Item], *, purges: bool, is_conditional: bool = False
     ) -> None:
         """Store tombstones, and send them to the other replicas. Raises ``StorageError``.
 
         Args:
-            purges: Track the tombstones as a lot, so that ``settle`` purges them.
+            purges: Track the tombstones as a lot, so that ``run_purge_round`` purges them.
             is_conditional: Revoke the tombstones that no other replica accepts. The next coordinator cannot
                 see them, and may acknowledge a PERSIST.
         """
@@ -212,7 +212,7 @@ class EvictionProtocol(Feature):
             self._lots[lot] = {self._me, *remote_replicas}, view.number
         answers: asyncio.Queue[list[int]] = asyncio.Queue()
         for node, indexes in remote_replicas.items():
-            request = EvictRequest(Bury(bucket.name, lot, [items[index] for index in indexes.tolist()]))
+            request = EvictRequest(DeleteKeys(bucket.name, lot, [items[index] for index in indexes.tolist()]))
             self._unanswered += 1
             self._endpoint.begin(
                 node, request, partial(self._on_answer, lot, node, answers, indexes.tolist())
@@ -220,7 +220,7 @@ class EvictionProtocol(Feature):
         try:
             if is_conditional and remote_replicas:
                 items = await self._accepted(bucket, items, before, answers, len(remote_replicas))
-            await self._sweep(bucket, items)
+            await self._remove_elements(bucket, items)
         finally:
             if lot in self._lots:
                 self._lots[lot][0].discard(self._me)
@@ -256,10 +256,10 @@ class EvictionProtocol(Feature):
     async def nominate(self, node: NodeId, bucket: Bucket, keys: tuple[bytes, ...]) -> None:
         """Ask a coordinator to evict those keys that have a TTL. Raises if it evicts none."""
         await self._endpoint.call(
-            node, EvictRequest(Bury(bucket.name, 0, [], keys)), timeout_ms=_NOMINATION_MS
+            node, EvictRequest(DeleteKeys(bucket.name, 0, [], keys)), timeout_ms=_NOMINATION_MS
         )
 
-    async def _evict_nominated(self, request: Bury) -> None:
+    async def _evict_nominated(self, request: DeleteKeys) -> None:
         """Handle a nomination: evict the keys that a quorum read confirms, or raise ``Unavailable``."""
         bucket = self._buckets.get(request.bucket)
         items = (
@@ -279,7 +279,7 @@ class EvictionProtocol(Feature):
             raise Unavailable(f"node {self._me} cannot evict any of these keys")
         # Several replicas may have nominated a key.
         items = [item for item in items if item[0] not in self.tombstones.awaiting_purge]
-        await self.bury(bucket, items, purges=can_purge, is_conditional=True)
+        await self.delete_keys(bucket, items, purges=can_purge, is_conditional=True)
 
     def _on_answer(
         self,
@@ -289,7 +289,7 @@ class EvictionProtocol(Feature):
         sent: list[int],
         error: Exception | None,
     ) -> None:
-        """Handle a replica's reply to a ``Bury``. ``sent`` has the indexes of its tombstones."""
+        """Handle a replica's reply to a ``DeleteKeys``. ``sent`` has the indexes of its tombstones."""
         answers.put_nowait(sent if error is None else [])
         self._unanswered -= 1
         if lot in self._lots and error is not None:
@@ -298,7 +298,7 @@ class EvictionProtocol(Feature):
             self._lots[lot][0].discard(node)
         self._on_change()
 
-    async def settle(self) -> None:
+    async def run_purge_round(self) -> None:
         """Run the steps Settle and Forget for the tombstones that all replicas have stored."""
         view = self._core.batches.view
         lots = {lot: number for lot, (waiting, number) in self._lots.items() if not waiting}
@@ -310,7 +310,7 @@ class EvictionProtocol(Feature):
                 # Ask for consent first. Two nodes that cannot reach only each other must not exclude each
                 # other.
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(exclusion)))
-            request = Settle(view.layout.mark, timestamp, exclusion)
+            request = PreparePurge(view.layout.mark, timestamp, exclusion)
             if not view.holds_alone:
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(request)))
             # A replica that has restarted since its answer may have lost the tombstones.
@@ -328,17 +328,17 @@ class EvictionProtocol(Feature):
         self._finish_lots(lots, 0)
 
     def _finish_lots(self, lots: list[int], timestamp: int) -> None:
-        """Send ``Forget`` for some lots, and apply it locally. A timestamp of 0 keeps the tombstones."""
+        """Send ``Purge`` for some lots, and apply it locally. A timestamp of 0 keeps the tombstones."""
         if lots := [lot for lot in lots if self._lots.pop(lot, None)]:
             for node in () if self._core.batches.view.holds_alone else self._others():
-                self.send_notice(node, Forget(lots, timestamp))
-            self._forget(self._me, Forget(lots, timestamp))
+                self.send_notice(node, Purge(lots, timestamp))
+            self._on_purge(self._me, Purge(lots, timestamp))
 
     def _others(self, without: str = "") -> list[NodeId]:
         nodes = {*self._core.batches.view.nodes, *self._core.members.linked()} - {self._me}
         return sorted(node for node in nodes if node_of(node) != without)
 
-    def send_notice(self, node: NodeId, notice: Forget | Used | Past) -> None:
+    def send_notice(self, node: NodeId, notice: Purge | AccessReport | EvictionHistory) -> None:
         """Send a one-way notice. It is lost if the connection breaks."""
         self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(notice)),))
 
@@ -346,10 +346,10 @@ class EvictionProtocol(Feature):
         """Tell joining nodes of earlier evictions, or their disks would look old at their next start."""
         known, self._nodes = self._nodes, view.nodes
         if joined := [node for node in view.nodes if node not in known and self._peers.is_up(node)]:
-            self._send_past(joined)
+            self._send_history(joined)
 
     def purged(self) -> Mapping[bytes, int]:
-        return self.tombstones.forgotten
+        return self.tombstones.purged_below
 
     def is_void(self, owner: NodeId, name: bytes) -> bool:
         """Whether a hint can be dropped: it is for an excluded node, which will be refilled anyway."""
@@ -357,133 +357,137 @@ class EvictionProtocol(Feature):
         return node_of(owner) == latest.node and name[1 : 1 + name[0]] in latest.buckets
 
     def on_old_disk(self, *, is_backup: bool) -> None:
-        """Reset the ``Forget`` timestamp of a disk that was restored from a backup.
+        """Reset the ``Purge`` timestamp of a disk that was restored from a backup.
 
         The nodes were backed up at different times, so one restored disk must not make another look outdated.
         """
-        if is_backup and self._timestamps[_FORGOTTEN]:
-            self._engine.system_put(_FORGOTTEN, bytes(8))
-            self._timestamps[_FORGOTTEN] = 0
+        if is_backup and self._timestamps[_PURGED]:
+            self._engine.system_put(_PURGED, bytes(8))
+            self._timestamps[_PURGED] = 0
 
-    def _send_past(self, nodes: Iterable[NodeId]) -> None:
-        """Send some nodes a ``Past`` notice with the flushes and evictions that they may have missed."""
+    def _send_history(self, nodes: Iterable[NodeId]) -> None:
+        """Tell some nodes about the flushes and evictions that they may have missed."""
         exclusion, timestamp = (
             self.exclusions.latest if self.exclusions.latest.node else None,
-            self._timestamps[_FORGOTTEN],
+            self._timestamps[_PURGED],
         )
         if self._buckets.caches or exclusion or timestamp:
-            complete = [] if self._core.batches.routes.refilling else sorted(self._settled_with)
-            if self._core.exchange.is_complete_in([*self._buckets.caches, *self.tombstones.forgotten]):
+            complete = [] if self._core.batches.routes.refilling else sorted(self._prepared_with)
+            if self._core.exchange.is_complete_in([*self._buckets.caches, *self.tombstones.purged_below]):
                 complete.append(self._me)
-            past = Past(self._buckets.export(self._buckets.caches), timestamp, exclusion, tuple(complete))
+            history = EvictionHistory(
+                self._buckets.export(self._buckets.caches), timestamp, exclusion, tuple(complete)
+            )
             for node in sorted(self._core.members.present().intersection(nodes)):
-                self.send_notice(node, past)
+                self.send_notice(node, history)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._newer_nodes.discard(node)
-        self._settled_with.discard(node)
+        self._prepared_with.discard(node)
         if node in self._core.batches.view.nodes:
             self._finish_lots(list(self._lots), 0)
             self._buckets_with_lots.clear()
-            self.tombstones.give_up_overdue(all_of_them=True)
+            self.tombstones.untrack_overdue(all_of_them=True)
             self._on_change()
 
     # The receiving side.
 
     def _answer(self, peer: NodeId, request: EvictRequest) -> Coroutine[Any, Any, None] | None:
         match message := request.order:
-            case Bury() if message.nominated:
+            case DeleteKeys() if message.nominated:
                 return self._evict_nominated(message)
-            case Bury():
-                return self._bury_here(peer, message)
-            case Settle():
-                return self._settle_here(message)
+            case DeleteKeys():
+                return self._on_delete_keys(peer, message)
+            case PreparePurge():
+                return self._on_prepare_purge(message)
             case Probe():
                 self._core.barrier.check_hints(message.without)
             case Exclusion():
                 self.exclusions.check(message)
         return None
 
-    def _bury_here(self, peer: NodeId, request: Bury) -> Coroutine[Any, Any, None] | None:
+    def _on_delete_keys(self, peer: NodeId, request: DeleteKeys) -> Coroutine[Any, Any, None] | None:
         bucket = self._buckets.for_merge(request.bucket)
         if evicts_only_volatile(bucket.properties) and is_taken_over(self._core, peer, bucket, request.items):
             raise Unavailable(f"node {peer} no longer coordinates these keys")
         if len(self.tombstones.store(bucket, request.items)) < len(request.items):
             raise Unavailable(f"node {self._me} refuses some tombstones")
-        self.on_buried(peer, request)
+        self.on_remote_delete(peer, request)
         if request.lot:
             self.tombstones.add_lot(peer, request.lot, bucket, request.items)
         return (
-            self._sweep(bucket, request.items) if self._engine.count_bytes(bucket.space | ELEMENTS) else None
+            self._remove_elements(bucket, request.items)
+            if self._engine.count_bytes(bucket.space | ELEMENTS)
+            else None
         )
 
-    async def _sweep(self, bucket: Bucket, items: Sequence[Item]) -> None:
+    async def _remove_elements(self, bucket: Bucket, items: Sequence[Item]) -> None:
         """Remove the elements of evicted collections, yielding to the event loop between pages."""
-        self.sweeping.append(bucket.name)
+        self.removing_elements.append(bucket.name)
         try:
-            for _ in self.tombstones.sweep(bucket, items):
+            for _ in self.tombstones.remove_elements(bucket, items):
                 await asyncio.sleep(0)
         finally:
-            self.sweeping.remove(bucket.name)
+            self.removing_elements.remove(bucket.name)
             self._on_change()
 
-    async def _settle_here(self, request: Settle) -> None:
-        """Handle a ``Settle``: persist its timestamp, sync the log, and drain messages in flight."""
+    async def _on_prepare_purge(self, request: PreparePurge) -> None:
+        """Handle a ``PreparePurge``: persist its timestamp, sync the log, and drain messages in flight."""
         core = self._core
         exclusion, without, ticket = request.exclusion, "", 0
-        can_settle = self._has_no_former_replica() if exclusion else self.are_all_replicas_up
-        if request.layout != core.batches.view.layout.mark or not can_settle:
+        can_prepare = self._has_no_former_replica() if exclusion else self.are_all_replicas_up
+        if request.layout != core.batches.view.layout.mark or not can_prepare:
             raise Unavailable(f"node {self._me} does not see all nodes, or data moves")
         if exclusion is not None:
             self.exclusions.check(exclusion)
             without, ticket = exclusion.node, self.exclusions.record(exclusion)
-        ticket = max(ticket, self._persist_timestamp(_SETTLED, request.stamp), core.store.ticket_last)
+        ticket = max(ticket, self._persist_timestamp(_PREPARED, request.stamp), core.store.ticket_last)
         drained = core.barrier.drain(self._others(without), _TIMEOUT_MS, without)
         await wait_all([core.sync.secure(ticket), drained])
-        self._settled_with = {node for node in self._others(without) if self._peers.is_up(node)}
+        self._prepared_with = {node for node in self._others(without) if self._peers.is_up(node)}
 
-    def _forget(self, peer: NodeId, notice: Forget) -> None:
-        """Handle a ``Forget``: purge its lots, or stop tracking them if its timestamp is 0."""
+    def _on_purge(self, peer: NodeId, notice: Purge) -> None:
+        """Handle a ``Purge``: purge its lots, or stop tracking them if its timestamp is 0."""
         # Record only a timestamp that this node has settled. Any other says nothing about the nodes' disks.
-        if notice.stamp <= self._timestamps[_SETTLED]:
-            self._persist_timestamp(_FORGOTTEN, notice.stamp)
+        if notice.stamp <= self._timestamps[_PREPARED]:
+            self._persist_timestamp(_PURGED, notice.stamp)
             self._limit_backdating(notice.stamp)
             self.exclusions.end(notice.stamp)
         for lot in notice.lots:
-            (self.tombstones.forget if notice.stamp else self.tombstones.give_up)(peer, lot)
+            (self.tombstones.purge if notice.stamp else self.tombstones.untrack)(peer, lot)
         self._on_change()
 
     def _on_notices(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, frame in messages:
             try:
                 match notice := decoded(frame.payload, Notice).news:
-                    case Forget():
-                        self._forget(node, notice)
-                    case Used():
+                    case Purge():
+                        self._on_purge(node, notice)
+                    case AccessReport():
                         self.on_used(notice.digests)
-                    case Past():
+                    case EvictionHistory():
                         self._catch_up(node, notice)
             except SadikError as error:
                 log.warning("a notice of node %s on its caches is not taken: %s", node, error)
 
-    def _catch_up(self, node: NodeId, past: Past) -> None:
+    def _catch_up(self, node: NodeId, history: EvictionHistory) -> None:
         try:
-            self._buckets.merge(past.metadata)
+            self._buckets.merge(history.metadata)
         finally:
             # Gossip would resend the bucket metadata, but nothing resends the rest of this notice.
-            self._drop_outdated(node, past)
+            self._drop_outdated(node, history)
 
-    def _drop_outdated(self, node: NodeId, past: Past) -> None:
+    def _drop_outdated(self, node: NodeId, history: EvictionHistory) -> None:
         """Drop this node's copies of caches if it was excluded, or has started on an old disk."""
-        self._limit_backdating(past.stamp)
-        if past.exclusion is not None and self.exclusions.applies_to_this_node(past.exclusion):
-            self._limit_backdating(past.exclusion.stamp)
-            self.exclusions.take(past.exclusion)
-            self._persist_timestamp(_SETTLED, past.exclusion.stamp)
-        if past.stamp <= self._timestamps[_SETTLED]:
+        self._limit_backdating(history.stamp)
+        if history.exclusion is not None and self.exclusions.applies_to_this_node(history.exclusion):
+            self._limit_backdating(history.exclusion.stamp)
+            self.exclusions.apply(history.exclusion)
+            self._persist_timestamp(_PREPARED, history.exclusion.stamp)
+        if history.stamp <= self._timestamps[_PREPARED]:
             return
         # This disk lacks tombstones that the others have purged, so its caches may have deleted values.
-        self._newer_nodes.update((node,) if past.complete is None else past.complete)
+        self._newer_nodes.update((node,) if history.complete is None else history.complete)
         stale = [
             name for name, was_cache in self._from_disk.items() if was_cache or name in self._buckets.caches
         ]
@@ -492,7 +496,7 @@ class EvictionProtocol(Feature):
             log.warning("this node has started on an old copy of its disk, so its caches are refilled")
         self._from_disk = {name: True for name in stale if name not in replaceable}
         if not any(self._core.routing.effective_n(name) > 1 for name in self._from_disk):
-            self._persist_timestamp(_SETTLED, past.stamp)
+            self._persist_timestamp(_PREPARED, history.stamp)
 
     def _can_refill(self, bucket: Bucket) -> bool:
         """Whether each of this node's partitions of a bucket has a complete replica on a newer disk."""
@@ -511,7 +515,7 @@ class EvictionProtocol(Feature):
         return ticket
 
     def _advance_clock(self, timestamp: int) -> None:
-        """Advance the hybrid clock, so that later blind writes rank above a ``Settle``.
+        """Advance the hybrid clock, so that later blind writes rank above a ``PreparePurge``.
 
         A timestamp that comes from a faulty clock is ignored.
         """

@@ -36,10 +36,10 @@ from sadik.errors import (
     QuorumMissed,
     SadikError,
 )
-from sadik.features.collections.clocks import ReplicaClocks
 from sadik.features.collections.collection_cache import CollectionCache
 from sadik.features.collections.comparison import CollectionComparer, is_element
 from sadik.features.collections.remote_copies import CLOCKS, CollectionRef
+from sadik.features.collections.replica_clocks import ReplicaClocks
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import versions

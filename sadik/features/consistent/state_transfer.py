@@ -32,7 +32,7 @@ from sadik.storage.engine import DIGEST_BYTES, Entry
 PAGE_RECORDS: Final = 1024
 """The size of a page, counting records and partitions. A page takes a node about two milliseconds."""
 PAGE_BYTES: Final = 1 << 20
-HELD_BYTES: Final = 8 << 20
+BUFFER_BYTES_MAX: Final = 8 << 20
 """The most bytes of one partition's differences that are buffered until its last page arrives."""
 WAIT_PAGES: Final = 8
 """Partitions that are ready wait this many pages for those that are still being copied.
@@ -93,8 +93,12 @@ def differences(
             for entry in page
             if entry.value is not None and _hash_of(entry) not in remote_hashes
         ]
-        gone = {hashed[:DIGEST_BYTES] for hashed in remote_hashes} - {entry.digest for entry in page}
-        result.append(Difference(reached, items, sorted(digest for digest in gone if digest <= reached)))
+        removed_digests = {hashed[:DIGEST_BYTES] for hashed in remote_hashes} - {
+            entry.digest for entry in page
+        }
+        result.append(
+            Difference(reached, items, sorted(digest for digest in removed_digests if digest <= reached))
+        )
         records += len(page) + 1
         size += sum(len(entry.value or b"") for entry in page)
         if reached < last or records >= PAGE_RECORDS or size >= PAGE_BYTES:
@@ -109,33 +113,33 @@ class CopyReceiver:
         cursor_of: Returns the position that a partition has once it is copied.
 
     Attributes:
-        left: The partitions that are not copied yet.
+        uncopied: The partitions that are not copied yet.
     """
 
     def __init__(
         self, hard_state: HardState, partitions: Iterable[int], cursor_of: Callable[[int], TermCursor]
     ) -> None:
-        self.left = deque(partitions)
+        self.uncopied = deque(partitions)
         self._hard_state = hard_state
         self._cursor_of = cursor_of
         self._asked: list[Range] = []
-        # The first partition has been compared up to this digest. Its differences are buffered in ``_held``,
-        # where None stands for a removal.
+        # The first partition has been compared up to this digest. Its differences are buffered in
+        # ``_buffer``, where None stands for a removal.
         self._after = b""
-        self._held: dict[bytes, Item | None] = {}
-        self._held_bytes = 0
+        self._buffer: dict[bytes, Item | None] = {}
+        self._buffer_bytes = 0
 
     def split(self) -> CopyReceiver:
         """Move all partitions but the first to a new receiver. No request may be outstanding."""
-        rest = CopyReceiver(self._hard_state, list(self.left)[1:], self._cursor_of)
-        self.left = deque(list(self.left)[:1])
+        rest = CopyReceiver(self._hard_state, list(self.uncopied)[1:], self._cursor_of)
+        self.uncopied = deque(list(self.uncopied)[:1])
         return rest
 
     def next_request(self) -> list[Range]:
         """Build the next request: digest ranges, with the hashes of this replica's records in them."""
         self._asked = []
         records = size = 0
-        for partition in self.left:
+        for partition in self.uncopied:
             start, end = digest_range(partition, self._hard_state.partition_bits)
             after = max(start, self._after)
             page, last = page_of(self._hard_state, after, end, PAGE_RECORDS)
@@ -146,7 +150,7 @@ class CopyReceiver:
                 break
         return self._asked
 
-    def take(self, answer: Sequence[Difference]) -> None:
+    def store_reply(self, answer: Sequence[Difference]) -> None:
         """Store the reply to the last request. Raises ``ProtocolError`` or ``StorageError``."""
         if not 0 < len(answer) <= len(self._asked):
             raise ProtocolError(f"{len(answer)} ranges were answered, and {len(self._asked)} asked for")
@@ -156,46 +160,46 @@ class CopyReceiver:
             if not is_last and cursors:
                 self._store(cursors)
                 cursors = {}
-            self._hold(items, removed)
+            self._add_to_buffer(items, removed)
             self._after = reached
             if is_last:
-                cursors[asked.partition] = self._cursor_of(self.left.popleft())
+                cursors[asked.partition] = self._cursor_of(self.uncopied.popleft())
         self._asked = []
         if cursors:
             self._store(cursors)
         else:
             self._spill()
 
-    def sift(self, packet: bytes, removed: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
+    def filter_entry(self, packet: bytes, removed: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
         """Filter a leader's entry down to the changes in partitions that are already copied.
 
         Changes in the range that has already been compared join the buffered differences. All others are
-        dropped, because a later page brings them. Raises the same errors as ``take``.
+        dropped, because a later page brings them. Raises the same errors as ``store_reply``.
         """
-        left, partition_of = set(self.left), self._hard_state.partition_of
+        uncopied, partition_of = set(self.uncopied), self._hard_state.partition_of
         items = _items_of(packet) if packet else []
-        self._hold(
-            [item for item in items if item[0] <= self._after and partition_of(item[0]) in left],
-            [digest for digest in removed if digest <= self._after and partition_of(digest) in left],
+        self._add_to_buffer(
+            [item for item in items if item[0] <= self._after and partition_of(item[0]) in uncopied],
+            [digest for digest in removed if digest <= self._after and partition_of(digest) in uncopied],
         )
         self._spill()
-        items = [item for item in items if partition_of(item[0]) not in left]
-        return _packet_of(items), [digest for digest in removed if partition_of(digest) not in left]
+        items = [item for item in items if partition_of(item[0]) not in uncopied]
+        return _packet_of(items), [digest for digest in removed if partition_of(digest) not in uncopied]
 
-    def _hold(self, items: Sequence[Item], removed: Sequence[bytes]) -> None:
-        self._held |= {item[0]: item for item in items} | dict.fromkeys(removed)
-        self._held_bytes += sum(len(stored) for _, _, stored in items) + DIGEST_BYTES * len(removed)
+    def _add_to_buffer(self, items: Sequence[Item], removed: Sequence[bytes]) -> None:
+        self._buffer |= {item[0]: item for item in items} | dict.fromkeys(removed)
+        self._buffer_bytes += sum(len(stored) for _, _, stored in items) + DIGEST_BYTES * len(removed)
 
     def _spill(self) -> None:
-        """Store the buffer early if it exceeds ``HELD_BYTES``, which makes the partition ``MIXED``."""
-        if self._held_bytes > HELD_BYTES:
-            self._hard_state.lower([self.left[0]], MIXED)
+        """Store the buffer early if it exceeds ``BUFFER_BYTES_MAX``, which makes the partition ``MIXED``."""
+        if self._buffer_bytes > BUFFER_BYTES_MAX:
+            self._hard_state.downgrade([self.uncopied[0]], MIXED)
             self._store({})
 
     def _store(self, cursors: dict[int, TermCursor]) -> None:
-        batch = self._hard_state.batch_of(_packet_of([item for item in self._held.values() if item]))
-        self._hard_state.adopt(batch, [digest for digest, item in self._held.items() if not item], cursors)
-        self._held, self._held_bytes = {}, 0
+        batch = self._hard_state.batch_of(_packet_of([item for item in self._buffer.values() if item]))
+        self._hard_state.adopt(batch, [digest for digest, item in self._buffer.items() if not item], cursors)
+        self._buffer, self._buffer_bytes = {}, 0
 
 
 def _items_of(packet: bytes) -> list[Item]:

@@ -4,7 +4,7 @@ Such a policy may evict only keys with a TTL. Any replica may nominate a key for
 lack a PERSIST, a later expiry or an increment. The coordinator therefore reads a quorum, and then checks and
 deletes the key atomically with respect to its other updates.
 
-``EvictionProtocol`` (``replicas.py``) calls this module when a nomination arrives, and replicates the
+``EvictionProtocol`` (``protocol.py``) calls this module when a nomination arrives, and replicates the
 resulting tombstones.
 """
 
@@ -49,12 +49,12 @@ async def confirmed_tombstones(
             break
         with closing(replication.begin(bucket, options, copies)) as transaction:
             records = _evictable(core, replication, transaction, keys)
-        unconfirmed = {*transaction.unasked, *transaction.uncompared.values()}
+        unconfirmed = {*transaction.unconfirmed_records, *transaction.unconfirmed_collections.values()}
         try:
-            if not unconfirmed or copies.asks == _READS_MAX:
+            if not unconfirmed or copies.read_rounds == _READS_MAX:
                 now = core.store.timestamp_above(bucket.flushed_at)
                 return [_delete(record, now) for record in records if record not in unconfirmed]
-            copies.asks += 1
+            copies.read_rounds += 1
             answered.clear()
             replication.ask(transaction, options, deadline_ns, lambda is_same: answered.set(), True)
             await answered.wait()

@@ -128,8 +128,8 @@ class KeyEvents:
             bucket, stored, replacement, before.expires_at_ms
         ):
             return None
-        may_have_ended = before.kind == typed.HASH and typed.may_expire_fields(stored)
-        if may_have_ended and not self._stores_fields(bucket, entry.digest, before.cleared_at):
+        may_be_empty = before.kind == typed.HASH and typed.may_expire_fields(stored)
+        if may_be_empty and not self._stores_fields(bucket, entry.digest, before.cleared_at):
             # The expiry of the hash's last field has already caused a ``del`` event.
             return None
         announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
@@ -205,7 +205,7 @@ class KeyEvents:
         The event of a record that a new write has replaced cannot wait, because the event of that write must
         follow it.
         """
-        is_replaced = versions.timestamp_max(replacement) > removal.stamp
+        is_replaced = versions.timestamp_max(replacement) > removal.timestamp
         if removal.bucket.is_strong or self._view().alone:
             removal.announce()
         elif not self.announcer.coordinates(removal.bucket, removal.key):

@@ -33,7 +33,7 @@ async def nominate(cache: Cache, at: str) -> bool:
     """Ask a node to evict the key ``k``; True if it has."""
     node = cache.one.node(at)
     try:
-        await node.evictor._replicas.nominate(at, node.buckets.get(BUCKET), (b"k",))
+        await node.evictor._protocol.nominate(at, node.buckets.get(BUCKET), (b"k",))
     except Unavailable:
         return False
     return True
@@ -89,7 +89,7 @@ def test_a_coordinator_that_cannot_purge_refuses_to_evict_a_tombstone():
             first = replicas_of(cache)[0]
             await write(cache, "SET k v", "DEL k")
             tombstone = cache.one.holds(first, b"k")
-            cache.one.node(first).evictor._replicas.has_failed = True
+            cache.one.node(first).evictor._protocol.has_failed = True
             assert not await nominate(cache, first)
             assert cache.one.holds(first, b"k") == tombstone
 
@@ -105,7 +105,7 @@ def test_a_refused_key_is_not_nominated_again_at_once():
                 nominated.extend(keys)
                 raise Unavailable("too few primaries")
 
-            cache.one.node("n1").evictor._replicas.nominate = refuse
+            cache.one.node("n1").evictor._protocol.nominate = refuse
             await write(cache, "CONFIG SET maxmemory 1000000")
             await write(cache, *(f"SET user{number} v" for number in range(1500)))
             await write(cache, *(f"SET {key} v EX 999" for key in "abcdefgh"))

@@ -63,7 +63,7 @@ class _CopyDotSource(DotSource):
         return timestamp + 1
 
 
-COPIED: Final = _CopyDotSource(STRONG_ACTOR, 0)
+READ_ONLY_COPY: Final = _CopyDotSource(STRONG_ACTOR, 0)
 
 
 class _LeaderRequest(Packed, array_like=True, frozen=True):
@@ -118,7 +118,7 @@ class LeaderReply(Packed, array_like=True, frozen=True):
     exist: Sequence[bool] = ()
 
 
-class StrongRecords:
+class LeaderRequests:
     """Sends requests to the leaders of partitions, and serves them for this node's terms.
 
     Args:
@@ -167,7 +167,7 @@ class StrongRecords:
             now_ms = max(before_ms, store.clock.wall_ms())
             expired: list[Item] = []
             for record in records.values():
-                record.dot_source = term or COPIED
+                record.dot_source = term or READ_ONLY_COPY
                 if not record.readable:
                     self.mark_unverified(term, record.bucket, record.digest)
                 elif term and expiry.has_expired(term, record.name, record.stored, now_ms):
@@ -239,7 +239,7 @@ class StrongRecords:
         """Return once each partition has a leader that a majority follows. Raises ``Unavailable``."""
         # Partitions with the same replicas open together, so it is enough to probe one of them.
         partitions = list(
-            {replicas: partition for partition, replicas in enumerate(self._buckets[name].wanted)}.values()
+            {replicas: partition for partition, replicas in enumerate(self._buckets[name].assigned)}.values()
         )
         await wait_all(
             self.ask(ReadSets(name, partition, 0, []), self.deadline_ns(options)) for partition in partitions

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from sadik.features.consistent import copying
+from sadik.features.consistent import state_transfer
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.sessions import ReplicaSession
 from sadik.features.consistent.voting import INTACT, MIXED
@@ -35,8 +35,8 @@ async def write_some(one, name, rng, count):
 
 @pytest.mark.parametrize(("page_records", "held_bytes"), [(1024, 1 << 20), (3, 1 << 20), (3, 0)])
 def test_pages_of_any_size_end_in_the_same_records_while_writes_go_on(page_records, held_bytes, monkeypatch):
-    monkeypatch.setattr(copying, "PAGE_RECORDS", page_records)
-    monkeypatch.setattr(copying, "HELD_BYTES", held_bytes)
+    monkeypatch.setattr(state_transfer, "PAGE_RECORDS", page_records)
+    monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", held_bytes)
     rng = random.Random(page_records)
 
     async def story():
@@ -56,8 +56,8 @@ def test_pages_of_any_size_end_in_the_same_records_while_writes_go_on(page_recor
 @pytest.mark.parametrize(("held_bytes", "meanwhile"), [(1 << 20, INTACT), (0, MIXED)])
 def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, meanwhile, monkeypatch):
     """So a source that dies half-way leaves a copy that can still be a source."""
-    monkeypatch.setattr(copying, "PAGE_RECORDS", 4)
-    monkeypatch.setattr(copying, "HELD_BYTES", held_bytes)
+    monkeypatch.setattr(state_transfer, "PAGE_RECORDS", 4)
+    monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", held_bytes)
 
     async def story():
         async with exact_cluster(3) as one:
@@ -70,10 +70,12 @@ def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, mean
                 bucket_at(one, "n3").hard_state,
             )
             stand = hard_state.new_cursor(source.cursors[partition].position)
-            copy, seen = copying.CopyReceiver(hard_state, [partition], lambda partition: stand), set()
-            while copy.left:
+            copy, seen = state_transfer.CopyReceiver(hard_state, [partition], lambda partition: stand), set()
+            while copy.uncopied:
                 seen.add((hard_state.conditions[partition], bool(records_at(one, "n3"))))
-                copy.take(copying.differences(source, copy.question(), skips_unreadable=False))
+                copy.store_reply(
+                    state_transfer.differences(source, copy.next_request(), skips_unreadable=False)
+                )
             assert seen == {(INTACT, False), (meanwhile, meanwhile == MIXED)}
             assert (hard_state.conditions[partition], hard_state.cursors[partition]) == (INTACT, stand)
             assert records_at(one, "n3") == records_at(one, "n1")
@@ -85,8 +87,8 @@ def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, mean
 @pytest.mark.parametrize("held_bytes", [1 << 20, 0])
 def test_a_write_behind_the_compared_records_reaches_the_copy(held_bytes, monkeypatch):
     """The owner changes or deletes every key between any two pages."""
-    monkeypatch.setattr(copying, "PAGE_RECORDS", 4)
-    monkeypatch.setattr(copying, "HELD_BYTES", held_bytes)
+    monkeypatch.setattr(state_transfer, "PAGE_RECORDS", 4)
+    monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", held_bytes)
     keys, send, waiting = [f"{{t}}{number}" for number in range(16)], ReplicaSession.send, []
 
     def held_back(talk, message):

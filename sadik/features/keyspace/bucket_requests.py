@@ -15,7 +15,7 @@ from sadik.comms.endpoint import Endpoint, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.entropy import Entropy
-from sadik.features.consistent.report import PartitionOwnership, ownership_of, state_of
+from sadik.features.consistent.report import PartitionLeadership, leadership_of, state_of
 from sadik.features.consistent.service import StrongService
 from sadik.features.consistent.voting import nodes_of
 from sadik.features.keyspace.counting import KeyCounter
@@ -97,7 +97,7 @@ class BucketRequests:
         if (strong_bucket := self._strong.get(bucket)) is not None:
             # The preferred leader comes first.
             roles = {
-                node: "primary" for node in strong_bucket.wanted[partition] if roles.get(node) == "primary"
+                node: "primary" for node in strong_bucket.assigned[partition] if roles.get(node) == "primary"
             } | roles
         else:
             # Also ask the next two fallbacks of the preference list, and all fallbacks that are in use.
@@ -112,11 +112,11 @@ class BucketRequests:
         quorum_sizes = quorum_sizes_of(bucket_state.properties, RequestOptions(), targets.n)
         request = ExplainRequest(bucket, key)
         replicas = await self._replicas(roles, request)
-        ownership = None
+        leadership = None
         if bucket_state.is_strong:
-            former = [node for node in nodes_of(_ownership(replicas).voters) if node not in roles]
+            former = [node for node in nodes_of(_leadership(replicas).voters) if node not in roles]
             replicas += await self._replicas(dict.fromkeys(former, "former"), request)
-            ownership = _ownership(replicas)
+            leadership = _leadership(replicas)
         return KeyExplanation(
             bucket=bucket,
             key=key,
@@ -127,7 +127,7 @@ class BucketRequests:
             r=name_of(quorum_sizes.r),
             w=name_of(quorum_sizes.w),
             replicas=replicas,
-            exact=ownership,
+            exact=leadership,
         )
 
     async def _replicas(self, roles: dict[NodeId, str], request: ExplainRequest) -> list[ReplicaView]:
@@ -178,9 +178,9 @@ class BucketRequests:
         return ExplainReply("absent", [], 0, 0)
 
 
-def _ownership(replicas: list[ReplicaView]) -> PartitionOwnership:
+def _leadership(replicas: list[ReplicaView]) -> PartitionLeadership:
     """Derive a strongly consistent partition's leader and voters from its replicas' states."""
-    return ownership_of({replica.node: replica.exact for replica in replicas if replica.exact is not None})
+    return leadership_of({replica.node: replica.exact for replica in replicas if replica.exact is not None})
 
 
 def _type_name(record: Record) -> str:

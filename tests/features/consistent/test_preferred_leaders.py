@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from sadik.features.consistent.leaders import with_common_leaders
+from sadik.features.consistent.preferred_leaders import with_common_leaders
 from tests.commands.nodes import done, serving
 from tests.features.consistent.stories import bucket_at
 from tests.node.cluster import run

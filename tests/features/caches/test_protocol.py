@@ -1,4 +1,4 @@
-"""The steps bury, settle and forget, driven by hand."""
+"""The steps DeleteKeys, PreparePurge and Purge, driven by hand."""
 
 from __future__ import annotations
 
@@ -8,7 +8,14 @@ from contextlib import asynccontextmanager
 import pytest
 
 from sadik.errors import Unavailable
-from sadik.features.caches.messages import Bury, EvictRequest, Exclusion, Forget, Settle, Used
+from sadik.features.caches.messages import (
+    AccessReport,
+    DeleteKeys,
+    EvictRequest,
+    Exclusion,
+    PreparePurge,
+    Purge,
+)
 from sadik.features.caches.tombstones import tombstone_of
 from sadik.ids import timestamp_at
 from sadik.kernels import digest
@@ -26,14 +33,14 @@ async def by_hand():
         await cache.one.pass_s(0.01)
         for life in cache.one.lives.values():
             await life.node.evictor.stop()
-        yield cache, cache.one.node("n1").evictor._replicas
+        yield cache, cache.one.node("n1").evictor._protocol
 
 
-async def bury(cache, *, forgets=True):
+async def delete_keys(cache, *, purges=True):
     one, node = cache.one, cache.one.node("n1")
     dead = tombstone_of(one.holds("n1", b"k"), node.store.timestamp_above(0), 0, 0)
-    await node.evictor._replicas.bury(
-        node.buckets.get(BUCKET), [(one.digest(b"k"), NAME, dead)], forgets=forgets
+    await node.evictor._protocol.delete_keys(
+        node.buckets.get(BUCKET), [(one.digest(b"k"), NAME, dead)], purges=purges
     )
 
 
@@ -41,22 +48,26 @@ def pending(cache):
     return sum(len(life.node.evictor._tombstones.awaiting_purge) for life in cache.one.lives.values())
 
 
-@pytest.mark.parametrize("forgets", [True, False])
-def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypatch, forgets):
-    monkeypatch.setattr("sadik.features.caches.replicas._UNANSWERED_MAX", 2)
+@pytest.mark.parametrize("purges", [True, False])
+def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypatch, purges):
+    monkeypatch.setattr("sadik.features.caches.protocol._UNANSWERED_MAX", 2)
 
     async def story():
         async with by_hand() as (cache, replicas):
-            await bury(cache, forgets=forgets)
-            assert (replicas.has_buried, replicas.is_busy) == (False, True)
-            await replicas.settle()
-            assert (replicas.has_buried, replicas.is_busy, replicas.sweeping) == (forgets, False, [])
-            assert (cache.tombstones(), pending(cache)) == (3, 3 * forgets)
-            monkeypatch.setattr("sadik.features.caches.replicas._AWAITING_PURGE_MAX", 1)
-            assert replicas.is_busy == forgets
-            await replicas.settle()
+            await delete_keys(cache, purges=purges)
+            assert (replicas.has_purgeable_lots, replicas.is_busy) == (False, True)
+            await replicas.run_purge_round()
+            assert (replicas.has_purgeable_lots, replicas.is_busy, replicas.removing_elements) == (
+                purges,
+                False,
+                [],
+            )
+            assert (cache.tombstones(), pending(cache)) == (3, 3 * purges)
+            monkeypatch.setattr("sadik.features.caches.protocol._AWAITING_PURGE_MAX", 1)
+            assert replicas.is_busy == purges
+            await replicas.run_purge_round()
             await cache.one.pass_s(0.01)
-            assert (cache.size() == 0, pending(cache), replicas.has_failed) == (forgets, 0, False)
+            assert (cache.size() == 0, pending(cache), replicas.has_failed) == (purges, 0, False)
 
     run(story())
 
@@ -69,13 +80,13 @@ def test_tombstones_stay_after_a_fault(fault):
             old = one.holds("n1", b"k")
             if fault == "refusal":
                 other.evictor._tombstones.store = lambda bucket, items: []
-            await bury(cache)
+            await delete_keys(cache)
             await one.pass_s(0.01)
             assert replicas.has_failed == (fault == "refusal")
             if fault == "restart":
                 await one.stop("n3")
                 await one.restart("n3")
-                assert (replicas.has_buried, pending(cache)) == (False, 0)
+                assert (replicas.has_purgeable_lots, pending(cache)) == (False, 0)
             elif fault == "hint":
                 await other.replay.stop()
                 other.hints.add_sets("n3", [(one.digest(b"k"), NAME, old)])
@@ -85,9 +96,9 @@ def test_tombstones_stay_after_a_fault(fault):
                 await one.isolate("n2", "n3")
             elif fault == "move":
                 other.evictor._core.moves.is_over = lambda: False
-                assert other.evictor._replicas.are_all_replicas_up
+                assert other.evictor._protocol.are_all_replicas_up
                 other.members.present = lambda: {*one.names, "former"}
-            await replicas.settle()
+            await replicas.run_purge_round()
             await one.pass_s(0.01)
             assert replicas.has_failed == (fault not in ("refusal", "restart"))
             assert (bool(one.holds("n1", b"k")), pending(cache)) == (True, 0)
@@ -102,18 +113,18 @@ def test_a_node_is_excluded_only_if_all_others_miss_it(is_away):
             one = cache.one
             await one.isolate("n3", *(() if is_away else ("n1",)))
             # The first attempt only starts anti-entropy.
-            await replicas.settle()
+            await replicas.run_purge_round()
             await one.pass_s(0.1)
-            await bury(cache)
+            await delete_keys(cache)
             await one.pass_s(0.01)
-            await replicas.settle()
+            await replicas.run_purge_round()
             assert (replicas.exclusions.latest.node == "n3", not one.holds("n1", b"k")) == (is_away, is_away)
             await one.heal()
             assert await cache.read_everywhere("EXISTS k") == {b":0\r\n"}
             assert bool(one.node("n3").store.backdating.evicted) == is_away
-            await bury(cache)
+            await delete_keys(cache)
             await one.pass_s(0.01)
-            await replicas.settle()
+            await replicas.run_purge_round()
             assert not replicas.exclusions.latest.node
 
     run(story())
@@ -123,7 +134,7 @@ def test_a_node_refuses_to_settle_under_another_layout_or_without_a_live_node():
     async def story():
         async with by_hand() as (cache, replicas):
             mark = cache.one.node("n1").members.view.layout.mark
-            for order in (Settle(mark + 1, 5), Settle(mark, 5, Exclusion("n3", 5, ()))):
+            for order in (PreparePurge(mark + 1, 5), PreparePurge(mark, 5, Exclusion("n3", 5, ()))):
                 with pytest.raises(Unavailable):
                     await replicas._endpoint.call("n2", EvictRequest(order))
 
@@ -135,7 +146,7 @@ def test_the_settled_timestamp_only_rises_and_survives_a_power_cut():
         async with by_hand() as (cache, replicas):
             mark = cache.one.node("n1").members.view.layout.mark
             for timestamp in (5, 4):
-                await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp)))
+                await replicas._endpoint.call("n2", EvictRequest(PreparePurge(mark, timestamp)))
             cache.one.crash("n2").power_cut(random.Random(1), "none")
             assert (await cache.one.restart("n2")).store.backdating.evicted == 5
 
@@ -147,13 +158,15 @@ def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_tim
         async with by_hand() as (cache, replicas):
             store, mark = cache.one.node("n2").store, cache.one.node("n1").members.view.layout.mark
             timestamp = store.hybrid.wall() + timestamp_at(300)
-            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp)))
+            await replicas._endpoint.call("n2", EvictRequest(PreparePurge(mark, timestamp)))
             assert store.backdating.evicted == 0
             assert store.timestamp_above(0) > timestamp
-            replicas.tell("n2", Forget([], timestamp))
+            replicas.send_notice("n2", Purge([], timestamp))
             await cache.one.pass_s(0.01)
             assert store.backdating.evicted == timestamp
-            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, timestamp + timestamp_at(60_000))))
+            await replicas._endpoint.call(
+                "n2", EvictRequest(PreparePurge(mark, timestamp + timestamp_at(60_000)))
+            )
             assert store.timestamp_above(0) < timestamp + timestamp_at(1000)
 
     run(story())
@@ -162,6 +175,6 @@ def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_tim
 def test_malformed_messages_are_rejected():
     for name in (digest.address_name(b"other", b"k"), NAME + b"\1element"):
         with pytest.raises(ValueError, match="not that of a key"):
-            Bury(BUCKET, 0, [(bytes(16), name, b"")])
+            DeleteKeys(BUCKET, 0, [(bytes(16), name, b"")])
     with pytest.raises(ValueError, match="16 bytes"):
-        Used(bytes(17))
+        AccessReport(bytes(17))
