@@ -29,7 +29,7 @@ def several(given: _Given, what: str) -> _Given:
     if type(given) in _COLLECTION_TYPES:
         return given
     if isinstance(given, _STRING_TYPES) or not isinstance(given, Iterable | Container):
-        raise InvalidRequest(f"{what} are a list, even of one, not {type(given).__name__}")
+        raise InvalidRequest(f"{what} must be a list, even of one item, not {type(given).__name__}")
     return given
 
 
@@ -40,7 +40,7 @@ def by_key(given: _Mapping, what: str) -> _Mapping:
         InvalidRequest: It is no mapping.
     """
     if not isinstance(given, Mapping):
-        raise InvalidRequest(f"{what} are a dict, each under its key, not {type(given).__name__}")
+        raise InvalidRequest(f"{what} must be a dict, not {type(given).__name__}")
     return given
 
 
@@ -53,8 +53,10 @@ def as_bytes(given: bytes | str, what: str) -> bytes:
     if isinstance(given, bytes):
         return given
     if not isinstance(given, str):
-        raise InvalidRequest(f"{what} is bytes or text, not {type(given).__name__}")
+        raise InvalidRequest(f"{what} must be bytes or text, not {type(given).__name__}")
     try:
         return given.encode()
     except UnicodeEncodeError:
-        raise InvalidRequest(f"{what} has half a character, which no UTF-8 stands for; give bytes") from None
+        raise InvalidRequest(
+            f"{what} contains a lone surrogate, which cannot be encoded as UTF-8; pass bytes instead"
+        ) from None

@@ -511,8 +511,8 @@ class ClusterConfig(Component):
     move_rate_max: int = setting(
         0,
         "bytes",
-        "Rebalancing rate limit in bytes per second. With 0, rebalancing uses whatever capacity clients "
-        "leave.",
+        "Rebalancing rate limit in bytes per second. With 0, rebalancing uses the capacity that clients "
+        "leave unused.",
         high=64 * GIB,
     )
     exchange_interval_ms: int = setting(
@@ -750,7 +750,7 @@ class NodeConfig(Component):
         if self.placement is not None:
             self.parts.placements.check(self.placement)
         if self.vnodes is not None and self.placement in (None, "balanced"):
-            raise InvalidRequest("the placement balanced has no vnodes: give --placement tokens or copysets")
+            raise InvalidRequest("the balanced placement has no vnodes: use --placement tokens or copysets")
         self._check_sizes()
         self._check_times()
         self._check_transports()
@@ -765,7 +765,7 @@ class NodeConfig(Component):
     def _check_sizes(self) -> None:
         if 0 < (self.limits.memory_max or 0) < _MEMORY_MIN:
             raise InvalidRequest(
-                f"memory_max ({self.limits.memory_max} bytes) leaves no room for data: give at least "
+                f"memory_max ({self.limits.memory_max} bytes) is too small to hold any data: set at least "
                 f"{_MEMORY_MIN // MIB}MiB, or 0 for no limit"
             )
         value_bytes = ("value_bytes_max", self.limits.value_bytes_max)
@@ -779,7 +779,7 @@ class NodeConfig(Component):
                 value_bytes,
                 ("set_bytes_max", self.limits.set_bytes_max),
                 # A record also carries its name, 64 KiB at most, and headers.
-                ("segment_bytes_max less 128 KiB", self.storage.segment_bytes_max - 128 * KIB),
+                ("segment_bytes_max minus 128 KiB", self.storage.segment_bytes_max - 128 * KIB),
             ),
             (
                 ("resp_output_soft_bytes_max", self.resp.output_soft_bytes_max),
@@ -818,34 +818,39 @@ class NodeConfig(Component):
         # The address for probes reveals nothing, so it needs no secret.
         taken = {self.http.probe: "probe"} if self.http.probe else {}
         if self.old_secret and not self.secret:
-            raise InvalidRequest("there is an old secret, and none that replaces it: give --secret-file")
+            raise InvalidRequest("--old-secret-file requires a new secret: set --secret-file")
         for name, address in self.listeners.items():
             if address.port and address in taken:
-                raise InvalidRequest(f"{taken[address]} and {name} are both {address}")
+                raise InvalidRequest(f"{taken[address]} and {name} cannot both listen on {address}")
             taken[address] = name
             if not (address.is_loopback or self.secret or self.insecure):
                 raise InvalidRequest(
-                    f"{name} {address} can be reached from other machines, and there is no secret: "
-                    f"give --secret-file, or --insecure if anyone may read and write"
+                    f"{name} {address} can be reached from other machines, but no secret is configured: set "
+                    "--secret-file, or --insecure if anyone may read and write"
                 )
         if self.advertise is None and self.peer.is_everywhere:
             raise InvalidRequest(
-                f"peer {self.peer} does not tell other nodes where to connect: give --advertise"
+                f"peer {self.peer} is a wildcard address, which other nodes cannot connect to: set "
+                "--advertise"
             )
         if self.advertise is not None and (self.advertise.is_everywhere or not self.advertise.is_settled):
-            raise InvalidRequest(f"advertise {self.advertise} is no address that other nodes can connect to")
+            raise InvalidRequest(
+                f"advertise {self.advertise} is not an address that other nodes can connect to"
+            )
         for name, advertised in (
             ("sentinel", self.resp.sentinel_advertise),
             ("cluster", self.resp.cluster_advertise),
         ):
             if advertised is not None and (advertised.is_everywhere or not advertised.port):
                 raise InvalidRequest(
-                    f"resp_{name}_advertise {advertised} is no address that clients can connect to"
+                    f"resp_{name}_advertise {advertised} is not an address that clients can connect to"
                 )
         if (advertised := self.resp.cluster_advertise) is not None and self.resp.cluster is None:
-            raise InvalidRequest(f"resp_cluster_advertise {advertised} leads to no port: give --resp-cluster")
+            raise InvalidRequest(
+                f"resp_cluster_advertise {advertised} requires a Redis Cluster port: set --resp-cluster"
+            )
         if self.resp.sentinel_password is not None and self.resp.sentinel is None:
-            raise InvalidRequest("resp_sentinel_password_file protects no port: give --resp-sentinel")
+            raise InvalidRequest("resp_sentinel_password_file requires a Sentinel port: set --resp-sentinel")
 
     @property
     def listeners(self) -> dict[str, Address]:
@@ -866,11 +871,11 @@ class NodeConfig(Component):
         tls = self.tls
         if tls.cert and not tls.ca:
             raise InvalidRequest(
-                "there is a certificate and no CA to check others by: give --tls-ca, which may be the same "
-                "file for a certificate that has signed itself"
+                "--tls-cert requires a CA to verify other nodes: set --tls-ca, which may be the same file "
+                "for a self-signed certificate"
             )
         if not tls.cert and (tls.key or tls.ca or tls.clients != "no"):
-            raise InvalidRequest("there are options of TLS, and no certificate: give --tls-cert")
+            raise InvalidRequest("TLS options are set without a certificate: set --tls-cert")
 
 
 def _all_settings() -> Iterator[Setting]:

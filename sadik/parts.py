@@ -65,12 +65,12 @@ class PartGroup:
     def _find(self, name: str) -> EntryPoint:
         found = list(_entry_points().select(group=self.group, name=name))
         if not found:
-            advice = ", not even Sadik's own, so install Sadik again" if self.has_built_ins else ""
+            advice = ", not even the built-in ones, so reinstall Sadik" if self.has_built_ins else ""
             names = ", ".join(self.names()) or f"none{advice}"
             raise InvalidRequest(f"there is no {self.noun} {name!r}; installed are: {names}")
         if len({point.value for point in found}) > 1:
             packages = " and ".join(sorted(map(_package, found)))
-            raise InvalidRequest(f"the packages {packages} each have a {self.noun} {name!r}; remove one")
+            raise InvalidRequest(f"the packages {packages} each provide a {self.noun} {name!r}; remove one")
         return found[0]
 
 

@@ -55,7 +55,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "sadik_seeds(count): runs a test of sadik_simulate for many seeds")
+    config.addinivalue_line(
+        "markers", "sadik_seeds(count): run a test that uses sadik_simulate with this many seeds"
+    )
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

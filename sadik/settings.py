@@ -30,7 +30,7 @@ NAMES_PATTERN: Final = rf"{NAME_PATTERN}(,{NAME_PATTERN}){{0,15}}"
 _NAME_TEXT: Final = "1 to 64 letters from A to Z, digits, dots, hyphens and underscores"
 _PATTERNS: Final = {
     NAME_PATTERN: _NAME_TEXT,
-    NAMES_PATTERN: f"{_NAME_TEXT}; or up to 16 of such, with commas",
+    NAMES_PATTERN: f"{_NAME_TEXT}; or up to 16 such names, separated by commas",
 }
 
 Kind = Literal[
@@ -94,7 +94,7 @@ class Address(NamedTuple):
             text = text[len(scheme) + 3 :].removesuffix("/")
         if "@" in text:
             # The message leaves the text out, because it may hold a password.
-            raise InvalidRequest("must be HOST:PORT, without a name or password in front")
+            raise InvalidRequest("must be HOST:PORT, without a user name or password")
         if "/" in text:
             form = f"HOST:PORT or {scheme}://HOST:PORT" if scheme else "HOST:PORT"
             raise InvalidRequest(f"must be {form}, not {text!r}")
@@ -110,7 +110,7 @@ class Address(NamedTuple):
         elif not re.fullmatch(_HOST_PATTERN, host):
             raise InvalidRequest(f"must be HOST:PORT, not {text!r}")
         if not re.fullmatch(r"[0-9]{1,5}", port) or int(port) > 65535:
-            raise InvalidRequest(f"has a port that is not 0 to 65535: {text!r}")
+            raise InvalidRequest(f"must have a port from 0 to 65535: {text!r}")
         return cls(host, int(port))
 
     @classmethod
@@ -130,7 +130,7 @@ class Address(NamedTuple):
             return SchemeAddress(scheme, *cls.parse(text, scheme))
         if not (re.fullmatch(_PATH_PATTERN, rest) and rest.isprintable()):
             raise InvalidRequest(
-                f"needs a path of 2 to 255 characters, without blanks, commas and semicolons: {text!r}"
+                f"needs a path of 2 to 255 characters, without spaces, commas or semicolons: {text!r}"
             )
         return SchemeAddress(scheme, "localhost", 0, rest)
 
@@ -321,8 +321,8 @@ class Setting:
                 return "text of " + _PATTERNS.get(self.pattern, f"the form {self.pattern}")
             case "path" | "file":
                 return (
-                    "a path without quotes or blanks around it, $ in front or a comment behind "
-                    "(begin with ./ or end with / to keep them)"
+                    "a path without surrounding quotes or spaces, a leading $ or a trailing comment (if "
+                    "they are part of the name, begin it with ./ or end it with /)"
                 )
             case "flag":
                 return "true or false"
@@ -370,7 +370,7 @@ def unquoted(variable: str) -> str:
 def weakness_of_secret(secret: bytes) -> str:
     """A warning if a secret has quotes or blanks around it, which count as a part of it; or empty."""
     if secret.strip() != secret:
-        return "has blanks around it"
+        return "has leading or trailing whitespace"
     return "has quotes around it" if secret[:1] == secret[-1:] and secret[:1] in (b'"', b"'") else ""
 
 

@@ -16,7 +16,7 @@ RING = Ring.from_nodes(["node1", "node2"])
 
 @pytest.mark.parametrize("one", ["node1", b"node1", bytearray(b"n"), memoryview(b"n"), "", None, 3])
 def test_one_thing_is_no_list(one):
-    with pytest.raises(InvalidRequest, match=r"^names are a list, even of one, not \w+$"):
+    with pytest.raises(InvalidRequest, match=r"^names must be a list, even of one item, not \w+$"):
         several(one, "names")
 
 
@@ -28,7 +28,7 @@ def test_lists_of_every_kind_are_given_back(many):
 def test_mappings_and_bytes_are_told_from_their_likes():
     assert by_key({"a": 1}, "values") == {"a": 1}
     for other in (["ab"], "ab", None):
-        with pytest.raises(InvalidRequest, match=r"^values are a dict"):
+        with pytest.raises(InvalidRequest, match=r"^values must be a dict"):
             by_key(other, "values")
     assert as_bytes("é", "a key") == as_bytes("é".encode(), "a key") == b"\xc3\xa9"
     for other in (None, 3, bytearray(b"x"), "\udc80"):
@@ -86,7 +86,7 @@ def test_engines_store_bytes_and_nothing_else(engine, tmp_path):
         with pytest.raises(TypeError):
             opened.remove(16)
         for call in (opened.get_many, opened.put_many, opened.remove_many, opened.declare_spaces):
-            with pytest.raises(InvalidRequest, match="are a list, even of one, not bytes"):
+            with pytest.raises(InvalidRequest, match="must be a list, even of one item, not bytes"):
                 call(DIGEST)
         assert opened.get(DIGEST) is None
         opened.put(DIGEST, b"key", memoryview(b"value"))

@@ -99,21 +99,27 @@ def test_signs_of_life_are_sent_within_the_time_out():
         ({"engine": "rocks"}, "there is no storage engine 'rocks'; installed are: lmdb, log, memory"),
         ({"data": ""}, "data must be a path"),
         ({"resp_output_soft_bytes_max": 65 * MIB}, "resp_output_soft_bytes_max (68157440) must not be more"),
-        ({"http": Address("127.0.0.1", 7379)}, "resp and http are both 127.0.0.1:7379"),
-        ({"probe": Address("127.0.0.1", 7380)}, "probe and http are both 127.0.0.1:7380"),
+        ({"http": Address("127.0.0.1", 7379)}, "resp and http cannot both listen on 127.0.0.1:7379"),
+        ({"probe": Address("127.0.0.1", 7380)}, "probe and http cannot both listen on 127.0.0.1:7380"),
         ({"nonsense": 1}, "there is no option 'nonsense'"),
-        ({"peer": Address("0.0.0.0", 7381), "insecure": True}, "peer 0.0.0.0:7381 does not tell other nodes"),
-        ({"peer": Address("::", 7381), "insecure": True}, "peer [::]:7381 does not tell other nodes"),
-        ({"advertise": Address("0.0.0.0", 7381)}, "advertise 0.0.0.0:7381 is no address"),
-        ({"advertise": Address("10.0.0.1", 0)}, "advertise 10.0.0.1:0 is no address"),
-        ({"resp_cluster_advertise": Address("::", 7001)}, "resp_cluster_advertise [::]:7001 is no address"),
-        ({"resp_sentinel_advertise": Address("::", 7001)}, "resp_sentinel_advertise [::]:7001 is no address"),
+        ({"peer": Address("0.0.0.0", 7381), "insecure": True}, "peer 0.0.0.0:7381 is a wildcard address"),
+        ({"peer": Address("::", 7381), "insecure": True}, "peer [::]:7381 is a wildcard address"),
+        ({"advertise": Address("0.0.0.0", 7381)}, "advertise 0.0.0.0:7381 is not an address"),
+        ({"advertise": Address("10.0.0.1", 0)}, "advertise 10.0.0.1:0 is not an address"),
+        (
+            {"resp_cluster_advertise": Address("::", 7001)},
+            "resp_cluster_advertise [::]:7001 is not an address",
+        ),
+        (
+            {"resp_sentinel_advertise": Address("::", 7001)},
+            "resp_sentinel_advertise [::]:7001 is not an address",
+        ),
         ({"resp_sentinel_names": "my master"}, "resp_sentinel_names must be text of"),
         ({"resp_sentinel_names": "jobs,"}, "resp_sentinel_names must be text of"),
-        ({"resp_cluster_advertise": Address("a", 0)}, "resp_cluster_advertise a:0 is no address"),
+        ({"resp_cluster_advertise": Address("a", 0)}, "resp_cluster_advertise a:0 is not an address"),
         (
             {"resp_cluster_advertise": Address("a", 7001), "resp": Address("127.0.0.1", 7379)},
-            "resp_cluster_advertise a:7001 leads to no port",
+            "resp_cluster_advertise a:7001 requires a Redis Cluster port",
         ),
     ],
 )
@@ -136,9 +142,9 @@ def test_listener_of_ipv6_leaves_its_port_to_one_of_ipv4() -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"tls_cert": "node.pem", "tls_key": "node.key"}, "no CA to check others by: give --tls-ca"),
-        ({"tls_ca": "ca.pem"}, "no certificate: give --tls-cert"),
-        ({"tls_clients": "require"}, "no certificate: give --tls-cert"),
+        ({"tls_cert": "node.pem", "tls_key": "node.key"}, "a CA to verify other nodes: set --tls-ca"),
+        ({"tls_ca": "ca.pem"}, "without a certificate: set --tls-cert"),
+        ({"tls_clients": "require"}, "without a certificate: set --tls-cert"),
     ],
 )
 def test_half_of_tls_is_refused(options, message):
@@ -155,7 +161,7 @@ def test_half_of_tls_is_refused(options, message):
 def test_open_address_needs_a_secret_or_insecure(host, listener):
     """Nothing but loopback is bound without credentials, by accident least of all."""
     address = {listener: Address(host, 0), "advertise": Address("10.0.0.1", 7381)}
-    with pytest.raises(InvalidRequest, match=rf"^{listener} .*there is no secret"):
+    with pytest.raises(InvalidRequest, match=rf"^{listener} .*no secret is configured"):
         build(address)
     assert build({**address, "insecure": True}).insecure
     assert build({**address, "secret_file": b"0123456789abcdef"}).secret
@@ -163,7 +169,7 @@ def test_open_address_needs_a_secret_or_insecure(host, listener):
 
 def test_old_secret_needs_the_one_that_replaces_it():
     """Alone it would leave the cluster open."""
-    with pytest.raises(InvalidRequest, match="give --secret-file"):
+    with pytest.raises(InvalidRequest, match="set --secret-file"):
         build({"old_secret_file": b"0123456789abcdef"})
 
 
@@ -196,7 +202,7 @@ def test_default_cluster_port_gives_way(name):
 
 def test_cluster_port_that_is_given_is_checked_like_the_others():
     assert not build({"resp_cluster": Address("127.0.0.1", 7382)}).resp.cluster_is_optional
-    with pytest.raises(InvalidRequest, match="http and resp_cluster are both"):
+    with pytest.raises(InvalidRequest, match="http and resp_cluster cannot both listen"):
         build({"resp_cluster": Address("127.0.0.1", 7380)})
-    with pytest.raises(InvalidRequest, match=r"resp_cluster .* there is no secret"):
+    with pytest.raises(InvalidRequest, match=r"resp_cluster .* no secret is configured"):
         build({"resp_cluster": Address("192.0.2.1", 7382)})

@@ -38,7 +38,7 @@ def test_two_packages_with_one_name_are_refused(tmp_path):
     with (
         installed(tmp_path / "1", {"sadik.resolvers": {"mine": "json:loads"}}, "one"),
         installed(tmp_path / "2", {"sadik.resolvers": {"mine": "json:dumps"}}, "two"),
-        pytest.raises(InvalidRequest, match="the packages one and two each have a resolver 'mine'"),
+        pytest.raises(InvalidRequest, match="the packages one and two each provide a resolver 'mine'"),
     ):
         RESOLVERS.load("mine")
 

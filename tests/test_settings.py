@@ -98,7 +98,7 @@ def test_path_with_what_belongs_to_its_file_is_refused(text):
     new cluster in it. Cure: such a path is refused, and can still be written.
     """
     with pytest.raises(
-        InvalidRequest, match="data must be a path without quotes or blanks around it"
+        InvalidRequest, match="data must be a path without surrounding quotes or spaces"
     ) as caught:
         build({"data": text})
     assert repr(text) in str(caught.value)
@@ -145,7 +145,7 @@ def test_secret_is_in_no_message() -> None:
     ("secret", "doubt"),
     [
         (b"plain", ""),
-        (b"plain\n", "has blanks around it"),
+        (b"plain\n", "has leading or trailing whitespace"),
         (b'"plain"', "has quotes around it"),
         (b"'plain\"", ""),
         (b"it's", ""),

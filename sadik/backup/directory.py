@@ -78,12 +78,12 @@ def read_record(files: Files, directory: str) -> BackupRecord:
     """
     path = f"{directory}/{FILE_NAME}"
     if not files.exists(path):
-        raise WrongFormat(f"{directory} is no finished backup: it has no file {FILE_NAME}")
+        raise WrongFormat(f"{directory} is not a finished backup: it has no file {FILE_NAME}")
     data = read_file(files, path).removeprefix(codecs.BOM_UTF8)
     try:
         number = msgspec.json.decode(data, type=dict[str, object]).get("format")
         if isinstance(number, int) and number > FORMAT:
-            raise WrongFormat(f"{path} has format {number}; this Sadik reads up to {FORMAT}")
+            raise WrongFormat(f"{path} has format {number}; this version of Sadik reads only up to {FORMAT}")
         record = msgspec.json.decode(data, type=BackupRecord)
     except DECODE_ERRORS as error:
         raise WrongFormat(f"{path} is damaged: {error}") from None
@@ -91,7 +91,7 @@ def read_record(files: Files, directory: str) -> BackupRecord:
         raise WrongFormat(f"{path} is damaged: it lists a node twice")
     for copy in record.nodes:
         if copy.directory != directory_of(copy.node) or set(copy.manifests) != set(LOGS):
-            raise WrongFormat(f"{path} is damaged: node {copy.node[:100]!r} is not described as it should be")
+            raise WrongFormat(f"{path} is damaged: the entry of node {copy.node[:100]!r} is invalid")
     return record
 
 
@@ -113,7 +113,7 @@ def check_manifest(files: Files, directory: str, copy: NodeCopy, log: str) -> st
         data = read_file(files, path)
     except WrongFormat as error:
         return str(error).replace(path, "it")
-    return "" if manifest_digest(data) == copy.manifests[log] else "it is not this backup's"
+    return "" if manifest_digest(data) == copy.manifests[log] else "it does not belong to this backup"
 
 
 def read_file(files: Files, path: str) -> bytes:
@@ -138,7 +138,9 @@ def copies_in(files: Files, directory: str) -> list[str]:
     path = f"{directory}/{identity.FILE_NAME}"
     if not files.exists(path):
         if any(files.exists(f"{directory}/{name}.gz") for name in (FILE_NAME, identity.FILE_NAME)):
-            raise WrongFormat(f"the files of {directory} are packed by gzip: unpack them with `gunzip -r`")
+            raise WrongFormat(
+                f"the files of {directory} are compressed with gzip: unpack them with `gunzip -r`"
+            )
         raise WrongFormat(
             f"{directory} is neither a finished backup, which has a file {FILE_NAME}, nor a node's data "
             f"directory, which has {identity.FILE_NAME}"
@@ -146,15 +148,15 @@ def copies_in(files: Files, directory: str) -> list[str]:
     check_unused(files, directory)
     if b'"engine": "log"' not in read_file(files, path):
         raise WrongFormat(
-            f"{directory} is of another engine than log, whose files are not read here: start its node, and "
-            "use `sadik backup`"
+            f"{directory} does not use the log engine, so its files cannot be read directly: start its node "
+            "and use `sadik backup`"
         )
     check_file(f"{directory}/{process_directories.FILE_NAME}")
     record = process_directories.read(files, directory)
     numbers = {1, *process_directories.found_in(files, directory), *(record.directories if record else ())}
     directories = [process_directories.directory_of(directory, number) for number in sorted(numbers)]
     if lost := [path for path in directories if not files.exists(f"{path}/{identity.FILE_NAME}")]:
-        raise WrongFormat(f"{lost[0]} is missing or empty, and holds a part of this node's data")
+        raise WrongFormat(f"{lost[0]} is missing or empty, but should hold part of this node's data")
     return directories
 
 

@@ -28,9 +28,9 @@ PACKET_RECORDS: Final = 1024
 PACKET_BYTES: Final = 1 << 20
 _NUMBERS_SHOWN: Final = 8
 
-LEFT_OUT: Final = "the backup has no sound copy, and no other copy can be used"
-SALVAGED: Final = "the backup has no sound copy, and the best copy may lack writes"
-BEHIND: Final = "the newest copy is not sound, and the sound copy may lack writes"
+LEFT_OUT: Final = "the backup has no intact copy, and no other copy can be used"
+SALVAGED: Final = "the backup has no intact copy, and the best copy may lack writes"
+BEHIND: Final = "the newest copy is not intact, and the intact copy may lack writes"
 
 Reader = Callable[[bytes, bytes, int], Iterable[Item]]
 """Reads a bucket's keys (0) or ``ELEMENTS`` after one digest and up to another, in digest order."""
@@ -48,7 +48,7 @@ class MissingPartitions(NamedTuple):
         if len(self.partitions) > _NUMBERS_SHOWN:
             numbers += f" and {len(self.partitions) - _NUMBERS_SHOWN} more"
         which = f"partition{'s' * (len(self.partitions) > 1)} {numbers}" if numbers else "all partitions"
-        return f"exact bucket {self.bucket.decode(errors='replace')}, {which}: {self.reason}"
+        return f"strongly consistent bucket {self.bucket.decode(errors='replace')}, {which}: {self.reason}"
 
 
 class _LogPartition(NamedTuple):

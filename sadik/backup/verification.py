@@ -135,7 +135,7 @@ def damages_of(log: str, engine: LogEngine) -> list[Finding]:
     findings = []
     for number, offset, length, reason in engine.damages:
         name = segment_name(number) if number else MANIFEST_FILE
-        where = f"{length} bytes at {offset}: " if length else ""
+        where = f"{length} bytes at offset {offset}: " if length else ""
         findings.append(Finding(f"{log}/{name}", where + reason))
     return findings
 

@@ -161,6 +161,6 @@ class HybridClock:
 
     def _too_far(self, stamp: int, wall_ms: int) -> ClockError:
         return ClockError(
-            f"node {self._node}: a stamp would be {stamp_ms(stamp) - wall_ms} ms ahead of its wall clock, "
-            f"{self._offset_max_ms} ms are allowed"
+            f"node {self._node}: a timestamp would be {stamp_ms(stamp) - wall_ms} ms ahead of its wall "
+            f"clock, but only {self._offset_max_ms} ms are allowed"
         )

@@ -132,7 +132,7 @@ def decode_whole(context: str | bytes, digest: bytes, key: bytes) -> tuple[list[
     """Decode a context into its entries and its floor."""
     if not context:
         if not isinstance(context, str | bytes):
-            raise InvalidContext(f"a context is bytes or text, not {type(context).__name__}")
+            raise InvalidContext(f"a context must be bytes or text, not {type(context).__name__}")
         return [], 0
     if len(context) > TEXT_BYTES_MAX:
         raise InvalidContext(f"the context is longer than {TEXT_BYTES_MAX} bytes")
@@ -147,15 +147,18 @@ def _refuse(text: bytes, digest: bytes, key: bytes) -> NoReturn:
         raise InvalidContext("the context is damaged: it is too short")
     # The version is checked first, because another version may have another MAC.
     if raw[0] != VERSION:
-        raise InvalidContext(f"the context is damaged, or of format {raw[0]}; format {VERSION} is known")
+        raise InvalidContext(
+            f"the context is damaged, or has format {raw[0]}; only format {VERSION} is supported"
+        )
     body, check = raw[:-MAC_BYTES], raw[-MAC_BYTES:]
     if check != mac(body, digest, key):
         raise InvalidContext("the context is damaged, or was made for another key or cluster")
     form = form_of(body)
     if form is None or not (form.cleared_at or len(body) > form.first):
-        raise InvalidContext("the context has a form this node does not know")
+        raise InvalidContext("the context has a format that this node does not support")
     raise InvalidContext(
-        "the context does not hold a history: it needs up to 64 sorted actors, with stamps from 1"
+        "the context does not hold a valid vector clock: it needs at most 64 sorted actors, with positive "
+        "timestamps"
     )
 
 
@@ -168,7 +171,7 @@ def context_clock(context: str | bytes) -> VectorClock:
         InvalidContext: It does not have the form of a context.
     """
     if not isinstance(context, str | bytes):
-        raise InvalidContext(f"a context is bytes or text, not {type(context).__name__}")
+        raise InvalidContext(f"a context must be bytes or text, not {type(context).__name__}")
     if not context:
         return VectorClock()
     body = from_text(context)[:-MAC_BYTES] if len(context) <= TEXT_BYTES_MAX else b""

@@ -33,7 +33,7 @@ def oldest(values: list[bytes]) -> bytes:
 def greatest(values: list[bytes]) -> bytes:
     """The greatest of some decimal numbers, such as high scores."""
     if not all(map(_NUMBER.fullmatch, values)):
-        raise ValueError("a sibling is no decimal number")
+        raise ValueError("a sibling is not a decimal number")
     return max(values, key=lambda value: Decimal(value.decode()))
 
 
@@ -41,5 +41,7 @@ def load_resolver(name: str) -> Resolver:
     """The installed resolver of a name. Raises ``InvalidRequest`` if there is none, or if it is broken."""
     resolver: Resolver = RESOLVERS.load(name)
     if not callable(resolver):
-        raise InvalidRequest(f"the resolver {name!r} is no function, but of type {type(resolver).__name__}")
+        raise InvalidRequest(
+            f"the resolver {name!r} must be a function, but has the type {type(resolver).__name__}"
+        )
     return resolver

@@ -141,7 +141,7 @@ class ManyFailed(SadikError):
 
     def __init__(self, failed: Mapping[Key, SadikError], done: Mapping[Key, object]) -> None:
         first = next(iter(failed.values()))
-        super().__init__(f"{len(failed)} of {len(failed) + len(done)} keys failed, the first so: {first}")
+        super().__init__(f"{len(failed)} of {len(failed) + len(done)} keys failed; first error: {first}")
         self.failed = dict(failed)
         self.done = dict(done)
 
@@ -159,7 +159,9 @@ def failure_of(reply: ErrorReply) -> SadikError:
     """The exception for a node's error reply. A code without a class of its own stays in the message."""
     maybe_applied = MAYBE_APPLIED in reply.text
     if (error_class := _REQUEST_ERRORS.get(reply.code)) is not None:
-        return error_class(reply.message if reply.code != "NOAUTH" else "the node wants a secret")
+        return error_class(
+            reply.message if reply.code != "NOAUTH" else "the node requires a secret or password"
+        )
     if reply.code == TooManyRequests.code:
         wait = _RETRY_AFTER.search(reply.message)
         return TooManyRequests(reply.message, retry_after_ms=int(wait[1]) if wait else 0)
@@ -184,14 +186,14 @@ def read_reply(reply: object) -> Reply:
             return Reply(tuple(_sibling(value) for value in values), context)
         case [bytes(context), [*values], bytes() | ErrorReply() | None as resolved]:
             return Reply(tuple(_sibling(value) for value in values), context, resolved)
-    raise ProtocolError("the node's answer is not that of SADIK.GET")
+    raise ProtocolError("the node sent an invalid reply to SADIK.GET")
 
 
 def _sibling(value: object) -> Sibling:
     match value:
         case [bytes(payload), int(stamp_ms), int(expires_at_ms)]:
             return Sibling(payload, stamp_ms, None if expires_at_ms < 0 else expires_at_ms)
-    raise ProtocolError("the node's answer is not that of SADIK.GET")
+    raise ProtocolError("the node sent an invalid reply to SADIK.GET")
 
 
 def write_reply(reply: object) -> bytes | None:
@@ -202,4 +204,4 @@ def write_reply(reply: object) -> bytes | None:
     """
     if reply is None or isinstance(reply, bytes):
         return reply
-    raise ProtocolError(f"the node's answer is not that of a write; it {MAYBE_APPLIED}")
+    raise ProtocolError(f"the node sent an invalid reply to a write; it {MAYBE_APPLIED}")

@@ -72,10 +72,10 @@ class Client(Session):
             login = login.also(url_login)
         seeds = [_seed(seed_address) for seed_address in given]
         if not seeds:
-            raise InvalidRequest("at least one address of a node is needed")
+            raise InvalidRequest("at least one node address is required")
         name = login.bucket
         if not 1 <= len(name) <= _BUCKET_BYTES_MAX:
-            raise InvalidRequest(f"a bucket has 1 to {_BUCKET_BYTES_MAX} bytes, not {len(name)}")
+            raise InvalidRequest(f"a bucket name must be 1 to {_BUCKET_BYTES_MAX} bytes, not {len(name)}")
         if tls is None and any(
             isinstance(seed_address, str) and _is_secure(seed_address) for seed_address in given
         ):
@@ -83,14 +83,14 @@ class Client(Session):
         elif isinstance(tls, str | os.PathLike):
             tls = client_context(os.fspath(tls))
         elif not isinstance(tls, ssl.SSLContext | None):
-            raise InvalidRequest(f"tls is a file's name or an ssl.SSLContext, not {type(tls).__name__}")
+            raise InvalidRequest(f"tls must be a file name or an ssl.SSLContext, not {type(tls).__name__}")
         if b"~" in login.user:
-            raise InvalidRequest("a user's name has no ~; the argument `bucket` names the bucket")
+            raise InvalidRequest("a user name must not contain ~; pass the bucket in the `bucket` argument")
         if login.user != b"default" and login.secret is None:
-            raise InvalidRequest("a user needs a secret: the password")
+            raise InvalidRequest("a user needs a password: pass it in the `secret` argument")
         greeting = Handshake(name, login.secret, tls, login.user)
         if not isinstance(limits, Limits | None):
-            raise InvalidRequest(f"limits are a Limits, not {type(limits).__name__}")
+            raise InvalidRequest(f"limits must be a Limits object, not {type(limits).__name__}")
         cluster = Cluster(seeds, greeting, limits or Limits(), entropy or SystemEntropy())
         super().__init__(cluster, name, monotonic=monotonic)
 
@@ -138,7 +138,7 @@ class Client(Session):
         try:
             document = msgspec.json.encode(changes)
         except TypeError as error:
-            raise InvalidRequest(f"properties are values of JSON: {error}") from None
+            raise InvalidRequest(f"properties must be JSON-serializable: {error}") from None
         properties = await self._ask_bucket([b"SET", document], writes=True)
         self._cluster.is_strong = bool(properties.get("consistent"))
         self._cluster.has_resolver |= bool(properties.get("resolver"))
@@ -156,7 +156,7 @@ class Client(Session):
             return msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=dict[str, Any])
         except DECODE_ERRORS:
             outcome = f"; it {MAYBE_APPLIED}" if writes else ""
-            raise ProtocolError(f"the node's answer is not that of SADIK.BUCKET{outcome}") from None
+            raise ProtocolError(f"the node sent an invalid reply to SADIK.BUCKET{outcome}") from None
 
 
 def _is_secure(address: str) -> bool:
@@ -172,7 +172,7 @@ def _seed(address: str | Address) -> Address:
         except InvalidRequest as error:
             raise InvalidRequest(f"an address {error}") from None
     else:
-        raise InvalidRequest(f"an address is HOST:PORT as text, not {type(address).__name__}")
+        raise InvalidRequest(f"an address must be a HOST:PORT string, not {type(address).__name__}")
     if seed.port == 0:
-        raise InvalidRequest(f"{seed} is no address to connect to: its port is 0")
+        raise InvalidRequest(f"cannot connect to {seed}: its port is 0")
     return seed

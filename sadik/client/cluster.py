@@ -174,8 +174,8 @@ class Cluster:
             return False
         if self._loop is not asyncio.get_running_loop():
             raise InvalidRequest(
-                "the client is open in another event loop; each loop needs a client of its own, and "
-                "`SyncClient` takes calls from any thread"
+                "the client is open in another event loop; create one client per loop, or use "
+                "`SyncClient`, which accepts calls from any thread"
             )
         return True
 
@@ -229,7 +229,7 @@ class Cluster:
                     raise Unavailable(f"no node answers: {best_reason}")
                 await asyncio.sleep(pause_s)
             if self._loop is None:
-                raise Unavailable("the client was closed while it opened")
+                raise Unavailable("the client was closed while it was connecting")
         except BaseException:
             await self._close_pools()
             self._loop = None
@@ -259,7 +259,7 @@ class Cluster:
         """The deadline of a call that begins now, in loop time. None takes the default timeout."""
         length_ms = self.limits.timeout_ms if timeout_ms is None else timeout_ms
         if not (isinstance(length_ms, int | float) and length_ms >= 1):
-            raise InvalidRequest(f"timeout_ms must be positive milliseconds, not {length_ms!r}")
+            raise InvalidRequest(f"timeout_ms must be a positive number of milliseconds, not {length_ms!r}")
         return asyncio.get_running_loop().time() + length_ms / 1000
 
     async def run(self, operations: Sequence[Operation], until: float) -> None:
@@ -508,7 +508,7 @@ class Cluster:
                     self._refreshes += 1
                     return None
         self._refreshes_failed += 1
-        return reason or "there is no node to ask"
+        return reason or "no node is available to fetch the layout from"
 
     def _adopt(self, routes: Routes, source: Pool) -> None:
         """Install a layout, unless it is older than the current one because its sender lags behind.
@@ -517,7 +517,7 @@ class Cluster:
             ProtocolError: The layout is from another cluster, whose node has taken over a known address.
         """
         if self._routes is not None and self._routes.cluster != routes.cluster:
-            raise ProtocolError("it belongs to another cluster now")
+            raise ProtocolError("this address now belongs to another cluster")
         self.has_resolver |= routes.has_resolver
         self.ttl_ms_min = min(filter(None, (self.ttl_ms_min, routes.ttl_ms)), default=0)
         if self._routes is not None and routes.version < self._routes.version:
@@ -553,4 +553,4 @@ class Cluster:
 
 def _log_refresh_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (bug := task.exception()) is not None:
-        log.error("the layout is not refreshed any more: %s", bug, exc_info=bug)
+        log.error("the background refresh of the layout has stopped after an error: %s", bug, exc_info=bug)

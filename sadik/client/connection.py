@@ -118,7 +118,7 @@ class Connection(asyncio.Protocol):
         except TimeoutError:
             connection.abort("does not answer")
             if names.lacks(address.host):
-                raise NotReached(f"{address} is not known yet: the name server does not answer") from None
+                raise NotReached(f"cannot resolve {address}: the DNS server does not answer") from None
             raise NotReached(f"{address} does not answer") from None
         except ssl.SSLError as error:
             raise NotReached(f"{address}: {reason_of(error)}") from None
@@ -128,7 +128,7 @@ class Connection(asyncio.Protocol):
             reason = "Connection refused" if refused else error.strerror or error
             raise NotReached(f"{address} cannot be reached: {reason}") from None
         except BaseException:
-            connection.abort("was not greeted")
+            connection.abort("did not complete the handshake")
             raise
         return connection
 
@@ -144,7 +144,7 @@ class Connection(asyncio.Protocol):
                     suspicion = weakness_of_secret(greeting.secret or b"")
                     remark = f", which {suspicion}" if suspicion else ""
                     user = "" if greeting.user == b"default" else f" of user {greeting.user.decode()!r}"
-                    raise InvalidRequest(f"{self._address} does not take this secret{user}{remark}")
+                    raise InvalidRequest(f"{self._address} rejected the secret{user}{remark}")
                 failure = failure_of(reply)
                 # A full node answers HELLO with "ERR max number of clients reached". That is worth a retry.
                 if isinstance(failure, InvalidRequest) and (reply.code != "ERR" or command[0] != b"HELLO"):
@@ -232,7 +232,7 @@ class Connection(asyncio.Protocol):
         try:
             for reply in self._parser.feed(data):
                 if not self._waiting:
-                    raise ProtocolError("a reply that nothing was asked for")
+                    raise ProtocolError("received a reply without a pending request")
                 self._waiting.popleft().on_reply(reply)
         except ProtocolError as error:
             self.abort(f"does not speak the Redis protocol (is it the address for Redis clients?): {error}")

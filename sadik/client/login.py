@@ -24,7 +24,7 @@ class Login(NamedTuple):
         merged: list[Any] = []
         for name, own_value, other_value, default in zip(self._fields, self, other, Login(), strict=True):
             if default not in (own_value, other_value) and own_value != other_value:
-                raise InvalidRequest(f"addresses and arguments name more than one {name}")
+                raise InvalidRequest(f"the URLs and arguments specify more than one {name}")
             merged.append(other_value if own_value == default else own_value)
         return Login(*merged)
 
@@ -43,9 +43,11 @@ def split_login(url: str) -> tuple[str, Login]:
     user, names_secret, secret = userinfo.partition(":")
     name, names_bucket, bucket = unquote_to_bytes(user).partition(b"~")
     if database and not database.isdecimal():
-        raise InvalidRequest("behind the port stands the number of a database; USER~BUCKET names a bucket")
+        raise InvalidRequest(
+            "the path of a URL must be a database number; use USER~BUCKET to select a bucket"
+        )
     if names_bucket and database.strip("0"):
-        raise InvalidRequest("a URL names a bucket or a database, not both")
+        raise InvalidRequest("a URL may specify a bucket or a database, not both")
     return f"{scheme}://{address}", Login(
         name or b"default",
         unquote_to_bytes(secret) if names_secret else None,

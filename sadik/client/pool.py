@@ -134,7 +134,7 @@ class Pool:
         except NotReached as error:
             reason = str(error)
         except TimeoutError:
-            reason = f"{self.address} could not be asked in time"
+            reason = f"timed out waiting for a connection to {self.address}"
         if call.unanswered:
             call.ended, self._calls[call] = loop.create_future(), None
             self._wake_at(until if writes else min(until, call.started + self._attempt_timeout_s))
@@ -214,7 +214,7 @@ class Pool:
         if len(self._connections) >= wanted:
             return
         if self._retired:
-            raise NotReached(f"{self.address} is not asked any more")
+            raise NotReached(f"the connection pool for {self.address} is closed")
         # One task opens connections for all callers. A caller that gives up does not cancel it.
         if self._opening is None or self._opening.done():
             self._opening = asyncio.get_running_loop().create_task(self._open(wanted))
@@ -223,7 +223,7 @@ class Pool:
         # A direct await would raise CancelledError in the caller when close() cancels the task.
         await asyncio.wait([opening])
         if opening.cancelled():
-            raise NotReached(f"{self.address} is not asked any more")
+            raise NotReached(f"the connection pool for {self.address} is closed")
         error = opening.exception()
         if error is not None and not (self._connections and isinstance(error, NotReached | InvalidRequest)):
             raise copy_error(error) from error

@@ -63,7 +63,7 @@ class _Aggregate:
             try:
                 whole: object = dict(pairs)
             except TypeError:
-                raise ProtocolError("a map of the reply has a key that is no plain value") from None
+                raise ProtocolError("a map in the reply has a key that is not a scalar") from None
         else:
             whole = self.items
         return _DROPPED if self.kind in b"|>" else whole
@@ -134,7 +134,7 @@ class Parser:
         if line is None:
             return _MISSING
         if not line:
-            raise ProtocolError("an empty line where a reply should begin")
+            raise ProtocolError("expected a reply, but received an empty line")
         self._charge(len(line) + ITEM_BYTES)
         kind, text = line[0], line[1:]
         # Strings and numbers are tested first, because long replies consist of them.
@@ -148,7 +148,7 @@ class Parser:
             return _scalar(kind, text)
         if kind in b"*~%|>":
             return self._aggregate(kind, _count(text))
-        raise ProtocolError(f"no reply begins with {bytes((kind,))!r}")
+        raise ProtocolError(f"unknown reply type {bytes((kind,))!r}")
 
     def _aggregate(self, kind: int, count: int) -> object:
         if count < 0:
@@ -166,7 +166,7 @@ class Parser:
         end = self._buffer[stop : stop + 2]
         if end != _LINE_END:
             if len(end) == 2:
-                raise ProtocolError("a string of the reply does not end where it should")
+                raise ProtocolError("a bulk string in the reply is not terminated by CRLF")
             self._bulk = (kind, length)
             return _MISSING
         # The view saves a second copy of a long string.
@@ -184,7 +184,7 @@ class Parser:
         at = self._at
         end = self._buffer.find(_LINE_END, at if at > self._searched else self._searched)
         if (end if end >= 0 else len(self._buffer)) - at > LINE_BYTES_MAX:
-            raise ProtocolError(f"a line of more than {LINE_BYTES_MAX} bytes")
+            raise ProtocolError(f"a line of the reply is longer than {LINE_BYTES_MAX} bytes")
         if end < 0:
             self._searched = max(at, len(self._buffer) - 1)
             return None
@@ -194,7 +194,7 @@ class Parser:
     def _charge(self, count: int) -> None:
         self._taken += count
         if self._taken > self._reply_bytes_max:
-            raise ProtocolError(f"a reply takes more than {self._reply_bytes_max} bytes")
+            raise ProtocolError(f"a reply is larger than the limit of {self._reply_bytes_max} bytes")
 
 
 def encode(arguments: Sequence[bytes]) -> bytes:
@@ -219,7 +219,7 @@ def _scalar(kind: int, text: bytes) -> object:
             return None
     except ValueError:
         pass
-    raise ProtocolError(f"not a reply: {bytes((kind,)) + text[:40]!r}")
+    raise ProtocolError(f"malformed reply: {bytes((kind,)) + text[:40]!r}")
 
 
 def _count(text: bytes) -> int:
@@ -229,7 +229,7 @@ def _count(text: bytes) -> int:
     except ValueError:
         count = -2
     if count < -1:
-        raise ProtocolError(f"not a length: {text[:40]!r}")
+        raise ProtocolError(f"invalid length in a reply: {text[:40]!r}")
     return count
 
 

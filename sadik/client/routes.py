@@ -165,24 +165,29 @@ class Routes:
             ProtocolError: It is not such a document.
         """
         if not isinstance(document, bytes):
-            raise ProtocolError("the node's answer is not that of SADIK.LAYOUT")
+            raise ProtocolError("the node sent an invalid reply to SADIK.LAYOUT")
         try:
             layout = msgspec.json.decode(document, type=_Document)
         except DECODE_ERRORS as error:
-            raise ProtocolError(f"not a layout: {error}") from None
+            raise ProtocolError(f"invalid layout: {error}") from None
         assignment = array("H")
         partitions, width = layout.partitions, layout.width
         if not 1 <= partitions <= PARTITIONS_MAX or partitions & (partitions - 1) or width < 0:
-            raise ProtocolError(f"a layout of {partitions} partitions, {width} nodes each")
+            raise ProtocolError(f"invalid layout: {partitions} partitions with {width} nodes each")
         if len(layout.assignment) != partitions * width * assignment.itemsize:
-            raise ProtocolError(f"a layout whose assignment has {len(layout.assignment)} bytes")
+            raise ProtocolError(
+                f"invalid layout: the assignment has the wrong size, {len(layout.assignment)} bytes"
+            )
         assignment.frombytes(layout.assignment)
         if sys.byteorder == "big":
             assignment.byteswap()
         if len(layout.preferred) not in (0, partitions):
-            raise ProtocolError(f"a layout with preferred nodes for {len(layout.preferred)} partitions")
+            raise ProtocolError(
+                f"invalid layout: it has preferred nodes for {len(layout.preferred)} partitions, not "
+                f"{partitions}"
+            )
         if not {*assignment}.union(*layout.preferred) <= {*range(len(layout.nodes))}:
-            raise ProtocolError("a layout that assigns a partition to a node it does not have")
+            raise ProtocolError("invalid layout: a partition is assigned to an unknown node")
         nodes = tuple(
             NodeAddress(
                 NodeId(node.node),

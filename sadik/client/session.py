@@ -40,7 +40,9 @@ _Answer = TypeVar("_Answer")
 _PAUSES: Final = Backoff(20, 500)
 _STALE_READS_MAX: Final = 2
 """After this many stale reads the layout is refreshed: the bucket may now be strongly consistent."""
-_STALE: Final = "the cluster shows less of this key than this session has seen before"
+_STALE: Final = (
+    "stale read: the cluster returned an older version of this key than this session has already seen"
+)
 _OPTION_MAX: Final = 1 << 48
 
 Quorum: TypeAlias = int | Literal["local", "each"]
@@ -337,7 +339,9 @@ class Session:
         if len(set(names)) < len(names):
             raise InvalidRequest("a key is given twice, as text and as bytes")
         if unknown := [key for key in given if key not in payloads]:
-            raise InvalidRequest(f"a context is given for {unknown[0]!r}, which is not written")
+            raise InvalidRequest(
+                f"a context is given for {unknown[0]!r}, which is not among the keys to write"
+            )
         extra = _options(options) + ([] if only is None else [b"ONLY", only.upper().encode()])
         operations = [
             self._write_operation(name, payload, given.get(key), extra)
@@ -346,7 +350,10 @@ class Session:
         try:
             await self._cluster.run(operations, until)
         except asyncio.CancelledError as cancelled:
-            cancelled.add_note(f"the write {MAYBE_APPLIED}; timeout_ms ends a call with an error that tells")
+            cancelled.add_note(
+                f"the write {MAYBE_APPLIED}; use timeout_ms instead of cancelling, to get an error that "
+                "reports the outcome"
+            )
             raise
         results: dict[Key, bytes | SadikError | None] = {}
         for key, operation in zip(payloads, operations, strict=True):
@@ -363,7 +370,7 @@ class Session:
             arguments = [b"SADIK.DEL", name, covered]
         else:
             if len(payload) > self._cluster.limits.value_bytes_max:
-                raise LimitReached(f"a value has at most {self._cluster.limits.value_bytes_max} bytes")
+                raise LimitReached(f"a value must be at most {self._cluster.limits.value_bytes_max} bytes")
             arguments = [b"SADIK.PUT", name, covered, payload]
         hint = decode_hint(covered) if covered else None
         return Operation(
@@ -423,7 +430,7 @@ _NOT_RUN: Final = Unavailable("not run")
 
 def _payload(value: bytes | str) -> bytes:
     if value is None:
-        raise InvalidRequest("a value is bytes or text, not None; `delete` deletes a key")
+        raise InvalidRequest("a value must be bytes or text, not None; use `delete` to delete a key")
     return as_bytes(value, "a value")
 
 

@@ -102,7 +102,7 @@ class Handle:
         until = self._cluster.deadline(self._timeout_ms)
         longest = self._cluster.limits.value_bytes_max
         if any(len(argument) > longest for argument in arguments):
-            raise LimitReached(f"an element has at most {longest} bytes")
+            raise LimitReached(f"an element must be at most {longest} bytes")
         operation = Operation(self._digest, encode([name, self.key, *arguments]), writes=writes, key=self.key)
         await self._cluster.run([operation], until)
         if operation.failure is not None:
@@ -295,7 +295,7 @@ class SortedSet(Handle):
                 an existing score only in that direction.
         """
         if only is not None and only not in CONDITIONS:
-            raise InvalidRequest(f"only is one of {', '.join(CONDITIONS)}, not {only!r}")
+            raise InvalidRequest(f"only must be one of {', '.join(CONDITIONS)}, not {only!r}")
         pairs = by_key(scores, "scores").items()
         words = [word for member, score in pairs for word in (_number(score), *_names([member]))]
         condition = [] if only is None else [CONDITIONS[only]]
@@ -401,7 +401,7 @@ def _converted(reply: object, kind: type[_Answer]) -> _Answer:
     try:
         return msgspec.convert(reply, kind, strict=False, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
-        raise ProtocolError(f"the node's answer is not that of the command: {error}") from None
+        raise ProtocolError(f"the node sent an invalid reply to the command: {error}") from None
 
 
 def _names(given: Iterable[Key], what: str = "a member") -> list[bytes]:
@@ -410,7 +410,7 @@ def _names(given: Iterable[Key], what: str = "a member") -> list[bytes]:
 
 def check_whole(number: int, what: str, least: int = 1) -> None:
     if type(number) is not int or number < least:
-        raise InvalidRequest(f"{what} is a whole number from {least}, not {number!r}")
+        raise InvalidRequest(f"{what} must be a whole number of at least {least}, not {number!r}")
 
 
 def _whole(number: int) -> bytes:

@@ -57,7 +57,7 @@ class Update:
         if is_new and value is None:
             return True
         if loop.time() >= self._until:
-            raise Unavailable("the time of the update ran out before its write; nothing was done")
+            raise Unavailable("the update timed out before its write was sent; nothing was done")
         try:
             await self._write(value, self._seen.context, "new" if is_new else "unchanged", self._until)
         except ConditionFailed:

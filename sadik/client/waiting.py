@@ -106,7 +106,7 @@ class LoopThread:
     def _check_process(self) -> None:
         # This check must precede the lock. At the fork, a thread of the parent may have held it.
         if self._loop is not None and self._process != os.getpid():
-            raise InvalidRequest("the client was opened before a fork; make one in this process")
+            raise InvalidRequest("the client was opened before a fork; create a new client in this process")
 
 
 async def _wait_for_other_tasks() -> None:

@@ -20,13 +20,17 @@ _LABEL: Final = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----[ \t]*\r?$", re.MULTI
 _PEM_MISTAKES: Final = (
     (
         rb"-----END [A-Z0-9 ]+-----[ \t]*(?!\\n)[^\s]",
-        "goes on behind its END mark, as where files were joined without a line end: break the line there",
+        "continues after its END marker, as if files were concatenated without a newline: break the line "
+        "there",
     ),
     (
         rb"-----BEGIN [A-Z0-9 ]+-----[ \t]*[^\s]",
-        "goes on behind its BEGIN mark: the line ends are lost, or are written as \\n",
+        "continues after its BEGIN marker: the newlines are missing, or are written as \\n",
     ),
-    (rb"[^\n]-----(?:BEGIN|END) ", "has blanks or other text before its mark: begin the line with the mark"),
+    (
+        rb"[^\n]-----(?:BEGIN|END) ",
+        "has spaces or other text before its marker: begin the line with the marker",
+    ),
 )
 """Common mistakes in a line of PEM. OpenSSL ignores such a line, or says only "PEM lib"."""
 _DER_PREFIXES: Final = (b"\x30\x81", b"\x30\x82")
@@ -116,7 +120,7 @@ class Certificates:
         except InvalidRequest as error:
             if str(error) != self._last_error:
                 self._last_error = str(error)
-                log.error("the new certificates are not taken, and the old ones stay in use: %s", error)
+                log.error("cannot load the new certificates, so the old ones stay in use: %s", error)
         else:
             self._loaded_versions, self._last_error = versions, ""
             log.info("new certificates are in use, from %s", self._cert)
@@ -175,7 +179,7 @@ class Certificates:
         except ssl.SSLError as error:
             raise InvalidRequest(f"{self._cert} cannot be used: {reason_of(error)}") from None
         certificate = client.getpeercert()
-        assert certificate is not None, "the other side has shown its certificate"
+        assert certificate is not None, "a completed handshake has a peer certificate"
         return certificate
 
     def _chain_expiry_s(self, certificate: dict[str, Any]) -> int:
@@ -199,15 +203,15 @@ class Certificates:
         message = error.verify_message
         if "purpose" in message:
             return (
-                "is not for both sides of a connection, and nodes are on both: its extendedKeyUsage must "
-                "have serverAuth and clientAuth, or be left out"
+                "is not valid for both servers and clients, and a node acts as both: its extendedKeyUsage "
+                "must have serverAuth and clientAuth, or be left out"
             )
         if "issuer" in message or "self-signed" in message or "first certificate" in message:
             return (
-                f"does not lead to a CA of {self._ca}: {message}. Certificates between the two belong behind "
-                f"the node's own, in the same file"
+                f"does not chain to a CA in {self._ca}: {message}. Put any intermediate certificates after "
+                "the node's own, in the same file"
             )
-        return f"or a CA of {self._ca} is refused: {message}"
+        return f"or a CA in {self._ca} failed verification: {message}"
 
 
 def _expiry_s(certificate: Mapping[str, Any]) -> int:
@@ -223,14 +227,14 @@ def _context(protocol: ssl._SSLMethod, cert: str | None, key: str | None) -> ssl
     labels, key_labels = _labels(cert), _labels(key or cert)
     if not any(label in _CERTIFICATE_LABELS for label in labels):
         swapped = any(label.endswith(b"PRIVATE KEY") for label in labels)
-        hint = "; are the files of certificate and key swapped?" if swapped and key else ""
-        raise InvalidRequest(f"{cert} has no certificate in PEM{_flaw_in(cert) or hint}")
+        hint = "; are the certificate and key files swapped?" if swapped and key else ""
+        raise InvalidRequest(f"{cert} has no PEM certificate{_flaw_in(cert) or hint}")
     if not any(label.endswith(b"PRIVATE KEY") for label in key_labels):
-        raise InvalidRequest(f"{key or cert} has no private key in PEM{_flaw_in(key or cert)}")
+        raise InvalidRequest(f"{key or cert} has no PEM private key{_flaw_in(key or cert)}")
 
     def refuse() -> str:
         raise InvalidRequest(
-            f"{key or cert} has a key with a passphrase, which nobody can type here: write it without, by "
+            f"{key or cert} has a key with a passphrase, which is not supported: remove the passphrase with "
             f"`openssl pkey -in FILE -out NEW`"
         )
 
@@ -252,7 +256,7 @@ def _context(protocol: ssl._SSLMethod, cert: str | None, key: str | None) -> ssl
 
 def _trust(context: ssl.SSLContext, ca: str) -> None:
     if not any(label in _CERTIFICATE_LABELS for label in _labels(ca)):
-        raise InvalidRequest(f"{ca} has no certificate in PEM{_flaw_in(ca)}")
+        raise InvalidRequest(f"{ca} has no PEM certificate{_flaw_in(ca)}")
     try:
         context.load_verify_locations(ca)
     except ssl.SSLError as error:

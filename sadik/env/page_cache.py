@@ -46,7 +46,7 @@ class PageCache:
             return None
         if status.st_uid != os.geteuid() and not os.access(path, os.W_OK):
             return ProbeProblem(
-                f"it neither owns nor may write {path}",
+                f"the node's user neither owns nor may write {path}",
                 "Give the data directory to the node's user with chown -R",
             )
         return ProbeProblem(

@@ -42,7 +42,7 @@ async def open_port(
             return await loop.create_server(factory, sock=both, backlog=backlog)
     server = await loop.create_server(factory, address.host, address.port, backlog=backlog)
     if wants_both:
-        log.warning("%s takes no IPv4 connections: another program has the port there", address)
+        log.warning("%s accepts no IPv4 connections: another program is using that port for IPv4", address)
     return server
 
 

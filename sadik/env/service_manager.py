@@ -23,4 +23,4 @@ def notify(state: str) -> None:
             # An @ stands for the NUL before an abstract name.
             manager.sendto(state.encode(), address.replace("@", "\0", 1) if address[0] == "@" else address)
         except OSError as error:
-            log.warning("the service manager does not hear of %s: %s", state, error)
+            log.warning("cannot notify the service manager of %s: %s", state, error)

@@ -65,7 +65,7 @@ def write_plan(path: str, plan: LinkPlan) -> None:
 def cut_sites(path: str | None, sites: list[str]) -> dict[str, object]:
     """Cut some sites off, heal all others, and return the plan. Raises InvalidRequest."""
     if path is None:
-        raise InvalidRequest("only the links of `sadik demo --sites` can be cut")
+        raise InvalidRequest("links can be cut only in a cluster started with `sadik demo --sites`")
     write_plan(path, plan := msgspec.structs.replace(read_plan(path), cut=sorted(set(sites))))
     return msgspec.structs.asdict(plan)
 

@@ -50,7 +50,7 @@ def reason_of(error: ssl.SSLError) -> str:
         return "it has no certificate, and one is required"
     words = name.lower().replace("_", " ") or str(error)
     _, is_alert, alert = words.partition(" alert ")
-    return f"it ends the TLS handshake: {alert}" if is_alert else words
+    return f"it aborted the TLS handshake: {alert}" if is_alert else words
 
 
 def _slices(data: bytes | bytearray | memoryview) -> list[memoryview]:
@@ -127,7 +127,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
 
     def eof_received(self) -> bool:
         if self._early_writes is not None and not self._is_silent:
-            self._give_up("it closed the connection in the TLS handshake")
+            self._give_up("it closed the connection during the TLS handshake")
         # Many clients end without close_notify. The upper protocol notices a truncated message by itself.
         return self._end_input()
 

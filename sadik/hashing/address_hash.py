@@ -56,7 +56,7 @@ def address_hash(name: str, hashes: PartGroup = HASHES) -> AddressHash:
     if name == DEFAULT and function is blake3:
         return AddressHash(name, DEFAULT_LABEL, None)
     if not re.fullmatch(NAME_PATTERN, name):
-        raise InvalidRequest(f"the name of the hash {name!r} does not have the form {NAME_PATTERN}")
+        raise InvalidRequest(f"the name of the hash {name!r} does not match the pattern {NAME_PATTERN}")
     digests = [_checked_digest(name, function, sample) for sample in _SAMPLES]
     if digests != [_checked_digest(name, function, sample) for sample in _SAMPLES]:
         raise InvalidRequest(f"the hash {name!r} gives different digests for the same input")
@@ -72,7 +72,7 @@ def _checked_digest(name: str, function: Hasher, sample: bytes) -> bytes:
         raise InvalidRequest(f"the hash {name!r} fails: {type(error).__name__}: {error}") from error
     if not isinstance(result, bytes) or len(result) < kernel.DIGEST_BYTES:
         given = f"{len(result)} bytes" if isinstance(result, bytes) else type(result).__name__
-        raise InvalidRequest(f"the hash {name!r} must give 16 bytes or more, and gives {given}")
+        raise InvalidRequest(f"the hash {name!r} must return 16 bytes or more, but returned {given}")
     return result[: kernel.DIGEST_BYTES]
 
 
@@ -91,7 +91,7 @@ def hash_with(label: str, hashes: PartGroup = HASHES) -> AddressHash:
     found = address_hash(name_in(label), hashes)
     if found.label != label:
         raise InvalidRequest(
-            f"the installed hash {found.name!r} gives other digests ({found.label}, not {label}): install "
-            "the version with which the cluster was founded"
+            f"the installed hash {found.name!r} gives different digests than the cluster's ({found.label}, "
+            f"not {label}): install the version with which the cluster was created"
         )
     return found

@@ -60,7 +60,7 @@ class PerCall:
 
     def hash_many(self, count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer) -> None:
         if count < 0:
-            raise ValueError(f"count {count} is not a number of items")
+            raise ValueError(f"count {count} is out of range")
         source = bytes(memoryview(data))
         first = bytes(memoryview(starts))
         size = bytes(memoryview(lengths))
@@ -134,7 +134,9 @@ def hash_function(name: str) -> HashFunction:
     try:
         return HASHES[name]
     except KeyError:
-        raise InvalidRequest(f"no hash function {name!r}; there are {', '.join(HASHES)}") from None
+        raise InvalidRequest(
+            f"no hash function {name!r}; the available ones are {', '.join(HASHES)}"
+        ) from None
 
 
 def token_of(digest: bytes) -> Token:

@@ -67,9 +67,9 @@ class MerkleTree(merkle.Tree):
             ValueError: ``leaf`` or ``prefix`` does not fit its bits.
         """
         if not 0 <= leaf < 1 << self.leaf_bits:
-            raise ValueError(f"leaf is {leaf}, must be below {1 << self.leaf_bits}")
+            raise ValueError(f"leaf {leaf} is out of range: it must be below {1 << self.leaf_bits}")
         if not 0 <= prefix < 1 << self.skip_bits:
-            raise ValueError(f"prefix is {prefix}, must be below {1 << self.skip_bits}")
+            raise ValueError(f"prefix {prefix} is out of range: it must be below {1 << self.skip_bits}")
         rest_bits = DIGEST_BITS - self.skip_bits - self.leaf_bits
         first = ((prefix << self.leaf_bits) | leaf) << rest_bits
         last = first | ((1 << rest_bits) - 1)
@@ -94,7 +94,7 @@ class Descent:
 
     def __init__(self, tree: merkle.Tree, *, nodes_max: int = 1024) -> None:
         if nodes_max < 1:
-            raise ValueError(f"nodes_max is {nodes_max}, must be at least 1")
+            raise ValueError(f"nodes_max must be at least 1, not {nodes_max}")
         self._tree = tree
         self._nodes_max = nodes_max
         self.level = 0
@@ -109,7 +109,7 @@ class Descent:
             ValueError: The answer has the wrong length, or the descent is already over.
         """
         if not self.wanted:
-            raise ValueError("the descent is over")
+            raise ValueError("the Merkle tree comparison has already finished")
         differing = self._tree.differing(self.level, self.wanted, hashes)
         if len(differing) > _UINT32_BYTES * self._nodes_max:
             differing = differing[: _UINT32_BYTES * self._nodes_max]

@@ -174,7 +174,9 @@ class EqualPartitions:
         names = sorted(node.name for node in nodes)
         owning = sum(node.weight > 0 for node in nodes)
         if owning > self.partitions:
-            raise InvalidRequest(f"{self.partitions} partitions do not give each of {owning} nodes one")
+            raise InvalidRequest(
+                f"{self.partitions} partitions are too few for {owning} nodes: each node needs at least one"
+            )
         # The seed includes the nodes' names. Otherwise two joins in a row would pick in the same order.
         seed = function.digest(_length_prefixed(self.seed, *(name.encode() for name in names)))
 

@@ -158,7 +158,7 @@ class Ring:
         cls, nodes: Sequence[Node], strategy: Strategy, function: HashFunction, before: Sequence[str] | None
     ) -> Ring:
         if not any(node.weight for node in nodes):
-            raise InvalidRequest("a ring needs a node with a weight")
+            raise InvalidRequest("a ring needs at least one node with a positive weight")
         tokens, owners = strategy.place(nodes, function, before)
         return cls(nodes, tokens, owners, strategy=strategy, function=function)
 
@@ -187,7 +187,9 @@ class Ring:
 
     def _changed(self, nodes: Sequence[Node]) -> Ring:
         if self.strategy is None:
-            raise InvalidRequest("a ring of given tokens has no strategy to place other nodes")
+            raise InvalidRequest(
+                "a ring built from explicit tokens has no placement strategy, so its nodes cannot be changed"
+            )
         before = [self._names[owner] for owner in self.owners.tolist()]
         return self._placed(nodes, self.strategy, self.function, before)
 
@@ -225,7 +227,7 @@ class Ring:
         Source: Dynamo 4.3; with ``up`` the first N healthy nodes of 4.6.
         """
         if n < 1:
-            raise InvalidRequest(f"a preference list has at least 1 node, not {n}")
+            raise InvalidRequest(f"a preference list must have at least 1 node, not {n}")
         alive = None
         if up is not None:
             if isinstance(several(up, "nodes that are up"), Iterator):
@@ -242,7 +244,7 @@ class Ring:
             InvalidRequest: ``n`` < 1.
         """
         if n < 1:
-            raise InvalidRequest(f"a preference list has at least 1 node, not {n}")
+            raise InvalidRequest(f"a preference list must have at least 1 node, not {n}")
         count = len(several(keys, "keys"))
         try:
             data = b"".join(cast("Sequence[bytes]", keys))
@@ -283,7 +285,7 @@ def checked_nodes(nodes: Iterable[str | Node]) -> tuple[Node, ...]:
         InvalidRequest: Text in the place of a list, two of one name, an empty name, or a negative weight.
     """
     if isinstance(nodes, Node):
-        raise InvalidRequest("nodes are a list, even of one, not Node")
+        raise InvalidRequest("nodes must be a list, even of one item, not Node")
     if isinstance(nodes, Ring):
         return nodes.nodes
     if isinstance(nodes, Mapping):
@@ -292,9 +294,9 @@ def checked_nodes(nodes: Iterable[str | Node]) -> tuple[Node, ...]:
     seen: set[str] = set()
     for node in checked:
         if not (isinstance(node, Node) and isinstance(node.name, str)):
-            raise InvalidRequest(f"a node is its name as text, or a Node, not {node!r}")
+            raise InvalidRequest(f"a node must be a name or a Node, not {node!r}")
         if not node.name or node.name in seen:
-            raise InvalidRequest(f"each node needs a name of its own, not {node.name!r}")
+            raise InvalidRequest(f"each node needs a unique, non-empty name, not {node.name!r}")
         if node.weight < 0:
             raise InvalidRequest(f"node {node.name!r} has a negative weight")
         seen.add(node.name)
@@ -327,7 +329,7 @@ def _integers(kind: str, numbers: Integers) -> npt.NDArray[np.integer[Any]] | ar
     if not isinstance(numbers, np.ndarray):
         return array.array(kind, numbers)
     if numbers.dtype.kind not in "ui":
-        raise TypeError(f"tokens and owners are integers, not {numbers.dtype}")
+        raise TypeError(f"tokens and owners must be integers, not {numbers.dtype}")
     if numbers.size and (int(numbers.min()) < 0 or int(numbers.max()) >> 8 * array.array(kind).itemsize):
         raise OverflowError("a token or owner is out of range")
     return numbers

@@ -61,9 +61,14 @@ class Instrument(Generic[Child]):
         if child is not None:
             return child
         if len(values) != len(self.label_names):
-            raise ValueError(f"{self.name} has labels {self.label_names}, not {len(values)} of them")
+            raise ValueError(
+                f"{self.name} has the labels {self.label_names}, but got {len(values)} label values"
+            )
         if len(self._children) >= CHILDREN_MAX:
-            raise ValueError(f"{self.name} has {CHILDREN_MAX} sets of label values, no room for {values}")
+            raise ValueError(
+                f"{self.name} has {CHILDREN_MAX} sets of label values, which is the limit; cannot add "
+                f"{values}"
+            )
         child = self._children[values] = self._make()
         return child
 
@@ -104,7 +109,7 @@ class Histogram(Instrument[HistogramChild]):
     ) -> None:
         bounds = tuple(float(bound) for bound in buckets)
         if not bounds or not all(map(math.isfinite, bounds)):
-            raise ValueError(f"{name} needs at least one upper bound, and finite ones")
+            raise ValueError(f"{name} needs at least one upper bound, and all must be finite")
         if any(low >= high for low, high in pairwise(bounds)):
             raise ValueError(f"upper bounds of {name} must increase")
         self.bounds = bounds

@@ -50,7 +50,7 @@ class Registry(Collector):
             GCCollector(registry=self.prometheus)
         self._scrape_errors = self.counter(
             "sadik_scrape_errors_total",
-            "Metrics that could not be read. They are missing in that answer.",
+            "Metric callbacks that failed during a scrape. Their metrics are missing from that scrape.",
         ).child
 
     def has(self, name: str) -> bool:
@@ -60,7 +60,7 @@ class Registry(Collector):
     def counter(self, name: str, help_text: str, labels: Sequence[str] = ()) -> Counter:
         """Declare a counter; its name ends in ``_total``."""
         if not name.endswith("_total"):
-            raise ValueError(f"the name of a counter ends in _total, unlike {name!r}")
+            raise ValueError(f"the name of a counter must end in _total, not {name!r}")
         counter = Counter(self._declare(name, labels), help_text, labels)
         self._exports.append(lambda: [_counter_family(counter)])
         return counter
@@ -112,7 +112,7 @@ class Registry(Collector):
 
     def _declare(self, name: str, labels: Sequence[str]) -> str:
         if not _NAME.match(name):
-            raise ValueError(f"a metric is named sadik_lower_case, not {name!r}")
+            raise ValueError(f"a metric name must be lowercase and start with sadik_, not {name!r}")
         if name in self._names:
             raise ValueError(f"metric {name} is declared twice")
         for label in labels:

@@ -21,7 +21,7 @@ _LIBRARY: Final = re.compile(rb"#![^\n]{0,200}?name=(\w{1,200})")
 _CHECKSUMS_SINCE: Final = 5
 _FOOTER_BYTES: Final = 10
 _STEP_BYTES: Final = 1 << 17
-_BAD_CHECKSUM: Final = "the checksum does not fit the data before it"
+_BAD_CHECKSUM: Final = "the checksum does not match the data"
 
 
 def is_rdb(start: bytes) -> bool:
@@ -58,7 +58,7 @@ class RdbReader:
     def __iter__(self) -> Iterator[RdbKey | RdbSkipped]:
         source = self._source
         if (header := _HEADER.match(source.take(format.HEADER_BYTES))) is None:
-            raise UnreadableRdbError("an RDB file begins with REDIS or VALKEY and a version", 0)
+            raise UnreadableRdbError("an RDB file must begin with REDIS or VALKEY and a version", 0)
         self.version = int(header[1] or header[2])
         db = 0
         expires_at_ms: int | None = None

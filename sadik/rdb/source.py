@@ -69,7 +69,7 @@ class RdbSource:
     def reserve(self, size: int) -> None:
         self.room -= size
         if self.room < 0:
-            raise OversizedRdbError(f"a value takes more than {self.bytes_max} bytes of memory", self.offset)
+            raise OversizedRdbError(f"a value needs more than {self.bytes_max} bytes of memory", self.offset)
 
     def is_at_end(self) -> bool:
         return self._at == len(self._block) and not self._fill(1)
@@ -118,7 +118,7 @@ class RdbSource:
         if first < 0x80:
             return (first & 0x3F) << 8 | self.byte()
         if first > 0x81:
-            raise self.error(f"no length begins with the byte {first}", back=1)
+            raise self.error(f"invalid length encoding: its first byte is {first}", back=1)
         return int.from_bytes(self.take(4 if first == 0x80 else 8))
 
     def steps(self) -> Iterator[range]:

@@ -56,7 +56,7 @@ def read_stream(kind: int, source: RdbSource) -> Reading[RdbStream]:
             earlier[0] >= later[0]
             for earlier, later in pairwise([entries[-1] if entries else _NO_ENTRY, *block])
         ):
-            raise source.error("the ids of a stream do not rise", source.offset - offset)
+            raise source.error("the ids of a stream are not in ascending order", source.offset - offset)
         entries += block
         if number % 8 == 7:
             yield
@@ -64,12 +64,12 @@ def read_stream(kind: int, source: RdbSource) -> Reading[RdbStream]:
     if kind >= format.STREAM_WITH_COUNTS:
         _first_id, stream.max_deleted_id, stream.entries_added = _id(source), _id(source), _count(source)
     if length != len(entries) or (entries and entries[-1][0] > stream.last_id):
-        raise source.error("the length or the last id of a stream does not fit its entries")
+        raise source.error("the length or the last id of a stream does not match its entries")
     for _ in range(source.length()):
         stream.groups.append((yield from _read_group(kind, source, stream)))
         yield
     if len({group.name for group in stream.groups}) < len(stream.groups):
-        raise source.error("a stream has a group twice")
+        raise source.error("a stream has a duplicate consumer group")
     if kind >= format.STREAM_WITH_PRODUCERS:
         yield from _skip_producers(source)
     return stream
@@ -118,7 +118,7 @@ def _read_group(kind: int, source: RdbSource, stream: RdbStream) -> Reading[RdbG
             raw = source.take(_RAW_ID.size)
             entry = unowned[raw] = RdbPending(_RAW_ID.unpack(raw), NO_CONSUMER, source.time(), _count(source))
             if entry.id <= (group.pending[-1].id if group.pending else (0, 0)):
-                raise source.error("the ids of a group's pending entries do not rise")
+                raise source.error("the ids of a group's pending entries are not in ascending order")
             group.pending.append(entry)
         yield
     consumers: dict[bytes, RdbConsumer] = {}
@@ -127,7 +127,7 @@ def _read_group(kind: int, source: RdbSource, stream: RdbStream) -> Reading[RdbG
         for _ in step:
             name, seen_at_ms = source.string(), source.time()
             if name in consumers:
-                raise source.error("a group has a consumer twice")
+                raise source.error("a consumer group has a duplicate consumer")
             active_at_ms = source.time() if kind >= format.STREAM_WITH_ACTIVITY else seen_at_ms
             consumers[name] = RdbConsumer(name, seen_at_ms, active_at_ms)
             yield from _assign(source, unowned, name)

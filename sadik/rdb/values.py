@@ -29,7 +29,7 @@ def _add(source: RdbSource, elements: dict[bytes, T], pairs: list[tuple[bytes, T
     count = len(elements) + len(pairs)
     elements.update(pairs)
     if len(elements) < count:
-        raise source.error("a collection has an element twice")
+        raise source.error("a collection has a duplicate element")
 
 
 def _read_pairs(source: RdbSource, read: Callable[[], T]) -> Reading[dict[bytes, T]]:

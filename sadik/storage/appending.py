@@ -151,10 +151,10 @@ class Appender:
         try:
             self._index_step(writer, records, system)
         except BaseException:
-            self.fail("the index could not take records that are written")
+            self.fail("the index could not be updated after a write")
             raise
         if removed:
-            assert isinstance(writer, SegmentWriter), "nothing is written without a segment"
+            assert isinstance(writer, SegmentWriter), "a write requires an active segment"
             writer.segment.pinned += _RECORD_BYTES * len(removed)
         return log.seq_next - 1
 
@@ -213,7 +213,7 @@ class Appender:
         try:
             written = self._index(writer.handle, tail, records)
         except BaseException:
-            self.fail("the index could not take records that are written")
+            self.fail("the index could not be updated after a write")
             raise
         writer.tail = tail + len(records)
         log.seq_next += written
@@ -226,7 +226,7 @@ class Appender:
             if written != len(records):
                 writer.finish(records, written)
         except OSError as error:
-            assert isinstance(writer, SegmentWriter), "nothing is written without a segment"
+            assert isinstance(writer, SegmentWriter), "a write requires an active segment"
             refused = writer.roll_back(error)
             if isinstance(refused, StorageFailed):
                 self.fail(str(refused))
@@ -262,13 +262,15 @@ class Appender:
         if self.is_closed:
             raise StorageFailed("the engine is closed")
         if self.failed is not None:
-            raise StorageFailed(f"writes are refused until the engine is opened again: {self.failed}")
+            raise StorageFailed(f"writes are refused until the engine is reopened: {self.failed}")
         # A trial encoding for an empty segment gives the length, and rejects records too large for any
         # segment.
         try:
             length = len(encode(self._no_segment))
         except OverflowError as error:
-            raise InvalidRequest(f"a number is too large, or a batch reaches 4 GiB: {error}") from error
+            raise InvalidRequest(
+                f"an argument is out of range, or the batch is 4 GiB or larger: {error}"
+            ) from error
         free = None if urgent else check_free(self._log, length, self.reserve_bytes // (2 if bury else 1))
         writer = self._writer
         if isinstance(writer, NoSegment) or writer.tail + length > writer.room:

@@ -277,7 +277,7 @@ class ColdReads:
                 done(None)
             except Exception:
                 # The callbacks of the other readers of this fetch must still run.
-                _logger.exception("a read failed after its fetch")
+                _logger.exception("a deferred read failed after its data was loaded from disk")
 
     def on_tick(self, now_ns: int, major_faults: int) -> None:
         """Expire bitmaps: some each second, and all after a cold read or a major page fault."""

@@ -125,7 +125,7 @@ class CopyTarget:
             source.codec, run.data, run.base, entries, mask, writer.tail
         )
         if writer.tail + len(records) > writer.room:
-            raise StorageError("more is live than was counted; the rest stays where it is")
+            raise StorageError("compaction stopped early: the live records exceed the estimated segment size")
         writer.append(records)
         log.index.move(source.handle, writer.handle, writer.tail, records)
         if special:
@@ -149,7 +149,9 @@ class CopyTarget:
         flags = entry.flags & ~segment.FLAG_UNREADABLE
         record = writer.codec.encode(writer.tail, entry.seq, entry.digest, name, value, entry.space, flags)
         if writer.tail + len(record) > writer.room:
-            raise StorageError("more is kept than was counted; the rest stays where it is")
+            raise StorageError(
+                "compaction stopped early: the rebuilt records exceed the estimated segment size"
+            )
         writer.append(record)
         if known is not None:
             known.handle, known.offset, known.length = writer.handle, writer.tail, len(record)
@@ -225,7 +227,7 @@ def _decide_removals(entries: bytes, mask: bytearray, hides: NeededRemovals) -> 
 
 def _report_unreadable(log: Log, source: Segment, offset: int, length: int) -> None:
     source.damaged = True
-    log.damage(Damage(source.number, offset, length, "the record's body fails its check"))
+    log.damage(Damage(source.number, offset, length, "the record's body fails its checksum"))
 
 
 def _is_current(log: Log, source: Segment, entry: IndexEntry) -> bool:
@@ -558,7 +560,12 @@ class Compactor:
         if not victim.holes and not victim.accepted:
             victim.holes = True
             log.damage(
-                Damage(victim.number, gap.start, gap.stop - gap.start, "no record header passes its check"),
+                Damage(
+                    victim.number,
+                    gap.start,
+                    gap.stop - gap.start,
+                    "no record header in this region has a valid checksum",
+                ),
                 records=max(1, len(lost)),
             )
         victim.damaged = True
@@ -585,7 +592,7 @@ class Compactor:
             return
         try:
             if log.manifest_rounds < listed:
-                raise OSError("there is no room for a manifest")
+                raise OSError("no disk space to write the manifest")
             log.delete(victim)
         except OSError:
             self._retry_round = log.next_round()

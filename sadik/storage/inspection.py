@@ -33,7 +33,7 @@ def inspect(log: Log, digest: bytes) -> bool:
             return True
     log.index.flag_unreadable(digest)
     source.damaged = True
-    log.damage(Damage(source.number, location.offset, 0, "a read failed its check"))
+    log.damage(Damage(source.number, location.offset, 0, "a record failed its checksum when it was read"))
     return False
 
 

@@ -48,11 +48,11 @@ def opener_of(name: str, engines: PartGroup = ENGINES) -> Callable[[EngineSetup]
     engine_class = engines.load(name)
     if not _NAME.fullmatch(name):
         raise InvalidRequest(
-            f"the storage engine {name!r} needs another name, because it names a directory: use lowercase "
+            f"the storage engine {name!r} has a name that is not valid for a directory: use lowercase "
             f"letters, digits, hyphens and underscores, and neither {HINTS} nor process-N"
         )
     if not hasattr(engine_class, "open_for"):
-        raise InvalidRequest(f"the storage engine {name!r} is no subclass of sadik.storage.KeyValueEngine")
+        raise InvalidRequest(f"the storage engine {name!r} is not a subclass of sadik.storage.KeyValueEngine")
     if missing := sorted(getattr(engine_class, "__abstractmethods__", ())):
         raise InvalidRequest(f"the storage engine {name!r} lacks the methods {', '.join(missing)}")
     opener: Callable[[EngineSetup], Engine] = engine_class.open_for

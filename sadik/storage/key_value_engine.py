@@ -254,7 +254,7 @@ class Tables(RecordStore):
             # A library may report a write that a full disk cut short as "Input/output error".
             size = sum(len(value) for value in rows.values() if value)
             if any(words in str(error) for words in _DISK_FULL_TEXTS) or self._is_full(size):
-                raise StorageFull(f"no room to write: {self._error_text(error)}") from error
+                raise StorageFull(f"no disk space for the write: {self._error_text(error)}") from error
             self.failure = self._error_text(error)
             raise StorageFailed(f"write failed: {self.failure}", maybe_applied=True) from error
 
@@ -311,8 +311,8 @@ class Tables(RecordStore):
             return 0
         if not version.isdigit() or int(version) > FORMAT_VERSION:
             raise WrongFormat(
-                f"{self._directory} has format {version.decode(errors='replace')}, "
-                f"this program knows {FORMAT_VERSION}"
+                f"{self._directory} has format {version.decode(errors='replace')}, but this version of "
+                f"Sadik reads only formats up to {FORMAT_VERSION}"
             )
         return int(version)
 
@@ -336,7 +336,7 @@ class Tables(RecordStore):
 
     def _decode(self, digest: bytes, raw: bytes) -> Record | Unreadable:
         if len(raw) < _HEADER.size:
-            return self._note_unreadable(digest, len(raw), f"a record of {len(raw)} bytes")
+            return self._note_unreadable(digest, len(raw), f"the record is truncated to {len(raw)} bytes")
         check, space, flags, name_bytes = _HEADER.unpack_from(raw)
         if crc32(memoryview(raw)[4:], crc32(digest)) != check:
             return self._note_unreadable(digest, len(raw), "wrong checksum")

@@ -108,7 +108,9 @@ class LmdbEngine(KeyValueEngine):
                 meminit=False,
             )
         except (self._lmdb.InvalidError, self._lmdb.VersionMismatchError) as error:
-            raise WrongFormat(f"{directory} holds no database that this LMDB reads: {error}") from error
+            raise WrongFormat(
+                f"{directory} holds no database that this version of LMDB can read: {error}"
+            ) from error
         self._map_bytes = self._environment.info()["map_size"]
 
     def read(self, key: bytes) -> bytes | None:
@@ -161,7 +163,9 @@ class LmdbEngine(KeyValueEngine):
 
     def _grow(self, error: Exception) -> None:
         if self._map_bytes >= self._map_bytes_max:
-            raise StorageFull(f"the database has reached {self._map_bytes} bytes") from error
+            raise StorageFull(
+                f"the LMDB database has reached its size limit of {self._map_bytes} bytes"
+            ) from error
         self._map_bytes = min(2 * self._map_bytes, self._map_bytes_max)
         with self._map_lock:
             self._environment.set_mapsize(self._map_bytes)

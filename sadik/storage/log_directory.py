@@ -99,9 +99,12 @@ def _read_format(files: Files, directory: str) -> int:
         return 0
     version = content.removeprefix(_FORMAT_WORD).strip()
     if not content.startswith(_FORMAT_WORD) or not version.isdigit():
-        raise WrongFormat(f"{path} is not that of a log")
+        raise WrongFormat(f"{path} is not the FORMAT file of a Sadik log")
     if int(version) > FORMAT_VERSION:
-        raise WrongFormat(f"{path}: version {int(version)}, this one reads up to {FORMAT_VERSION}")
+        raise WrongFormat(
+            f"{path} has format version {int(version)}, but this version of Sadik reads only up to "
+            f"{FORMAT_VERSION}"
+        )
     return int(version)
 
 

@@ -266,7 +266,7 @@ class LogEngine:
             return self.get(digest)
         location = self._keydir.find(digest)
         if location is None or location.seq < self._keydir.unverified_below:
-            raise CorruptRecord("a newer record of this key may lie in an unreadable region")
+            raise CorruptRecord("the latest record of this key may be in a corrupt region of the log")
         number = self._log.segments[location.segment].number
         raise CorruptRecord(f"segment {number}, offset {location.offset}: the record is unreadable")
 
@@ -295,7 +295,7 @@ class LogEngine:
 
     def put(self, digest: Buffer, name: Buffer, value: Buffer, space: int = 0, flags: int = 0) -> int:
         if flags & ~segment.FLAG_DEAD:
-            raise InvalidRequest(f"flags {flags} are not the caller's")
+            raise InvalidRequest(f"flags must be 0 or FLAG_DEAD, not {flags}")
         seq = self._log.seq_next
         return self._appender.write_records(
             lambda writer: writer.codec.encode(writer.tail, seq, digest, name, value, space, flags)
@@ -328,7 +328,9 @@ class LogEngine:
         if any(entry.value is None or entry.seq < unverified_below for entry in known) or (
             unverified_below and not known
         ):
-            raise CorruptRecord("a system value is unreadable, or may be older than one that is")
+            raise CorruptRecord(
+                "a system value is unreadable, or may be outdated because part of the log is lost"
+            )
         items = [(entry.name, entry.value) for entry in self._log.system.values() if entry.value]
         return iter(sorted((name, value) for name, value in items if name not in (ACCEPTED_LOSS, HEAD_NAME)))
 
@@ -389,14 +391,14 @@ class LogEngine:
 
     def _begin(self) -> SyncRequest | None:
         if self._request is not None:
-            raise InternalError("a sync is already out")
+            raise InternalError("a sync is already in flight")
         run = self._log.begin_round()
         self._request = None if run is None else SyncRequest(self._log.seq_next - 1, run)
         return self._request
 
     def sync_done(self, request: SyncRequest, error: OSError | None) -> None:
         if request is not self._request:
-            raise InternalError("this sync was not begun, or is done")
+            raise InternalError("this sync was never started, or has already finished")
         self._request = None
         if error is not None:
             self._sync_failed = True
@@ -410,9 +412,7 @@ class LogEngine:
     def sync(self) -> None:
         self._check_open()
         if self._sync_failed:
-            raise StorageFailed(
-                f"writes are refused until the engine is opened again: {self._appender.failed}"
-            )
+            raise StorageFailed(f"writes are refused until the engine is reopened: {self._appender.failed}")
         request = self._begin()
         if request is None:
             return
@@ -471,7 +471,10 @@ class LogEngine:
             # nothing is marked as durable, and the next open copies the tail.
             self._sync_failed = True
             self._request = None
-            failure = StorageFailed("closed while a sync was out: its outcome is unknown", maybe_applied=True)
+            failure = StorageFailed(
+                "the engine was closed with a sync in flight, so recent writes may not be durable",
+                maybe_applied=True,
+            )
         self._appender.end_segment()
         try:
             if not self._sync_failed:

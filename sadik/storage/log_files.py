@@ -405,7 +405,9 @@ def number_of(source: Segment) -> int:
 def system_flags(value: bytes) -> int:
     """The flags of a system record with this value. Raises InvalidRequest where it is too long."""
     if len(value) > SYSTEM_VALUE_BYTES_MAX:
-        raise InvalidRequest(f"a system value has at most {SYSTEM_VALUE_BYTES_MAX} bytes, not {len(value)}")
+        raise InvalidRequest(
+            f"a system value must be at most {SYSTEM_VALUE_BYTES_MAX} bytes, not {len(value)}"
+        )
     return segment.FLAG_SYSTEM if value else segment.FLAG_SYSTEM | segment.FLAG_REMOVED
 
 
@@ -483,8 +485,8 @@ class SegmentWriter(LogTail):
                     log.files.remove(path)
                 log.directory_changed = True
             if isinstance(error, ValueError) or error.errno in DISK_FULL_ERRNOS:
-                raise StorageFull(f"no room for a new segment: {error}") from error
-            raise StorageError(f"cannot make a new segment: {error}") from error
+                raise StorageFull(f"no space for a new segment: {error}") from error
+            raise StorageError(f"cannot create a new segment: {error}") from error
         log.directory_changed = log.manifest_due = True
         writer = cls(log, file, target, room)
         log.writers.append(writer)

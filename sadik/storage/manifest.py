@@ -99,12 +99,12 @@ class Manifest(NamedTuple):
             CorruptRecord: It fails its check, or has numbers that no log can reach.
         """
         if len(data) < _HEAD.size or not data.startswith(_MAGIC):
-            raise CorruptRecord("this is no manifest")
+            raise CorruptRecord("the file is not a manifest")
         _, generation, length, number_next, run, unverified_below, whole, count, values = _HEAD.unpack_from(
             data
         )
         if data[length : length + _CRC.size] != _CRC.pack(segment.crc32c(data[:length])):
-            raise CorruptRecord("the manifest fails its check")
+            raise CorruptRecord("the manifest fails its checksum")
         if count > SEGMENTS_MAX:
             raise CorruptRecord(f"the manifest lists {count} segments, and the limit is {SEGMENTS_MAX}")
         offset, segments, system = _HEAD.size, [], []
@@ -120,7 +120,7 @@ class Manifest(NamedTuple):
                 system.append(ListedValue(seq, data[offset:middle], data[middle : middle + value_length]))
                 offset = middle + value_length
         except struct.error:
-            raise CorruptRecord("the manifest is shorter than it declares") from None
+            raise CorruptRecord("the manifest is truncated") from None
         numbers = [
             unverified_below,
             *(entry.seq_after for entry in segments),
@@ -128,7 +128,7 @@ class Manifest(NamedTuple):
         ]
         is_oversized = any(entry.end >= SEGMENT_BYTES_LIMIT for entry in segments)
         if is_oversized or generation >> 63 or max(numbers) > segment.SEQ_MAX:
-            raise CorruptRecord("the manifest has an impossible number")
+            raise CorruptRecord("the manifest is corrupt: a size or sequence number is out of range")
         return cls(generation, number_next, run, unverified_below, segments, system, bool(whole))
 
     def file(self) -> bytes:

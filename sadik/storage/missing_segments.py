@@ -36,8 +36,8 @@ def put_back_missing(log: Log, manifest: Manifest, numbers: Collection[int]) -> 
     for number, header in on_disk.items():
         if header.salt not in listed_salts and not manifest.is_own(header):
             raise WrongFormat(
-                f"{log.path(segment_name(number))} is another directory's, by {MANIFEST_FILE}. "
-                "Nothing was changed: move the file away and start again"
+                f"{log.path(segment_name(number))} belongs to another data directory, according to "
+                f"{MANIFEST_FILE}. Nothing was changed: move the file away and start again"
             )
     salts = {header.salt for header in on_disk.values()}
     number_last = max([*numbers, manifest.number_next])

@@ -267,7 +267,7 @@ class RecordEngine:
     ) -> list[Entry]:
         self.__check_open()
         if count < 1:
-            raise InvalidRequest(f"count is {count}, must be at least 1")
+            raise InvalidRequest(f"count must be at least 1, not {count}")
         if space and (self.__store.spaces.is_garbage(space) or not self.__store.spaces.has_records(space)):
             return []
         return self.__store.walk(after, stop, count, bytes_max, space)
@@ -468,9 +468,7 @@ class RecordEngine:
     def __check_writable(self) -> None:
         self.__check_open()
         if self.__store.failure is not None:
-            raise StorageFailed(
-                f"writes are refused until the engine is opened again: {self.__store.failure}"
-            )
+            raise StorageFailed(f"writes are refused until the engine is reopened: {self.__store.failure}")
 
 
 def _unpack_changes(
@@ -505,7 +503,9 @@ def _unpack_changes(
 
 def _system_name(name: bytes) -> bytes:
     if not 1 <= len(name) <= SYSTEM_NAME_BYTES_MAX:
-        raise InvalidRequest(f"system name of {len(name)} bytes, must be 1 to {SYSTEM_NAME_BYTES_MAX}")
+        raise InvalidRequest(
+            f"a system value's name must be 1 to {SYSTEM_NAME_BYTES_MAX} bytes, not {len(name)}"
+        )
     return _bytes(name)
 
 
@@ -522,32 +522,34 @@ def _items(source: Buffer, count: int, size: int, name: str) -> memoryview:
     """The bytes of ``count`` items."""
     view = _bytes_view(source)
     if count < 0:
-        raise InvalidRequest(f"count is {count}, must not be negative")
+        raise InvalidRequest(f"count must be at least 0, not {count}")
     if len(view) < count * size:
-        raise InvalidRequest(f"{name} has {len(view)} bytes, {count * size} are needed")
+        raise InvalidRequest(f"{name} has {len(view)} bytes, but {count * size} are needed")
     return view[: count * size]
 
 
 def _slice(view: memoryview, start: int, stop: int, name: str) -> bytes:
     if not 0 <= start <= stop <= len(view):
-        raise InvalidRequest(f"slice {start} to {stop} of {name}, which has {len(view)} bytes")
+        raise InvalidRequest(
+            f"slice {start} to {stop} is out of bounds for {name}, which has {len(view)} bytes"
+        )
     return bytes(view[start:stop])
 
 
 def _checked_digest(digest: Buffer) -> bytes:
     raw = _bytes(digest)
     if len(raw) != DIGEST_BYTES:
-        raise InvalidRequest(f"a digest has {DIGEST_BYTES} bytes, not {len(raw)}")
+        raise InvalidRequest(f"a digest must be {DIGEST_BYTES} bytes, not {len(raw)}")
     return raw
 
 
 def _checked_record(space: int, flags: int, name: bytes, value: bytes) -> Record:
     if not 0 <= space < 1 << 32:
-        raise InvalidRequest(f"space is {space}, must be a uint32")
+        raise InvalidRequest(f"space must be a uint32, not {space}")
     if flags not in (0, segment.FLAG_DEAD):
-        raise InvalidRequest(f"flags are {flags}, must be 0 or {segment.FLAG_DEAD}")
+        raise InvalidRequest(f"flags must be 0 or {segment.FLAG_DEAD}, not {flags}")
     if len(name) > NAME_BYTES_MAX:
-        raise InvalidRequest(f"name of {len(name)} bytes, at most {NAME_BYTES_MAX} are taken")
+        raise InvalidRequest(f"name must be at most {NAME_BYTES_MAX} bytes, not {len(name)}")
     if len(value) > VALUE_BYTES_MAX:
-        raise InvalidRequest(f"value of {len(value)} bytes, at most {VALUE_BYTES_MAX} are taken")
+        raise InvalidRequest(f"value must be at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
     return Record(space, flags, name, value)

@@ -179,7 +179,9 @@ class LogRecovery:
                 numbers |= self.headers.keys()
             log.number_next = max([*numbers, self.manifest.number_next - 1 if self.manifest else 0]) + 1
             if len(numbers) > SEGMENTS_MAX or log.number_next > _NUMBER_AT_START_MAX:
-                raise StorageError(f"{log.directory} has too many segments, or an impossible segment number")
+                raise StorageError(
+                    f"{log.directory} has too many segments, or a segment number that is out of range"
+                )
             for number in sorted(numbers, reverse=True):
                 self._read_segment(number)
             self._drop_steps()
@@ -194,7 +196,7 @@ class LogRecovery:
             tail.removals = self._own_removals(tail)
         log.seq_next = self._seq_next()
         if log.seq_next > _SEQ_AT_START_MAX:
-            raise StorageError(f"{log.directory} has the impossible sequence number {log.seq_next - 1}")
+            raise StorageError(f"{log.directory} has the out-of-range sequence number {log.seq_next - 1}")
         log.index.settle()
         self._load_system()
         if self.manifest is not None:
@@ -246,7 +248,7 @@ class LogRecovery:
         accepted = decode_regions(entry.value or b"") if entry is not None else set()
         if self.manifest_lost:
             log.manifest_unverified_below = log.seq_next
-            log.damage(Damage(0, 0, 0, "missing or damaged, so any segment may be missing, too"))
+            log.damage(Damage(0, 0, 0, "missing or damaged, so missing segments cannot be detected"))
         elif self.manifest is not None and Region(0, 0, self.manifest.unverified_below) not in accepted:
             log.manifest_unverified_below = self.manifest.unverified_below
         if below := log.manifest_unverified_below:
@@ -268,7 +270,9 @@ class LogRecovery:
         file = log.files.open(log.path(segment_name(number)))
         try:
             if (size := file.size()) >= SEGMENT_BYTES_LIMIT:
-                raise StorageError(f"{file.path} has {size:,} bytes, but a segment is smaller than 4 GiB")
+                raise StorageError(
+                    f"{file.path} has {size:,} bytes, but a segment must be smaller than 4 GiB"
+                )
             reader = SpanReader(file)
             snapshot = load_snapshot(log, number)
             header = read_header(reader, size, snapshot) or self.headers.get(number)
@@ -390,7 +394,7 @@ class LogRecovery:
         """
         source.damaged = True
         source.holes = not covered
-        reason = "the file has become shorter" if source.size else "the file is missing or empty"
+        reason = "the file is truncated" if source.size else "the file is missing or empty"
         self.log.damage(Damage(source.number, source.size, proven - source.size, reason))
         self.lost_bytes += proven - source.size
         if high is not None:
@@ -439,7 +443,7 @@ class LogRecovery:
             if entry.flags & segment.FLAG_UNREADABLE:
                 source.damaged = True
                 self.log.damage(
-                    Damage(source.number, entry.offset, entry.length, "the record's body fails its check")
+                    Damage(source.number, entry.offset, entry.length, "the record's body fails its checksum")
                 )
             if entry.flags & segment.FLAG_REMOVED and not entry.flags & segment.FLAG_SYSTEM:
                 source.pinned += entry.length
@@ -561,7 +565,11 @@ class _SegmentScan:
                     hole.seq_high = self.seq_after
                 source.damaged = True
                 source.holes |= recovery.record_hole(source, hole)
-                reason = "the disk refused to read it" if refused else "no record header passes its check"
+                reason = (
+                    "the disk returned a read error"
+                    if refused
+                    else "no record header in this region has a valid checksum"
+                )
                 log.damage(Damage(source.number, hole.start, hole.stop - hole.start, reason))
             else:
                 log.torn_bytes += hole.stop - hole.start

@@ -40,7 +40,8 @@ def check_free(log: Log, length: int, reserve_bytes: int) -> int:
     free = log.free_bytes(1 << 62)
     if free - length < reserve_bytes:
         raise StorageFull(
-            f"the disk is full: {log.directory} has {free} bytes, {reserve_bytes} are for compaction"
+            f"the disk is full: {log.directory} has {free} bytes free, and {reserve_bytes} are reserved for "
+            "compaction"
         )
     return free
 

@@ -97,17 +97,18 @@ class SegmentHeader:
             WrongFormat: The header is intact, but has a newer version.
         """
         if len(data) < HEADER_BYTES:
-            raise CorruptRecord(f"a segment header has {HEADER_BYTES} bytes, not {len(data)}")
+            raise CorruptRecord(f"a segment header must be {HEADER_BYTES} bytes, not {len(data)}")
         head = data[: _HEADER.size]
         (crc,) = _CRC.unpack_from(data, _HEADER.size)
         if head[:8] != _MAGIC or crc != segment.crc32c(head):
-            raise CorruptRecord("the segment header fails its check")
+            raise CorruptRecord("the segment header fails its checksum")
         _, version, kind, number, salt, created_ms, seq_first, run, previous, previous_end = _HEADER.unpack(
             head
         )
         if version > FORMAT_VERSION:
             raise WrongFormat(
-                f"segment {number} has format {version}, this version reads up to {FORMAT_VERSION}"
+                f"segment {number} has format {version}, but this version of Sadik reads only up to "
+                f"{FORMAT_VERSION}"
             )
         return cls(number, salt, created_ms, seq_first, kind, run, previous, previous_end)
 
@@ -134,7 +135,7 @@ def decode_footer(value: bytes) -> Footer:
         CorruptRecord: The header copy inside fails its check.
     """
     if len(value) != FOOTER_VALUE_BYTES:
-        raise CorruptRecord(f"a footer has {FOOTER_VALUE_BYTES} bytes, not {len(value)}")
+        raise CorruptRecord(f"a segment footer must be {FOOTER_VALUE_BYTES} bytes, not {len(value)}")
     return Footer(SegmentHeader.decode(value[:HEADER_BYTES]), *_FOOTER.unpack_from(value, HEADER_BYTES))
 
 
@@ -374,7 +375,7 @@ def write_whole(file: File, data: bytes, offset: int) -> None:
     while written < len(data):
         more = file.write_at(data[written:], offset + written)
         if more <= 0:
-            raise OSError(f"{file.path}: a write took nothing")
+            raise OSError(f"{file.path}: the write system call wrote 0 bytes")
         written += more
 
 

@@ -213,7 +213,7 @@ class SyncService:
 
     def _finished(self, error: OSError | None) -> None:
         request, self._running = self._running, None
-        assert request is not None, "a sync finished that nobody began"
+        assert request is not None, "a sync finished that was never started"
         request.report(error)
         self.on_sync((self._clock.monotonic_ns() - self._began_ns) / 1e9, error)
         self._idle.set()

@@ -72,7 +72,7 @@ class Snapshot(NamedTuple):
         finally:
             close_quietly(file)
         if crc != self.crc:
-            raise CorruptRecord("the snapshot's entries fail their check")
+            raise CorruptRecord("the index snapshot's entries fail their checksum")
 
 
 def load_snapshot(log: Log, number: int, *, whole: bool = True) -> Snapshot | None:
@@ -123,11 +123,11 @@ def listed_between(log: Log, source: Segment, start: int, stop: int) -> list[Ind
 def _read(file: File) -> Snapshot:
     head = file.read_at(HEAD_BYTES, 0)
     if len(head) != HEAD_BYTES or _CRC.unpack_from(head, _HEAD.size)[0] != segment.crc32c(head[: _HEAD.size]):
-        raise CorruptRecord("the snapshot's head fails its check")
+        raise CorruptRecord("the index snapshot's header fails its checksum")
     magic, header, end, records, crc = _HEAD.unpack_from(head)
     length = records * segment.INDEX_ENTRY_BYTES
     if magic != _MAGIC or file.size() != HEAD_BYTES + length:
-        raise CorruptRecord("the snapshot is cut or foreign")
+        raise CorruptRecord("the index snapshot is truncated or has an unknown format")
     return Snapshot(file.path, SegmentHeader.decode(header), end, records, crc)
 
 
@@ -135,7 +135,7 @@ def _pieces(file: File, length: int) -> Iterator[bytes]:
     for offset in range(0, length, _READ_BYTES):
         piece = file.read_at(min(_READ_BYTES, length - offset), HEAD_BYTES + offset)
         if len(piece) != min(_READ_BYTES, length - offset):
-            raise OSError(f"{file.path} has become shorter")
+            raise OSError(f"{file.path} was truncated while it was being read")
         yield piece
 
 
@@ -162,7 +162,7 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
             if not _is_intact(piece, reader):
                 source.damaged = True
                 return
-            assert isinstance(piece, RecordRun), "gaps are not sound"
+            assert isinstance(piece, RecordRun), "an intact part of a segment has no gaps"
             entries = piece.scan.entries
             write_whole(file, entries, offset)
             crc = segment.crc32c(entries, crc)

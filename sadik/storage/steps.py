@@ -180,6 +180,6 @@ def _kept_entries(log: Log, source: Segment, entries: bytes, kept: bytearray) ->
         if not kept[number]:
             # If this unreadable head were kept as the newest, compaction could delete the valid one.
             source.damaged = True
-            log.damage(Damage(source.number, entry.offset, entry.length, "the disk refused to read it"))
+            log.damage(Damage(source.number, entry.offset, entry.length, "the disk returned a read error"))
     size = segment.INDEX_ENTRY_BYTES
     return b"".join(entries[run.start() * size : run.end() * size] for run in _KEPT_RUNS.finditer(kept))

@@ -18,7 +18,7 @@ def test_sizes_as_people_write_them(text: str) -> None:
 
 
 def test_a_size_without_its_unit_is_refused() -> None:
-    with pytest.raises(InvalidRequest, match=r"memory_max \(512 bytes\) leaves no room"):
+    with pytest.raises(InvalidRequest, match=r"memory_max \(512 bytes\) is too small"):
         build({"memory_max": 512})
 
 

@@ -54,9 +54,9 @@ def test_record_is_read_as_it_was_written(tmp_path: Path) -> None:
         ({"format": "x"}, "is damaged"),
         (
             {"nodes": [{"node": "n1", "directory": "../n1", "manifests": COPY.manifests}]},
-            "'n1' is not",
+            "'n1' is invalid",
         ),
-        ({"nodes": [{"node": "n1", "directory": "n1", "manifests": {"log": "0"}}]}, "'n1' is not"),
+        ({"nodes": [{"node": "n1", "directory": "n1", "manifests": {"log": "0"}}]}, "'n1' is invalid"),
     ],
 )
 def test_bad_record_is_refused_by_name(tmp_path: Path, change: dict[str, object], reason: str) -> None:
@@ -66,7 +66,7 @@ def test_bad_record_is_refused_by_name(tmp_path: Path, change: dict[str, object]
 
 
 def test_what_is_no_backup_says_what_one_has(tmp_path: Path) -> None:
-    with pytest.raises(WrongFormat, match="no finished backup: it has no file BACKUP"):
+    with pytest.raises(WrongFormat, match="not a finished backup: it has no file BACKUP"):
         read_record(FILES, str(tmp_path))
     with pytest.raises(WrongFormat, match="neither a finished backup"):
         copies_in(FILES, str(tmp_path))
@@ -74,7 +74,7 @@ def test_what_is_no_backup_says_what_one_has(tmp_path: Path) -> None:
 
 def test_packed_files_are_told_from_no_backup(tmp_path: Path) -> None:
     (tmp_path / "BACKUP.gz").touch()
-    with pytest.raises(WrongFormat, match="are packed by gzip"):
+    with pytest.raises(WrongFormat, match="are compressed with gzip"):
         copies_in(FILES, str(tmp_path))
 
 
@@ -86,7 +86,7 @@ def test_directory_of_a_node_at_work_is_not_read(tmp_path: Path) -> None:
         copies_in(FILES, str(tmp_path))
     lock.release()
     (tmp_path / "BIRTH").write_text('{"engine": "lmdb"}')
-    with pytest.raises(WrongFormat, match="another engine than log"):
+    with pytest.raises(WrongFormat, match="does not use the log engine"):
         copies_in(FILES, str(tmp_path))
 
 
@@ -97,7 +97,7 @@ def test_manifest_is_that_of_the_backup_or_told_apart(tmp_path: Path) -> None:
     path.write_bytes(b"of log")
     assert check_manifest(FILES, str(tmp_path), COPY, "log") == ""
     path.write_bytes(b"of another")
-    assert check_manifest(FILES, str(tmp_path), COPY, "log") == "it is not this backup's"
+    assert check_manifest(FILES, str(tmp_path), COPY, "log") == "it does not belong to this backup"
 
 
 def test_backup_is_written_where_nothing_is(tmp_path: Path) -> None:

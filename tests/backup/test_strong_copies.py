@@ -149,8 +149,10 @@ def test_records_and_hints_from_before_the_bucket_was_exact_do_not_come() -> Non
 def test_a_bucket_without_any_copy_is_named() -> None:
     engine = MemoryEngine()
     BucketRegistry(engine).set_properties(b"locks", BucketProperties(consistent=True), 1)
-    assert list(map(str, Merged([engine]).exact.gaps)) == [f"exact bucket locks, all partitions: {LEFT_OUT}"]
-    assert str(MissingPartitions(b"b", [3], "why")) == "exact bucket b, partition 3: why"
+    assert list(map(str, Merged([engine]).exact.gaps)) == [
+        f"strongly consistent bucket locks, all partitions: {LEFT_OUT}"
+    ]
+    assert str(MissingPartitions(b"b", [3], "why")) == "strongly consistent bucket b, partition 3: why"
     assert "partitions 0, 1, 2, 3, 4, 5, 6, 7 and 2 more: " in str(
         MissingPartitions(b"b", list(range(10)), "why")
     )

@@ -97,7 +97,7 @@ def test_an_unfinished_or_foreign_directory_is_refused_by_name(backup: Path, tmp
     with pytest.raises(WrongFormat, match="has format 9"):
         read(backup)
     (backup / "BACKUP").write_text(record.replace('"directory": "n1"', '"directory": "../n1"'))
-    with pytest.raises(WrongFormat, match="not described"):
+    with pytest.raises(WrongFormat, match=r"the entry of node .* is invalid"):
         read(backup)
     # As some editors save it.
     (backup / "BACKUP").write_bytes(b"\xef\xbb\xbf" + record.replace("\n", "\r\n").encode())

@@ -35,14 +35,14 @@ def test_built_in_resolvers_choose(name: str, result: bytes) -> None:
 
 @pytest.mark.parametrize("text", [b"", b"nan", b"1_0", b" 1", b"\xff", b"1e99999"])
 def test_greatest_takes_only_numbers(text: bytes) -> None:
-    with pytest.raises(ValueError, match="no decimal number"):
+    with pytest.raises(ValueError, match="not a decimal number"):
         load_resolver("greatest")([b"1", text])
 
 
 def test_entry_point_must_name_a_function(tmp_path: Path) -> None:
     with (
         installed(tmp_path, {"sadik.resolvers": {"mine": "json"}}),
-        pytest.raises(InvalidRequest, match="'mine' is no function, but of type module"),
+        pytest.raises(InvalidRequest, match="'mine' must be a function, but has the type module"),
     ):
         load_resolver("mine")
 

@@ -332,7 +332,7 @@ def test_every_path_is_checked_by_one_rule(tmp_path, path, source):
         "file": lambda: from_toml(str(file)),
     }
     for call in (calls[source], lambda: from_toml(path)):
-        with pytest.raises(InvalidRequest, match="must be a path without quotes or blanks around it"):
+        with pytest.raises(InvalidRequest, match="must be a path without surrounding quotes or spaces"):
             call()
 
 

@@ -68,7 +68,7 @@ def test_reply_beyond_the_limit_ends_the_connection():
             Limits(reply_bytes_max=1 << 20, timeout_ms=1000),
         )
         async with node, client(node, limits=limits) as session:
-            with pytest.raises(Unavailable, match="takes more than 1048576 bytes"):
+            with pytest.raises(Unavailable, match="larger than the limit of 1048576 bytes"):
                 await session.get(KEY)
 
     asyncio.run(story())
@@ -124,7 +124,7 @@ def test_secret_with_a_line_end_is_told_as_such():
         node.hello = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
         async with node:
             with pytest.raises(
-                InvalidRequest, match=r"does not take this secret, which has blanks around it$"
+                InvalidRequest, match=r"rejected the secret, which has leading or trailing whitespace$"
             ):
                 await Client([node.address], secret="s3cret\n").open()
 
@@ -146,7 +146,7 @@ def test_name_server_that_takes_longer_than_a_connection_may(monkeypatch: pytest
     async def story() -> None:
         async with FakeNode(nothing) as node:
             there = f"db1.invalid:{node.port}"
-            with pytest.raises(Unavailable, match=r"db1\.invalid.* the name server does not answer"):
+            with pytest.raises(Unavailable, match=r"db1\.invalid.* the DNS server does not answer"):
                 await Client([there], limits=Limits(connect_timeout_ms=50, timeout_ms=300)).open()
             session = Client([there], limits=Limits(connect_timeout_ms=50))
             asked.clear()

@@ -11,7 +11,7 @@ from sadik.errors import InvalidRequest
 
 
 def test_limits_are_an_object_of_their_own():
-    with pytest.raises(InvalidRequest, match="limits are a Limits, not dict"):
+    with pytest.raises(InvalidRequest, match="limits must be a Limits object, not dict"):
         Client(["127.0.0.1:1"], limits={"timeout_ms": 5})
 
 

@@ -27,14 +27,14 @@ def test_urls_of_other_clients_are_read_alike(url: str, address: str, login: Log
 @pytest.mark.parametrize(
     ("addresses", "more", "fault"),
     [
-        (["redis://db1:7379/carts"], {}, "the number of a database"),
+        (["redis://db1:7379/carts"], {}, "must be a database number"),
         (["redis://ann~carts:hidden@db1:7379/3"], {}, "a bucket or a database, not both"),
         (["redis://ann:hidden@db1:7379", "redis://bob:hidden@db2:7379"], {}, "more than one user"),
         (["redis://ann:hidden@db1:7379"], {"secret": "another"}, "more than one secret"),
         (["redis://db1:7379/3"], {"bucket": "carts"}, "more than one bucket"),
-        (["redis://ann~carts@db1:7379"], {}, "a user needs a secret"),
-        (["db1:7379"], {"user": "ann~carts", "secret": "hidden"}, "`bucket` names the bucket"),
-        (["ann:hidden@db1:7379"], {}, "without a name or password in front"),
+        (["redis://ann~carts@db1:7379"], {}, "a user needs a password"),
+        (["db1:7379"], {"user": "ann~carts", "secret": "hidden"}, "in the `bucket` argument"),
+        (["ann:hidden@db1:7379"], {}, "without a user name or password"),
     ],
 )
 def test_what_does_not_fit_together_is_refused(

@@ -117,9 +117,9 @@ def test_line_is_bounded():
 
 def test_reply_is_bounded_before_it_arrives():
     """A length alone takes no memory; many small items count with what they cost."""
-    with pytest.raises(ProtocolError, match="more than 1000"):
+    with pytest.raises(ProtocolError, match="larger than the limit of 1000"):
         Parser(1000).feed(b"$1001\r\n")
-    with pytest.raises(ProtocolError, match="more than 1000"):
+    with pytest.raises(ProtocolError, match="larger than the limit of 1000"):
         Parser(1000).feed(b"*1000000000\r\n" + b":1\r\n" * 100)
     parser = Parser(1000)
     for _ in range(100):

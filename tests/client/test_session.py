@@ -158,7 +158,7 @@ def test_read_that_stays_stale_says_so():
                 assert (await session.get(KEY)).value == b"new"
                 for node in nodes:
                     node.script = lambda _: values(old, b"old")
-                with pytest.raises(StaleRead, match="less of this key") as caught:
+                with pytest.raises(StaleRead, match="older version of this key") as caught:
                     await session.get(KEY, timeout_ms=500)
                 assert (caught.value.reply.value, caught.value.maybe_applied) == (b"old", False)
                 with pytest.raises(ManyFailed) as many:
@@ -262,7 +262,7 @@ def test_failures_of_many_are_told_by_key():
             return bulk(context_of(command[1], (1, 5)))
 
         async with FakeNode(script) as node, client(node) as session:
-            with pytest.raises(ManyFailed, match="2 of 3 keys failed, the first so: too many") as caught:
+            with pytest.raises(ManyFailed, match="2 of 3 keys failed; first error: too many") as caught:
                 await session.put_many({"limit": b"1", "good": b"2", "unknown": b"3"})
             error = caught.value
             assert error.done == {"good": context_of(b"good", (1, 5))}

@@ -198,7 +198,7 @@ def test_sorted_set_changes_on_a_condition(address):
             assert await board.remove_range(-1, None) == 1
             assert await board.remove("a", "none") == 1
             assert not await board.exists()
-            with pytest.raises(InvalidRequest, match="only is one of"):
+            with pytest.raises(InvalidRequest, match="only must be one of"):
                 await board.add({"a": 1}, only="NX")  # type: ignore[arg-type]
 
     asyncio.run(story())
@@ -279,7 +279,7 @@ def test_answers_of_another_form_are_errors():
         async with FakeNode() as node, client(node, limits=Limits(value_bytes_max=5)) as asking:
             with pytest.raises(ProtocolError, match="may have been applied"):
                 await asking.counter("hits").add()
-            with pytest.raises(ProtocolError, match="not that of the command"):
+            with pytest.raises(ProtocolError, match="invalid reply to the command"):
                 await asking.set("s").value()
             sent = len(node.commands)
             with pytest.raises(LimitReached):

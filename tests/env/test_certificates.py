@@ -69,7 +69,7 @@ def test_chain_with_a_ca_in_the_middle(authority: Authority, tmp_path: Path) -> 
     """The certificate in the middle belongs behind the node's."""
     middle = Authority(tmp_path, "middle", authority)
     files = middle.issue()
-    with pytest.raises(InvalidRequest, match=r"node\.pem does not lead to a CA of .*ca\.pem.*same file"):
+    with pytest.raises(InvalidRequest, match=r"node\.pem does not chain to a CA in .*ca\.pem.*same file"):
         load(files, authority)
     own = Path(files.cert).read_bytes()
     between = Path(middle.files.cert).read_bytes()
@@ -93,7 +93,7 @@ def test_the_issuing_ca_is_enough(authority: Authority, tmp_path: Path) -> None:
         shake_hands(
             client_context(middle.files.cert, stranger.cert, stranger.key), certificates.contexts.nodes
         )
-    with pytest.raises(InvalidRequest, match="does not lead to a CA"):
+    with pytest.raises(InvalidRequest, match="does not chain to a CA"):
         load(stranger, middle)
     rewrite(files.cert, lambda text: text + Path(middle.files.cert).read_bytes())
     assert load(files, middle)
@@ -120,7 +120,7 @@ def test_files_that_are_joined_without_a_line_end(authority: Authority, tmp_path
         "words behind": (ca, other, b"subject=CN = ca\n" + other),
     }[joined]
     Path(path).write_bytes(first.rstrip() + second)
-    message = f"Line {len(first.splitlines())} of {re.escape(path)} .* joined without a line end"
+    message = f"Line {len(first.splitlines())} of {re.escape(path)} .* concatenated without a newline"
     with pytest.raises(InvalidRequest, match=message):
         Certificates(files.cert, None if "key" in joined else files.key, ca, "no")
     with pytest.raises(InvalidRequest, match=message):
@@ -142,17 +142,17 @@ def with_passphrase(text: bytes) -> bytes:
         ("cert", lambda text: b"\xef\xbb\xbf" + text, r"node\.pem begins with a byte order mark"),
         ("key", lambda text: text.decode().encode("utf-16"), r"node\.key begins with a byte order mark"),
         ("key", with_passphrase, r"node\.key has a key with a passphrase"),
-        ("cert", lambda text: b"", r"node\.pem has no certificate"),
-        ("key", lambda text: b"", r"node\.key has no private key"),
-        ("cert", lambda text: text.replace(b"\n", b"\\n"), r"node\.pem has no certificate in PEM"),
+        ("cert", lambda text: b"", r"node\.pem has no PEM certificate"),
+        ("key", lambda text: b"", r"node\.key has no PEM private key"),
+        ("cert", lambda text: text.replace(b"\n", b"\\n"), r"node\.pem has no PEM certificate"),
         ("cert", lambda text: text[:300] + text[400:], r"node\.pem.* is damaged"),
         ("key", lambda text: text[:60] + text[80:], r"node\.key is damaged"),
         ("ca", lambda text: text[:300] + text[400:], r"ca\.pem is damaged"),
         ("ca", lambda text: text.replace(b"\n", b"\\n"), r"Line 1 of .*ca\.pem .* written as \\n"),
-        ("ca", lambda text: b"  " + text.replace(b"\n", b"\n  "), r"Line 1 of .*ca\.pem has blanks"),
-        ("key", lambda text: b"# key" + text, r"Line 1 of .*node\.key has blanks or other text"),
+        ("ca", lambda text: b"  " + text.replace(b"\n", b"\n  "), r"Line 1 of .*ca\.pem has spaces"),
+        ("key", lambda text: b"# key" + text, r"Line 1 of .*node\.key has spaces or other text"),
         ("cert", lambda text: ssl.PEM_cert_to_DER_cert(text.decode()), r"node\.pem is binary"),
-        ("ca", lambda text: b"no PEM", r"ca\.pem has no certificate"),
+        ("ca", lambda text: b"no PEM", r"ca\.pem has no PEM certificate"),
     ],
 )
 def test_what_cannot_be_used_is_named(authority: Authority, which: str, change, message: str) -> None:
@@ -166,13 +166,13 @@ def test_what_cannot_be_used_is_named(authority: Authority, which: str, change, 
 def test_files_that_are_mixed_up(authority: Authority, tmp_path: Path) -> None:
     """Each of them is a good file."""
     one, other = authority.issue("one"), authority.issue("other")
-    with pytest.raises(InvalidRequest, match=r"one\.key has no certificate in PEM; .* swapped"):
+    with pytest.raises(InvalidRequest, match=r"one\.key has no PEM certificate; .* swapped"):
         load(Files(one.key, one.cert), authority)
     with pytest.raises(InvalidRequest, match=r"the key in .*other\.key does not belong to .*one\.pem"):
         load(Files(one.cert, other.key), authority)
-    with pytest.raises(InvalidRequest, match=r"one\.pem has no private key"):
+    with pytest.raises(InvalidRequest, match=r"one\.pem has no PEM private key"):
         load(Files(one.cert, one.cert), authority)
-    with pytest.raises(InvalidRequest, match=r"one\.pem does not lead to a CA of .*stranger\.pem"):
+    with pytest.raises(InvalidRequest, match=r"one\.pem does not chain to a CA in .*stranger\.pem"):
         load(one, Authority(tmp_path, "stranger"))
     with pytest.raises(InvalidRequest, match=r"gone\.pem cannot be read: No such file"):
         load(Files(str(tmp_path / "gone.pem"), one.key), authority)
@@ -197,7 +197,7 @@ def test_node_starts_with_a_certificate_that_begins_later(
     certificates = load(files, authority)
     assert "certificate is not yet valid" in caplog.text
     assert all(not context.verify_flags & 0x200000 for context in certificates.contexts)
-    with pytest.raises(InvalidRequest, match="does not lead to a CA"):
+    with pytest.raises(InvalidRequest, match="does not chain to a CA"):
         load(files, Authority(tmp_path, "stranger"))
     replace(files, authority.issue("new"))
     before = certificates.contexts
@@ -328,7 +328,7 @@ def test_client_with_and_without_a_certificate(authority: Authority) -> None:
     assert client_context(authority.files.cert).verify_mode == ssl.CERT_REQUIRED
     assert client_context(authority.files.cert, files.cert, files.key).check_hostname
     assert client_context(None).verify_mode == ssl.CERT_REQUIRED
-    with pytest.raises(InvalidRequest, match=r"node\.key has no certificate"):
+    with pytest.raises(InvalidRequest, match=r"node\.key has no PEM certificate"):
         client_context(files.key)
 
 

@@ -62,7 +62,9 @@ def test_ipv4_port_of_another_program_is_left_to_it(host: str, caplog: pytest.Lo
         assert run(Address(EVERYWHERE, port)) == [IPV4, IPV6]
         other.settimeout(5)
         other.accept()[0].close()
-    assert caplog.messages == [f"[::]:{port} takes no IPv4 connections: another program has the port there"]
+    assert caplog.messages == [
+        f"[::]:{port} accepts no IPv4 connections: another program is using that port for IPv4"
+    ]
 
 
 def test_port_that_is_in_use_is_an_error() -> None:

@@ -33,4 +33,4 @@ def test_nobody_wants_to_know(monkeypatch: pytest.MonkeyPatch, caplog: pytest.Lo
     monkeypatch.setenv("NOTIFY_SOCKET", "/nowhere/notify")
     with caplog.at_level(logging.WARNING):
         notify("READY=1")
-    assert "does not hear of READY=1" in caplog.text
+    assert "cannot notify the service manager of READY=1" in caplog.text

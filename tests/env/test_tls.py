@@ -239,7 +239,7 @@ def test_each_side_tells_why_it_refuses_the_other(run) -> None:
             writer.write(b"x" * 100_000)
             with pytest.raises(ssl.SSLError) as caught:
                 await reader.read()
-            assert reason_of(caught.value) == "it ends the TLS handshake: certificate required"
+            assert reason_of(caught.value) == "it aborted the TLS handshake: certificate required"
             await until(lambda: above.lost)
             assert str(above.lost[0]) == "it has no certificate, and one is required"
         above, dialling = Above(), Above()
@@ -250,7 +250,7 @@ def test_each_side_tells_why_it_refuses_the_other(run) -> None:
             )
             await until(lambda: dialling.lost and above.lost)
             assert "certificate is not valid for 'db1'" in str(dialling.lost[0])
-            assert str(above.lost[0]) == "it ends the TLS handshake: bad certificate"
+            assert str(above.lost[0]) == "it aborted the TLS handshake: bad certificate"
 
     run(story)
 

@@ -72,15 +72,15 @@ def test_hash_of_a_package_serves_nodes_and_rings(tmp_path):
 def test_function_that_has_changed_under_its_name_is_refused(tmp_path):
     with mine(tmp_path, "sha1"):
         label = address_hash("mine").label
-    with mine(tmp_path, "sha512"), pytest.raises(InvalidRequest, match="'mine' gives other digests"):
+    with mine(tmp_path, "sha512"), pytest.raises(InvalidRequest, match="'mine' gives different digests"):
         hash_with(label)
 
 
 @pytest.mark.parametrize(
     ("function", "reason"),
     [
-        ("short", "must give 16 bytes or more, and gives 15 bytes"),
-        ("text", "must give 16 bytes or more, and gives str"),
+        ("short", "must return 16 bytes or more, but returned 15 bytes"),
+        ("text", "must return 16 bytes or more, but returned str"),
         ("salted", "gives different digests for the same input"),
         ("constant", "gives the same digest for different inputs"),
         ("failing", "fails: IndexError"),

@@ -65,7 +65,7 @@ def test_descent_refuses_answers_of_the_wrong_length_and_after_its_end() -> None
     with pytest.raises(ValueError, match="theirs"):
         descent.on_answer(bytes(511))
     descent.on_answer(MerkleTree().children(0, descent.wanted))
-    with pytest.raises(ValueError, match="over"):
+    with pytest.raises(ValueError, match="already finished"):
         descent.on_answer(b"")
     with pytest.raises(ValueError, match="nodes_max"):
         Descent(MerkleTree(), nodes_max=0)

@@ -38,7 +38,7 @@ def test_wrong_number_of_label_values_is_refused() -> None:
     """A missing value would otherwise be exported under another label's name."""
     counter = Counter("sadik_commands_total", "", ("command", "outcome"))
     for values in ((), ("get",), ("get", "ok", "more")):
-        with pytest.raises(ValueError, match="has labels"):
+        with pytest.raises(ValueError, match="has the labels"):
             counter.labels(*values)
 
 
@@ -47,7 +47,7 @@ def test_label_sets_are_bounded() -> None:
     counter = Counter("sadik_keys_total", "", ("key",))
     for number in range(CHILDREN_MAX):
         counter.labels(str(number))
-    with pytest.raises(ValueError, match="no room"):
+    with pytest.raises(ValueError, match="which is the limit"):
         counter.labels("one too many")
     assert counter.labels("0") is counter.labels("0")
 

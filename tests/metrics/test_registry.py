@@ -115,7 +115,7 @@ def test_declaration_mistakes_are_refused() -> None:
     registry = Registry(process=False)
     registry.gauge("sadik_clients", "")
     for name in ("clients", "sadik", "sadik_Clients", "sadik__clients", "sadik_clients\n", "sadik_clients"):
-        with pytest.raises(ValueError, match=r"named sadik_|declared twice"):
+        with pytest.raises(ValueError, match=r"start with sadik_|declared twice"):
             registry.gauge(name, "")
     with pytest.raises(ValueError, match="_total"):
         registry.counter("sadik_commands", "")

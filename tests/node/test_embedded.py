@@ -193,7 +193,7 @@ async def test_other_features_are_refused_before_anything_is_written(tmp_path, f
     [
         ({"colour": 1}, "no option 'colour'"),
         ({"processes": 2}, "only to sadik-node"),
-        ({"seeds": "a"}, "seeds are a list"),
+        ({"seeds": "a"}, "seeds must be a list"),
         ({"peer": "nowhere"}, "peer must be HOST:PORT"),
         ({"engine": "log", "data": None}, "needs a directory"),
         ({"engine": dict}, "KeyValueEngine"),
@@ -203,7 +203,7 @@ async def test_other_features_are_refused_before_anything_is_written(tmp_path, f
         ({"policies": [ReadRepair(), ReadRepair()]}, "two are given"),
         ({"registry": {}}, "registry must be a sadik.metrics.Registry"),
         ({"join_timeout_ms": "1s"}, "join_timeout_ms must be a number"),
-        ({"secret": 7}, "secret is bytes or text"),
+        ({"secret": 7}, "secret must be bytes or text"),
         ({"hash": len}, "16 bytes"),
         ({"placement": "absent"}, "no placement 'absent'"),
     ],

@@ -285,6 +285,6 @@ def test_directory_is_refused_if_its_hash_is_gone_or_has_changed(tmp_path: Path)
         born(data)
     with (
         installed(tmp_path, {"sadik.hashes": {"mine": "tests.hashing.test_address_hash:sha512"}}),
-        pytest.raises(WrongFormat, match="'mine' gives other digests"),
+        pytest.raises(WrongFormat, match="'mine' gives different digests"),
     ):
         born(data)

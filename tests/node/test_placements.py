@@ -28,7 +28,7 @@ async def commit(one, change) -> None:
     ("options", "text"),
     [
         ({"placement": "ring"}, "there is no placement 'ring'; installed are: balanced, copysets, tokens"),
-        ({"vnodes": 8}, "balanced has no vnodes: give --placement tokens"),
+        ({"vnodes": 8}, "balanced placement has no vnodes: use --placement tokens"),
         ({"placement": "tokens", "vnodes": 1025}, "vnodes"),
     ],
 )

@@ -60,8 +60,8 @@ def test_wrong_engine_fails(wrong: str, directory: str) -> None:
     ("name", "words"),
     [
         ("withoutflush", "lacks the methods flush"),
-        ("function", "is no subclass of sadik.storage.KeyValueEngine"),
-        ("hints", "needs another name"),
+        ("function", "is not a subclass of sadik.storage.KeyValueEngine"),
+        ("hints", "not valid for a directory"),
     ],
 )
 def test_entry_point_that_is_no_engine_is_refused(name: str, words: str, directory: str) -> None:

@@ -52,7 +52,7 @@ def test_full_disk_refuses_one_write_and_another_error_refuses_all(engine: Sqlit
     with pytest.raises(StorageFailed, match="broken"):
         engine.put(digest(2), b"n", b"v", 1)
     engine.write = write
-    with pytest.raises(StorageFailed, match="until the engine is opened again"):
+    with pytest.raises(StorageFailed, match="until the engine is reopened"):
         engine.put(digest(2), b"n", b"v", 1)
     assert (engine.get(digest(1)), engine.count(1), engine.refuses_writes) == (b"v", 1, True)
 

@@ -94,7 +94,7 @@ def test_write_that_cannot_be_cut_off_may_be_there(log: Log, files: SimFiles) ->
 def test_segment_that_cannot_be_made_leaves_no_file_and_uses_its_number_up(log: Log, files: SimFiles) -> None:
     """A file of that number may come back from the disk: another one must not be taken for it."""
     files.inject(Fault("write", errno.ENOSPC))
-    with pytest.raises(StorageFull, match="no room for a new segment"):
+    with pytest.raises(StorageFull, match="no space for a new segment"):
         SegmentWriter.create(log, kind=LOG, room=1 << 16)
     assert files.names("/data") == []
     assert SegmentWriter.create(log, kind=LOG, room=1 << 16).segment.number == 2
@@ -117,7 +117,7 @@ def test_segment_is_sealed_once_its_footer_is_durable(log: Log) -> None:
 def test_damage_is_counted_whole_and_kept_in_part(log: Log, caplog: pytest.LogCaptureFixture) -> None:
     """A rotten disk must fill neither memory nor the log file."""
     for offset in range(DAMAGES_KEPT + 5):
-        log.damage(Damage(3, offset, 2, "a read failed its check"))
+        log.damage(Damage(3, offset, 2, "a record failed its checksum when it was read"))
     assert (log.losses, log.corrupt_records, log.corrupt_bytes) == (1005, 1005, 2010)
     assert len(log.damages) == DAMAGES_KEPT
-    assert caplog.messages == [f"/data/{segment_name(3)}: a read failed its check"]
+    assert caplog.messages == [f"/data/{segment_name(3)}: a record failed its checksum when it was read"]

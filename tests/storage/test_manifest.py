@@ -37,7 +37,7 @@ def test_the_bytes_are_those_of_the_documented_format() -> None:
 
 def test_a_manifest_with_a_valid_checksum_and_too_few_values_is_corrupt():
     body = struct.pack("<8sQQIIQIII", b"SADIKMAN", 3, 52, 8, 9, 0, 1, 0, 1)
-    with pytest.raises(CorruptRecord, match="shorter than it declares"):
+    with pytest.raises(CorruptRecord, match="is truncated"):
         Manifest.decode(body + segment.crc32c(body).to_bytes(4, "little"))
 
 

@@ -74,7 +74,7 @@ def test_damaged_header_without_a_snapshot_puts_older_and_absent_keys_in_doubt()
     engine = open_log(files)
     found = outcomes(engine)
     assert found == [CorruptRecord] * 3 + NEWEST[3:6] + [CorruptRecord] * 6
-    with pytest.raises(CorruptRecord, match="unreadable region"):
+    with pytest.raises(CorruptRecord, match="corrupt region"):
         engine.get(ABSENT_KEY)
     assert list(engine.read_batch(1, ABSENT_KEY).status) == [ERROR]
     engine.put(digest(0), b"n", b"new")
@@ -99,7 +99,7 @@ def test_a_loss_can_be_accepted_on_a_disk_without_room() -> None:
     engine.close()
     files.capacity_bytes = 1 << 30
     engine = open_log(files)
-    with pytest.raises(CorruptRecord, match="unreadable region"):
+    with pytest.raises(CorruptRecord, match="corrupt region"):
         engine.get(digest(2))
     engine.accept_loss()
     engine.close()
@@ -307,7 +307,7 @@ def test_a_log_without_room_for_sequence_numbers_is_refused(seq):
     as_version_1(files)
     header = SegmentHeader(99, bytes(16), 0, seq, LOG, 1)
     files.open(f"{DIRECTORY}/{segment_name(99)}", create=True).write_at(2 * header.encode(), 0)
-    with pytest.raises(StorageError, match="impossible sequence number"):
+    with pytest.raises(StorageError, match="out-of-range sequence number"):
         open_log(files)
 
 

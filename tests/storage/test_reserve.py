@@ -50,7 +50,7 @@ def test_write_that_would_take_the_reserve_is_refused() -> None:
     """It says how much there is, and for what the rest is kept."""
     log = SimpleNamespace(free_bytes=lambda unknown: 1000, directory="/data")
     assert check_free(log, 900, 100) == 1000  # type: ignore[arg-type]
-    with pytest.raises(StorageFull, match="/data has 1000 bytes, 100 are for compaction"):
+    with pytest.raises(StorageFull, match="/data has 1000 bytes free, and 100 are reserved for compaction"):
         check_free(log, 901, 100)  # type: ignore[arg-type]
 
 

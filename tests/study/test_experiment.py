@@ -187,10 +187,10 @@ def test_objects_reach_worker_processes_and_are_labelled_by_their_names():
 @pytest.mark.parametrize(
     ("given", "complaint"),
     [
-        ({"engine": dict}, "no subclass of sadik.storage.KeyValueEngine"),
+        ({"engine": dict}, "not a subclass of sadik.storage.KeyValueEngine"),
         ({"engine": own_parts()["engine"]()}, "engine must be a name or a class, not <"),
         ({"engine": type("Memory", (own_parts()["engine"],), {})}, "rename the class"),
-        ({"hash": bytes}, "must give 16 bytes"),
+        ({"hash": bytes}, "must return 16 bytes"),
         ({"placement": 5}, "placement must be a name or a function, not 5"),
     ],
 )

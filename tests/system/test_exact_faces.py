@@ -71,7 +71,7 @@ def test_client_makes_its_bucket_exact(cluster):
         assert "consistent" not in client.properties()
         with pytest.raises(InvalidRequest, match="w does not go with consistent"):
             client.set_properties(consistent=True, w=3)
-        with pytest.raises(InvalidRequest, match="values of JSON"):
+        with pytest.raises(InvalidRequest, match="must be JSON-serializable"):
             client.set_properties(n=object())
         assert client.set_properties(consistent=True) == cluster[2].document("GET", "/v1/buckets/names")
         assert client.update("ann", lambda old: "taken") == b"taken"

@@ -178,7 +178,7 @@ def test_command_beyond_a_limit_is_refused_and_the_next_one_runs(connect: Connec
     client = connect()
     client.send(encode(b"DEL", *[b"k"] * 100) + encode(b"MGET", *[b"k" * 60_000] * 3) + b"PING\r\n")
     expected = (
-        b"-LIMIT a command has 101 arguments; at most 100 are taken; nothing was done\r\n"
+        b"-LIMIT a command has 101 arguments; at most 100 are allowed; nothing was done\r\n"
         b"-LIMIT a command is longer than 131072 bytes; nothing was done\r\n+PONG\r\n"
     )
     assert client.stream.read(len(expected)) == expected

@@ -40,7 +40,7 @@ def test_clients_get_the_resolved_value(tmp_path: Path) -> None:
         assert (node.command(b"GET", b"score"), client.get("nothing").value) == (b"30", None)
         client.put("score", b"many", context=b"")
         reply = client.get("score")
-        with pytest.raises(InvalidRequest, match="'greatest' raised ValueError: a sibling is no decimal"):
+        with pytest.raises(InvalidRequest, match="'greatest' raised ValueError: a sibling is not a decimal"):
             _ = reply.value
         client.put("score", b"31", context=reply.context)
         assert client.get("score").value == b"31"

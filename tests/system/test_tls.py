@@ -86,9 +86,9 @@ def test_clients_that_speak_tls_to_a_node_without(
     assert "it does not speak TLS" in capsys.readouterr().err
     with pytest.raises(Unavailable, match="it does not speak TLS"):
         SyncClient([f"127.0.0.1:{node.resp_port}"], tls=ca, limits=Limits(timeout_ms=PATIENT_MS)).open()
-    with pytest.raises(InvalidRequest, match=r"node\.key has no certificate"):
+    with pytest.raises(InvalidRequest, match=r"node\.key has no PEM certificate"):
         SyncClient([f"127.0.0.1:{node.resp_port}"], tls=authority.issue().key)
-    with pytest.raises(InvalidRequest, match=r"tls is a file's name or an ssl\.SSLContext, not bool"):
+    with pytest.raises(InvalidRequest, match=r"tls must be a file name or an ssl\.SSLContext, not bool"):
         Client(["127.0.0.1:1"], tls=True)  # type: ignore[arg-type]
 
 

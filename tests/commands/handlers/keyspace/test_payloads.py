@@ -65,11 +65,11 @@ def test_options_and_errors_are_those_of_redis(sadik, redis, protocol):
 def test_a_refused_payload_leaves_the_old_value():
     many = {b"%d" % number: b"" for number in range(1100)}
     refusals = {
-        signed(b"\x02\x02\x01a\x01a"): b"Bad data format: at offset 6: a collection has an element twice",
+        signed(b"\x02\x02\x01a\x01a"): b"Bad data format: at offset 6: a collection has a duplicate element",
         signed(b"\x01\x00"): b"the collection is empty",
         signed(b"\x00\x01ab"): b"must end at offset 4",
         signed(b"\x07\x00\x00"): b"module type AAAAAAAAA is not supported",
-        encode_payload(rdb.RdbStream([((0, 0), [b"f", b"v"])], (0, 0), 1)): b"do not rise",
+        encode_payload(rdb.RdbStream([((0, 0), [b"f", b"v"])], (0, 0), 1)): b"not in ascending order",
         encode_payload(b"x" * 1001): b"--value-bytes-max",
         encode_payload(rdb.RdbHash(many | {b"last": b"x" * 1001})): b"value_bytes_max",
         encode_payload(rdb.RdbSet([*many, b"x" * 70_000])): b"an element of this key must be at most",
