@@ -20,7 +20,7 @@ MEMBER_PATTERN: Final = r"(?=.{1,64}\Z)[A-Za-z0-9._-]+(?:~(?:[2-9]|[1-5][0-9]|6[
 ActorId = NewType("ActorId", int)
 """The id of one run of a node, and the first half of a dot: a random uint64 drawn at every start."""
 
-Stamp = NewType("Stamp", int)
+Timestamp = NewType("Timestamp", int)
 """A hybrid logical timestamp: 48 bits of Unix milliseconds and a 16-bit counter.
 
 It is the second half of a dot, the (actor, timestamp) pair that identifies a write.
@@ -58,6 +58,6 @@ def stamp_ms(timestamp: int) -> int:
     return timestamp >> TIMESTAMP_LOGIC_BITS
 
 
-def timestamp_at(wall_ms: int) -> Stamp:
+def timestamp_at(wall_ms: int) -> Timestamp:
     """The lowest hybrid logical timestamp of a millisecond."""
-    return Stamp(wall_ms << TIMESTAMP_LOGIC_BITS)
+    return Timestamp(wall_ms << TIMESTAMP_LOGIC_BITS)

@@ -105,7 +105,7 @@ def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey, 
             yield from (BackedUpKey(item, read) for item in read(after, last, 0))
         return
     with (
-        scratch_directory(contents.places[0]) as scratch,
+        scratch_directory(contents.directories[0]) as scratch,
         explaining_full_disk(scratch),
         closing(LogEngine.open(scratch, reserve_bytes=0)) as log,
     ):
@@ -123,7 +123,7 @@ def _hints_of(contents: BackupContents, bucket: Bucket) -> Iterator[Item]:
         for key_digest, name, stored in page:
             if name.startswith(bucket.prefix):
                 if bucket.generation and digest_of is None:
-                    digest_of = _placement_of(contents.places[0], bucket)
+                    digest_of = _placement_of(contents.directories[0], bucket)
                 yield digest_of(name) if digest_of else key_digest, name, stored
 
 

@@ -20,11 +20,11 @@ class BackupContents:
     """The readable logs of a backup.
 
     Attributes:
-        places: The data directory of each process.
+        directories: The data directory of each process.
         merged: The data logs.
     """
 
-    places: list[str]
+    directories: list[str]
     merged: Merged
     hints: list[Engine]
     damages: list[Finding]

@@ -60,7 +60,7 @@ class BackupRecord(msgspec.Struct, frozen=True):
     nodes: list[NodeCopy]
     missing: list[str] = []
 
-    def places(self, directory: str) -> list[str]:
+    def directories(self, directory: str) -> list[str]:
         """The directories of all processes in the backup at ``directory``."""
         return [f"{directory}/{copy.directory}" for copy in self.nodes]
 
@@ -134,7 +134,7 @@ def copies_in(files: Files, directory: str) -> list[str]:
         OSError: The directory cannot be read.
     """
     if files.exists(f"{directory}/{FILE_NAME}"):
-        return read_record(files, directory).places(directory)
+        return read_record(files, directory).directories(directory)
     path = f"{directory}/{identity.FILE_NAME}"
     if not files.exists(path):
         if any(files.exists(f"{directory}/{name}.gz") for name in (FILE_NAME, identity.FILE_NAME)):

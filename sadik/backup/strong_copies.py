@@ -83,10 +83,10 @@ class StrongCopies:
             buckets: The log's own buckets, before any merge with those of other logs.
             has_lost: The log lacks records whose keys are unknown.
         """
-        exact = [bucket for bucket in buckets.by_name.values() if bucket.is_strong]
-        stored = dict(engine.system_items()) if exact else {}
-        unattributed = _unreadable_without_bucket(engine) if exact else []
-        for bucket in exact:
+        strong = [bucket for bucket in buckets.by_name.values() if bucket.is_strong]
+        stored = dict(engine.system_items()) if strong else {}
+        unattributed = _unreadable_without_bucket(engine) if strong else []
+        for bucket in strong:
             states = stored_states(stored, bucket.space)
             shift = 16 - (len(states).bit_length() - 1)
             unverified = {int.from_bytes(digest[:2], "big") >> shift for digest in unattributed}

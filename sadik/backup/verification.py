@@ -79,7 +79,7 @@ def verify(
     """
     if record is None and files.exists(f"{directory}/{FILE_NAME}"):
         record = read_record(files, directory)
-    copies = record.places(directory) if record else copies_in(files, directory)
+    copies = record.directories(directory) if record else copies_in(files, directory)
     report, is_backup = VerificationReport(), record is not None
     if record is not None:
         report.missing = record.missing
@@ -88,12 +88,12 @@ def verify(
                 if reason := check_manifest(files, directory, copy, log):
                     path = f"{directory}/{copy.directory}/{log}/{MANIFEST_FILE}"
                     report.findings.append(Finding(path, reason))
-    exact = StrongCopies()
+    strong = StrongCopies()
     for process_directory in copies:
         for log in LOGS:
             progress(f"{process_directory}/{log}")
             report.logs += 1
-            if not _verify_log(f"{process_directory}/{log}", report, exact):
+            if not _verify_log(f"{process_directory}/{log}", report, strong):
                 continue
             footers = _footer_offsets(files, f"{process_directory}/{log}") if is_backup else {}
             for path in _segment_paths(files, f"{process_directory}/{log}"):
@@ -101,15 +101,15 @@ def verify(
                     reason := _check_headers_and_footer(files, path, footers.get(path))
                 ):
                     report.findings.append(Finding(path, reason))
-    exact.choose()
+    strong.choose()
     # One node has no copy of the partitions that only other nodes hold.
-    report.gaps = exact.gaps if is_backup else []
+    report.gaps = strong.gaps if is_backup else []
     if report.findings:
         report.lost = _count_lost_keys(copies)
     return report
 
 
-def _verify_log(log: str, report: VerificationReport, exact: StrongCopies) -> bool:
+def _verify_log(log: str, report: VerificationReport, strong: StrongCopies) -> bool:
     """Read a log, and add its findings to the report. Returns False if it cannot be opened."""
     is_data = os.path.basename(log) == LOGS[0]
     try:
@@ -122,7 +122,7 @@ def _verify_log(log: str, report: VerificationReport, exact: StrongCopies) -> bo
             if is_data:
                 if has_lost := engine.in_doubt:
                     engine.accept_loss()
-                exact.add(engine, BucketRegistry(engine), has_lost=has_lost)
+                strong.add(engine, BucketRegistry(engine), has_lost=has_lost)
     except StorageError as error:
         report.nameless += is_data
         report.findings.append(Finding(log, str(error)))

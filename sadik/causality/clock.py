@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from sadik.env.clock import Clock
 from sadik.errors import ClockError
-from sadik.ids import TIMESTAMP_LOGIC_BITS, Stamp, stamp_ms
+from sadik.ids import TIMESTAMP_LOGIC_BITS, Timestamp, stamp_ms
 
 WALL_MS_MAX: Final = (1 << 48) - 1
 LOGIC_MAX: Final = (1 << TIMESTAMP_LOGIC_BITS) - 1
@@ -79,7 +79,7 @@ class HybridClock:
             vars(self).update(others)
 
     @property
-    def last(self) -> Stamp:
+    def last(self) -> Timestamp:
         """The greatest timestamp reserved, minted or observed so far; 0 at first. It never decreases."""
         return self._last  # type: ignore[return-value]
 
@@ -98,16 +98,16 @@ class HybridClock:
         self._last = first + (count - 1)
         return first, min(now + self._reach, _TIMESTAMP_MAX), wall_ms
 
-    def reserve(self, count: int) -> Stamp:
+    def reserve(self, count: int) -> Timestamp:
         """Reserve ``count`` >= 1 consecutive timestamps, and return the first.
 
         Reserving does not check the limit. After the wall clock went back, reserved timestamps may be beyond
         ``limit``, and the code that uses them for a write must check that (``apply_batch`` does). So a batch
         of reads still succeeds while writes are rejected.
         """
-        return Stamp(self.begin(count)[0])
+        return Timestamp(self.begin(count)[0])
 
-    def mint(self, above: int = 0) -> Stamp:
+    def mint(self, above: int = 0) -> Timestamp:
         """Return a new timestamp that is greater than ``above`` and than all earlier timestamps.
 
         Raises:
@@ -115,14 +115,14 @@ class HybridClock:
         """
         wall_ms = _wall_ms(self._clock)
         now = wall_ms << _LOGIC_BITS
-        stamp = max(now, max(self._last, above) + 1)
-        if stamp > now + self._reach or stamp > _TIMESTAMP_MAX:
-            raise self._too_far(stamp, wall_ms)
-        self._last = stamp
-        return stamp  # type: ignore[return-value]  # Stamp() would be one more call for each write.
+        minted = max(now, max(self._last, above) + 1)
+        if minted > now + self._reach or minted > _TIMESTAMP_MAX:
+            raise self._too_far(minted, wall_ms)
+        self._last = minted
+        return minted  # type: ignore[return-value]  # Timestamp() would cost a call for each write.
 
     def observe(self, stamp: int) -> None:
-        """Never mint at or below ``timestamp`` again.
+        """Never mint at or below ``stamp`` again.
 
         Raises:
             ClockError: It lies too far ahead of the wall clock; nothing has changed.
@@ -147,13 +147,13 @@ class HybridClock:
         wall_ms = _wall_ms(self._clock)
         return min((wall_ms << _LOGIC_BITS) + self._reach, _TIMESTAMP_MAX), wall_ms
 
-    def limit(self) -> Stamp:
+    def limit(self) -> Timestamp:
         """Return the greatest timestamp that may be minted, stored or merged now."""
-        return Stamp(self.look()[0])
+        return Timestamp(self.look()[0])
 
-    def wall(self) -> Stamp:
+    def wall(self) -> Timestamp:
         """Return the wall time as a timestamp, with a logical counter of 0."""
-        return Stamp(_wall_ms(self._clock) << _LOGIC_BITS)
+        return Timestamp(_wall_ms(self._clock) << _LOGIC_BITS)
 
     def ahead_ms(self) -> int:
         """Return how far the last timestamp is ahead of the wall clock; 0 if it is not ahead."""

@@ -38,4 +38,4 @@ __all__ = ["PAIRS_MAX", "Actor", "Order", "VectorClock", "clock_of_entries"]
 
 def clock_of_entries(entries: Iterable[tuple[int, int]]) -> VectorClock:
     """Build a vector clock from pairs of actor and timestamp. Timestamps serve as the counters."""
-    return VectorClock.from_pairs([(actor, stamp, stamp_ms(stamp)) for actor, stamp in entries])
+    return VectorClock.from_pairs([(actor, timestamp, stamp_ms(timestamp)) for actor, timestamp in entries])

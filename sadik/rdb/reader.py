@@ -63,7 +63,7 @@ class RdbReader:
         db = 0
         expires_at_ms: int | None = None
         while (kind := source.byte()) != format.END:
-            source.room = source.bytes_max
+            source.bytes_left = source.bytes_max
             if kind < format.KEY_METADATA:
                 read, key = reader_of(source, kind, self.version), source.string()
                 try:
@@ -140,7 +140,7 @@ def read_payload(payload: bytes, value_bytes_max: int) -> Reading[RdbValue]:
     try:
         while True:
             next(reading)
-            if (work := source.offset + value_bytes_max - source.room) >= done + _STEP_BYTES:
+            if (work := source.offset + value_bytes_max - source.bytes_left) >= done + _STEP_BYTES:
                 done = work
                 yield
     except StopIteration as end:

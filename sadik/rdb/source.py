@@ -43,12 +43,12 @@ class RdbSource:
         bytes_max: The memory that one value may take.
 
     Attributes:
-        room: The memory that is left for the present value.
+        bytes_left: The memory that is left for the current value.
         omitted: Names the parts of the present value that the model cannot hold.
     """
 
     def __init__(self, read: Callable[[int], bytes], size: int | None, bytes_max: int) -> None:
-        self.room = self.bytes_max = bytes_max
+        self.bytes_left = self.bytes_max = bytes_max
         self.omitted: list[str] = []
         self._read = read
         self._size = size
@@ -67,8 +67,8 @@ class RdbSource:
         return UnreadableRdbError(reason, self.offset - back)
 
     def reserve(self, size: int) -> None:
-        self.room -= size
-        if self.room < 0:
+        self.bytes_left -= size
+        if self.bytes_left < 0:
             raise OversizedRdbError(f"a value needs more than {self.bytes_max} bytes of memory", self.offset)
 
     def is_at_end(self) -> bool:
@@ -163,7 +163,7 @@ class RdbSource:
         """The items of a packed string. Each element has ``width`` items."""
         offset, packed = self.offset, self.string()
         try:
-            items = unpack(packed, self.room // ITEM_BYTES + 1)
+            items = unpack(packed, self.bytes_left // ITEM_BYTES + 1)
         except ValueError as damage:
             raise UnreadableRdbError(str(damage), offset) from None
         self.reserve(ITEM_BYTES * len(items))

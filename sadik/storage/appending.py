@@ -273,13 +273,13 @@ class Appender:
             ) from error
         free = None if urgent else check_free(self._log, length, self.reserve_bytes // (2 if bury else 1))
         writer = self._writer
-        if isinstance(writer, NoSegment) or writer.tail + length > writer.room:
+        if isinstance(writer, NoSegment) or writer.tail + length > writer.capacity:
             self.end_segment()
             if self.has_usual_reserve:
                 # The disk may have been enlarged.
                 self.reserve_bytes = max(self.reserve_bytes, usual_reserve(self._log, self.segment_bytes_max))
             capacity = max(segment_bytes_for(self._log, self.segment_bytes_max), DATA_START + length)
-            writer = self._writer = SegmentWriter.create(self._log, kind=LOG, room=capacity)
+            writer = self._writer = SegmentWriter.create(self._log, kind=LOG, capacity=capacity)
         if free is not None:
             self._set_limit(writer, writer.tail + length, free - length)
         return writer, encode(writer)
@@ -294,7 +294,7 @@ class Appender:
     def _set_limit(self, writer: SegmentWriter, tail: int, free: int) -> None:
         # A check of the free space costs a system call, so the next one is due only when an eighth of that
         # space is used.
-        writer.limit = min(writer.room, tail + max(0, free - self.reserve_bytes) // 8)
+        writer.limit = min(writer.capacity, tail + max(0, free - self.reserve_bytes) // 8)
 
     # Syncing, sealing and failure.
 

@@ -99,7 +99,7 @@ class CopyTarget:
 
     def __init__(self, log: Log, capacity: int) -> None:
         self.log = log
-        self.room = capacity
+        self.capacity = capacity
         self.writer: SegmentWriter | None = None
 
     def copy(self, source: Segment, run: RecordRun, hides: NeededRemovals) -> int:
@@ -119,12 +119,12 @@ class CopyTarget:
         if mask.count(0) == len(mask):
             return 0
         if self.writer is None:
-            self.writer = SegmentWriter.create(log, kind=COPY, room=self.room)
+            self.writer = SegmentWriter.create(log, kind=COPY, capacity=self.capacity)
         writer = self.writer
         records, copied, seq_min, seq_max = writer.codec.recode(
             source.codec, run.data, run.base, entries, mask, writer.tail
         )
-        if writer.tail + len(records) > writer.room:
+        if writer.tail + len(records) > writer.capacity:
             raise StorageError("compaction stopped early: the live records exceed the estimated segment size")
         writer.append(records)
         log.index.move(source.handle, writer.handle, writer.tail, records)
@@ -144,11 +144,11 @@ class CopyTarget:
                 return False
             name, value = known.name, known.value
         if self.writer is None:
-            self.writer = SegmentWriter.create(self.log, kind=COPY, room=self.room)
+            self.writer = SegmentWriter.create(self.log, kind=COPY, capacity=self.capacity)
         writer = self.writer
         flags = entry.flags & ~segment.FLAG_UNREADABLE
         record = writer.codec.encode(writer.tail, entry.seq, entry.digest, name, value, entry.space, flags)
-        if writer.tail + len(record) > writer.room:
+        if writer.tail + len(record) > writer.capacity:
             raise StorageError(
                 "compaction stopped early: the rebuilt records exceed the estimated segment size"
             )

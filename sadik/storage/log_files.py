@@ -283,9 +283,9 @@ class Log:
 
     # Segments
 
-    def attach(self, file: File, header: SegmentHeader, *, room: int, size: int) -> Segment:
+    def attach(self, file: File, header: SegmentHeader, *, capacity: int, size: int) -> Segment:
         """Map a segment and make it known to the keydir."""
-        view = file.map(max(room, 1))
+        view = file.map(max(capacity, 1))
         residency = Residency(self.cold_reads, view)
         handle = self.index.attach(view, header.salt, size, residency)
         attached = Segment(
@@ -432,7 +432,7 @@ class SegmentWriter(LogTail):
         tail: The offset of the next record.
         synced: The offset up to which the file is durable.
         pending: The offset up to which the current sync round will make it durable.
-        room: The segment's capacity in bytes, which is the size of its memory map.
+        capacity: The segment's capacity in bytes, which is the size of its memory map.
         idle_end: The end of the last sync mark that has no unsynced record before it.
         limit: A write that ends beyond this offset must first check the space in the segment and on the disk.
         needs_space_check: A sync has finished since the last write, so the next write checks the free disk
@@ -440,18 +440,18 @@ class SegmentWriter(LogTail):
         write_at: ``File.write_at`` of this file.
     """
 
-    def __init__(self, log: Log, file: File, target: Segment, room: int) -> None:
+    def __init__(self, log: Log, file: File, target: Segment, capacity: int) -> None:
         super().__init__(target.codec, target.handle, file.write_at)
         self.log = log
         self.file = file
         self.segment = target
-        self.room = room
+        self.capacity = capacity
         self.synced = self.idle_end = 0
         self.pending = 0
         self.footed = False
 
     @classmethod
-    def create(cls, log: Log, *, kind: int, room: int) -> SegmentWriter:
+    def create(cls, log: Log, *, kind: int, capacity: int) -> SegmentWriter:
         """Make a new segment file.
 
         Raises:
@@ -477,7 +477,7 @@ class SegmentWriter(LogTail):
             # The number is used up, even when the file cannot be removed again below.
             log.number_next = number + 1
             write_whole(file, header.encode() * 2, 0)
-            target = log.attach(file, header, room=room, size=DATA_START)
+            target = log.attach(file, header, capacity=capacity, size=DATA_START)
         except (OSError, ValueError) as error:
             if file is not None:
                 close_quietly(file)
@@ -488,7 +488,7 @@ class SegmentWriter(LogTail):
                 raise StorageFull(f"no space for a new segment: {error}") from error
             raise StorageError(f"cannot create a new segment: {error}") from error
         log.directory_changed = log.manifest_due = True
-        writer = cls(log, file, target, room)
+        writer = cls(log, file, target, capacity)
         log.writers.append(writer)
         return writer
 

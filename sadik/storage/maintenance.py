@@ -195,7 +195,7 @@ class Maintenance:
     def _with_capacity(self, target: CopyTarget, length: int) -> CopyTarget:
         """Return ``target`` if ``length`` more bytes fit. Otherwise seal it, and return a new one."""
         if target.writer is not None:
-            if target.writer.tail + length <= target.room:
+            if target.writer.tail + length <= target.capacity:
                 return target
             self._log.seal(target.writer)
         return CopyTarget(self._log, max(self._segment_bytes_max, DATA_START + length))

@@ -293,7 +293,7 @@ class LogRecovery:
                 self.seq_beyond = None
             elif header.kind == LOG:
                 beyond = header.seq_first
-            source = log.attach(file, header, room=size, size=size)
+            source = log.attach(file, header, capacity=size, size=size)
             self.seq_max = max(self.seq_max, header.seq_first - 1)
             if self._index_segment(source, reader, snapshot, claim):
                 # This segment was synced, so all that was written before its creation is durable.

@@ -123,7 +123,7 @@ def test_marks_and_footers_that_would_pass_4_gib_are_left_out(tmp_path: Path) ->
         entropy=SystemEntropy(),
         index=keydir.Keydir(1),
     )
-    writer = SegmentWriter.create(log, kind=LOG, room=(1 << 32) - 1)
+    writer = SegmentWriter.create(log, kind=LOG, capacity=(1 << 32) - 1)
     writer.tail = (1 << 32) - 50
     writer.write_mark()
     assert writer.tail == (1 << 32) - 50

@@ -44,7 +44,7 @@ def sync(log: Log) -> None:
 
 
 def test_round_covers_what_was_written_before_it_began(log: Log, files: SimFiles) -> None:
-    writer = SegmentWriter.create(log, kind=LOG, room=1 << 16)
+    writer = SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     write(writer, b"before")
     run = log.begin_round()
     assert run is not None
@@ -59,7 +59,7 @@ def test_round_covers_what_was_written_before_it_began(log: Log, files: SimFiles
 
 
 def test_nothing_new_needs_no_round(log: Log) -> None:
-    SegmentWriter.create(log, kind=LOG, room=1 << 16)
+    SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     while (run := log.begin_round()) is not None:
         assert log.begun_rounds < 4
         run()
@@ -71,7 +71,7 @@ def test_nothing_new_needs_no_round(log: Log) -> None:
 )
 def test_failed_write_is_cut_off(log: Log, files: SimFiles, code: int, error: type[StorageError]) -> None:
     """The next one begins where this one did."""
-    writer = SegmentWriter.create(log, kind=LOG, room=1 << 16)
+    writer = SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     write(writer, b"kept")
     files.inject(Fault("write", code, taken=3))
     with pytest.raises(error) as failure:
@@ -83,7 +83,7 @@ def test_failed_write_is_cut_off(log: Log, files: SimFiles, code: int, error: ty
 
 
 def test_write_that_cannot_be_cut_off_may_be_there(log: Log, files: SimFiles) -> None:
-    writer = SegmentWriter.create(log, kind=LOG, room=1 << 16)
+    writer = SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     files.inject(Fault("write", errno.EIO, taken=3))
     files.inject(Fault("truncate", errno.EIO))
     with pytest.raises(StorageFailed, match="the roll-back failed") as failure:
@@ -95,13 +95,13 @@ def test_segment_that_cannot_be_made_leaves_no_file_and_uses_its_number_up(log: 
     """A file of that number may come back from the disk: another one must not be taken for it."""
     files.inject(Fault("write", errno.ENOSPC))
     with pytest.raises(StorageFull, match="no space for a new segment"):
-        SegmentWriter.create(log, kind=LOG, room=1 << 16)
+        SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     assert files.names("/data") == []
-    assert SegmentWriter.create(log, kind=LOG, room=1 << 16).segment.number == 2
+    assert SegmentWriter.create(log, kind=LOG, capacity=1 << 16).segment.number == 2
 
 
 def test_segment_is_sealed_once_its_footer_is_durable(log: Log) -> None:
-    writer = SegmentWriter.create(log, kind=LOG, room=1 << 16)
+    writer = SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     write(writer, b"record")
     log.seal(writer)
     assert not writer.footed
