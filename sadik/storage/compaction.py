@@ -13,22 +13,24 @@ A few old dead records can pin many removals, so their segments are compacted fi
 up, ``removals.py`` checks them key by key.
 
 A segment with unreadable records is kept and reported. Only its readable records are copied.
+
+This module chooses the victims and runs the jobs. ``copy_target.py`` copies the records.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from contextlib import suppress
-from itertools import accumulate, compress, pairwise
-from typing import Final, NamedTuple
+from itertools import accumulate, pairwise
+from typing import Final
 
 from sadik.errors import StorageError, StorageFailed
 from sadik.kernels import segment
+from sadik.storage.copy_target import CopyTarget, NeededRemovals, is_current, report_unreadable
 from sadik.storage.log_files import (
     DISK_FULL_ERRNOS,
     Damage,
     Log,
-    SegmentWriter,
     close_quietly,
     number_of,
     until_cached,
@@ -41,17 +43,8 @@ from sadik.storage.segment_file import (
     FOOTER_BYTES,
     Gap,
     IndexEntry,
-    RecordRun,
     Segment,
     SpanReader,
-    chosen_entries,
-    count_below,
-    entry_flags,
-    entry_lengths,
-    entry_numbers,
-    flagged,
-    nonzero,
-    unpack_entry,
     walk,
 )
 from sadik.storage.snapshot import listed_between
@@ -75,170 +68,6 @@ _EMPTYING_NS: Final = 60_000_000_000
 _SLACK_BYTES: Final = 1 << 16
 _DELETION_BYTES: Final = 1 << 16
 """The cost of deleting a segment, as the bytes that a step could copy in the same time."""
-# The marks that ``Keydir.select`` gives to index entries.
-_LIVE, _REMOVAL, _SYSTEM, _UNREADABLE = 1, 2, 3, 4
-_DEAD_OR_LIVE: Final = bytes((0, _LIVE))
-_IS_REMOVAL: Final = bytes(mark == _REMOVAL for mark in range(256))
-_REMOVES_KEY: Final = bytes(
-    flags & (segment.FLAG_REMOVED | segment.FLAG_SYSTEM) == segment.FLAG_REMOVED for flags in range(256)
-)
-
-
-class NeededRemovals(NamedTuple):
-    """The removal records that may still hide something: those from ``seq_min`` on that pass ``test``."""
-
-    seq_min: int
-    test: Callable[[IndexEntry], bool] | None
-
-    def __call__(self, entry: IndexEntry) -> bool:
-        return entry.seq >= self.seq_min and (self.test is None or self.test(entry))
-
-
-class CopyTarget:
-    """The new segment of a compaction job. Its file is created for the first record."""
-
-    def __init__(self, log: Log, capacity: int) -> None:
-        self.log = log
-        self.capacity = capacity
-        self.writer: SegmentWriter | None = None
-
-    def copy(self, source: Segment, run: RecordRun, hides: NeededRemovals) -> int:
-        """Copy the live records of a run, and point the index at the copies. Returns the bytes written.
-
-        Args:
-            hides: Whether a removal record may still hide an older record; otherwise it is dropped.
-        Raises:
-            StorageError: There is no space, or the write failed. The index still points to the source.
-        """
-        log = self.log
-        entries = run.scan.entries
-        mask = log.index.select(source.handle, entries)
-        special = bool(mask.translate(None, _DEAD_OR_LIVE)) and self._select_special(
-            source, entries, mask, hides
-        )
-        if mask.count(0) == len(mask):
-            return 0
-        if self.writer is None:
-            self.writer = SegmentWriter.create(log, kind=COPY, capacity=self.capacity)
-        writer = self.writer
-        records, copied, seq_min, seq_max = writer.codec.recode(
-            source.codec, run.data, run.base, entries, mask, writer.tail
-        )
-        if writer.tail + len(records) > writer.capacity:
-            raise StorageError("compaction stopped early: the live records exceed the estimated segment size")
-        writer.append(records)
-        log.index.move(source.handle, writer.handle, writer.tail, records)
-        if special:
-            self._move_special(source, writer, entries, mask)
-        writer.tail += len(records)
-        writer.segment.end = writer.segment.size = writer.tail
-        writer.segment.note(copied, seq_min, seq_max)
-        return len(records)
-
-    def restore(self, entry: IndexEntry) -> bool:
-        """Rebuild an unreadable removal or system record from memory. Returns whether that was possible."""
-        name = value = b""
-        known = self.log.system.get(entry.digest) if entry.flags & segment.FLAG_SYSTEM else None
-        if known is not None:
-            if known.value is None:
-                return False
-            name, value = known.name, known.value
-        if self.writer is None:
-            self.writer = SegmentWriter.create(self.log, kind=COPY, capacity=self.capacity)
-        writer = self.writer
-        flags = entry.flags & ~segment.FLAG_UNREADABLE
-        record = writer.codec.encode(writer.tail, entry.seq, entry.digest, name, value, entry.space, flags)
-        if writer.tail + len(record) > writer.capacity:
-            raise StorageError(
-                "compaction stopped early: the rebuilt records exceed the estimated segment size"
-            )
-        writer.append(record)
-        if known is not None:
-            known.handle, known.offset, known.length = writer.handle, writer.tail, len(record)
-        else:
-            writer.segment.pinned += len(record)
-        writer.tail += len(record)
-        writer.segment.end = writer.segment.size = writer.tail
-        writer.segment.note(1, entry.seq, entry.seq)
-        return True
-
-    def _select_special(
-        self, source: Segment, entries: bytes, mask: bytearray, hides: NeededRemovals
-    ) -> bool:
-        """Decide in ``mask`` which removals and system records are copied, and report unreadable records.
-
-        Returns whether any of them is copied.
-        """
-        # Steps leave many superseded system records. Examine only the newest one of each name.
-        newest = {
-            count_below(entries, known.offset)
-            for known in self.log.system.values()
-            if known.handle == source.handle
-        }
-        numbers = [number for number in newest if number < len(mask) and mask[number] == _SYSTEM]
-        mask[:] = mask.replace(bytes((_SYSTEM,)), bytes(1))
-        for number in numbers:
-            mask[number] = _SYSTEM
-        keeps_removals = _decide_removals(entries, mask, hides)
-        numbers = list(nonzero(mask.replace(bytes((_LIVE,)), bytes(1))))
-        for number in numbers:
-            mark = mask[number]
-            entry = unpack_entry(entries, number)
-            if mark == _SYSTEM:
-                current = _is_current(self.log, source, entry)
-                mask[number] = current and not entry.flags & segment.FLAG_UNREADABLE
-                if current and not mask[number] and not self.restore(entry):
-                    _report_unreadable(self.log, source, entry.offset, entry.length)
-            else:
-                mask[number] = 0
-                _report_unreadable(self.log, source, entry.offset, entry.length)
-        return keeps_removals or any(mask[number] for number in numbers)
-
-    def _move_special(self, source: Segment, writer: SegmentWriter, entries: bytes, mask: bytearray) -> None:
-        """Account for the copied removals and system records, which are not in the index."""
-        lengths = entry_lengths(entries)
-        removals = compress(entry_flags(entries).translate(_REMOVES_KEY), mask)
-        writer.segment.pinned += sum(compress(compress(lengths, mask), removals))
-        offset, counted = writer.tail, 0
-        for number in filter(mask.__getitem__, flagged(entries, segment.FLAG_SYSTEM)):
-            offset += sum(compress(lengths[counted:number], mask[counted:number]))
-            entry, counted = unpack_entry(entries, number), number
-            if _is_current(self.log, source, entry):
-                known = self.log.system[entry.digest]
-                known.handle, known.offset = writer.handle, offset
-
-
-def _decide_removals(entries: bytes, mask: bytearray, hides: NeededRemovals) -> bool:
-    """Mark the removals that must be copied as live, and clear the others; returns whether any is copied."""
-    if _REMOVAL not in mask:
-        return False
-    chosen = mask.translate(_IS_REMOVAL)
-    # Most removals are decided by their numbers. Integers stand for the columns, so no loop is needed.
-    kept = int.from_bytes(chosen) & int.from_bytes(bytes(map(hides.seq_min.__le__, entry_numbers(entries))))
-    mask[:] = (int.from_bytes(mask) - _REMOVAL * int.from_bytes(chosen) + _LIVE * kept).to_bytes(len(mask))
-    if hides.test is None:
-        return bool(kept)
-    asked = kept.to_bytes(len(mask))
-    verdicts = bytes(map(hides.test, chosen_entries(entries, asked)))
-    for number, verdict in zip(compress(range(len(mask)), asked), verdicts, strict=True):
-        mask[number] = verdict
-    return _LIVE in verdicts
-
-
-def _report_unreadable(log: Log, source: Segment, offset: int, length: int) -> None:
-    source.damaged = True
-    log.damage(Damage(source.number, offset, length, "the record's body fails its checksum"))
-
-
-def _is_current(log: Log, source: Segment, entry: IndexEntry) -> bool:
-    """Whether this is the newest record of its name in the system table."""
-    known = log.system.get(entry.digest)
-    return known is not None and (known.handle, known.offset) == (source.handle, entry.offset)
-
-
-def _points_to(log: Log, source: Segment, entry: IndexEntry) -> bool:
-    location = log.index.find(entry.digest)
-    return location is not None and (location.segment, location.offset) == (source.handle, entry.offset)
 
 
 class Survey:
@@ -501,7 +330,9 @@ class Compactor:
             self._delete(victim, sync_round)
             yield _DELETION_BYTES
 
-    def _copy(self, victim: Segment, target: CopyTarget, hides: NeededRemovals) -> Generator[int, None, None]:
+    def _copy(
+        self, victim: Segment, target: CopyTarget, is_needed: NeededRemovals
+    ) -> Generator[int, None, None]:
         log = self._log
         file = log.files.open(victim.path)
         try:
@@ -519,19 +350,19 @@ class Compactor:
                     continue
                 # A LOG segment skips no sequence number. If none is missing, the gap held only a sync mark.
                 if gap is not None and (victim.header.kind == COPY or piece.scan.seq_first > seq_next):
-                    self._handle_gap(victim, gap, target, hides)
+                    self._handle_gap(victim, gap, target, is_needed)
                 gap = None
                 seq_next = piece.scan.seq_next
-                moved = target.copy(victim, piece, hides)
+                moved = target.copy(victim, piece, is_needed)
                 self.bytes_moved += moved
                 yield len(piece.data) + moved
                 yield from until_cached(victim, piece.scan.stop)
             if gap is not None:
-                self._handle_gap(victim, gap, target, hides)
+                self._handle_gap(victim, gap, target, is_needed)
         finally:
             close_quietly(file)
 
-    def _handle_gap(self, victim: Segment, gap: Gap, target: CopyTarget, hides: NeededRemovals) -> None:
+    def _handle_gap(self, victim: Segment, gap: Gap, target: CopyTarget, is_needed: NeededRemovals) -> None:
         """Mark the live keys in an unreadable region of a victim as errors.
 
         The file stays while such keys point to it. If no snapshot lists the region's records, it stays until
@@ -546,16 +377,16 @@ class Compactor:
             lost = [entry.digest for entry in listed if _points_to(log, victim, entry)]
             for entry in listed:
                 if entry.flags & segment.FLAG_SYSTEM:
-                    needed = _is_current(log, victim, entry)
+                    must_restore = is_current(log, victim, entry)
                 else:
-                    needed = bool(entry.flags & segment.FLAG_REMOVED) and hides(entry)
-                if needed:
+                    must_restore = bool(entry.flags & segment.FLAG_REMOVED) and is_needed(entry)
+                if must_restore:
                     target.restore(entry)
         for digest in lost:
             log.index.flag_unreadable(digest)
         if listed is not None:
             if lost:
-                _report_unreadable(log, victim, gap.start, gap.stop - gap.start)
+                report_unreadable(log, victim, gap.start, gap.stop - gap.start)
             return
         if not victim.holes and not victim.accepted:
             victim.holes = True
@@ -598,3 +429,8 @@ class Compactor:
             self._retry_round = log.next_round()
             return
         self.segments_deleted += 1
+
+
+def _points_to(log: Log, source: Segment, entry: IndexEntry) -> bool:
+    location = log.index.find(entry.digest)
+    return location is not None and (location.segment, location.offset) == (source.handle, entry.offset)

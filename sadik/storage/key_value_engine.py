@@ -30,14 +30,8 @@ from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics
 from sadik.storage.installed import EngineSetup
 from sadik.storage.log_directory import lock_directory, sync_parent_directories
 from sadik.storage.log_files import DISK_FULL_ERRNOS
-from sadik.storage.record_engine import (
-    SYSTEM_NAME_BYTES_MAX,
-    Record,
-    RecordEngine,
-    RecordStore,
-    Unreadable,
-    footprint,
-)
+from sadik.storage.record_engine import SYSTEM_NAME_BYTES_MAX, RecordEngine
+from sadik.storage.record_store import Record, RecordStore, Unreadable, footprint
 from sadik.storage.spaces import Footprint, SpaceCount, Spaces
 
 FORMAT_VERSION: Final = 2

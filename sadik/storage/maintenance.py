@@ -19,7 +19,8 @@ from typing import Final
 
 from sadik.env.files import File
 from sadik.errors import StorageError, StorageFailed
-from sadik.storage.compaction import WAIT, Compactor, CopyTarget, NeededRemovals
+from sadik.storage.compaction import WAIT, Compactor
+from sadik.storage.copy_target import CopyTarget, NeededRemovals
 from sadik.storage.engine import Statistics
 from sadik.storage.log_files import DISK_FULL_ERRNOS, WHOLE_STEP, Log, close_quietly, number_of
 from sadik.storage.recovery import Tail

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics
 from sadik.storage.installed import EngineSetup
-from sadik.storage.record_engine import Record, RecordEngine, RecordStore, footprint
+from sadik.storage.record_engine import RecordEngine
+from sadik.storage.record_store import Record, RecordStore, footprint
 
 
 class MemoryEngine(RecordEngine):

@@ -3,10 +3,10 @@
 ``LogEngine.open`` reads the segments from the newest to the oldest, using their index snapshots where these
 are intact. The greatest sequence number of a key wins. A segment is **proven** as far as an fsync is known to
 have covered it. The proof is its footer, a sync mark, a snapshot, the manifest, or the header of the next
-segment. The rest is its **tail**.
+segment. The rest is its **tail**. ``segment_scan.py`` reads the records of each segment.
 
 * Unreadable bytes in the proven part are corruption. If a record's header or a snapshot names the keys, only
-  these keys are errors. Otherwise all absent keys are unverified (in **doubt**), and so are all keys that are
+  these keys are errors. Otherwise all absent keys are **unverified**, and so are all keys that are
   older than the lost records. They stay errors until they are written again, or the loss is accepted.
 * Unreadable bytes in the tail are a torn write. They are dropped without an error.
 * Readable records in the tail are kept. After a failed sync they may be only in the page cache, so the open
@@ -50,20 +50,17 @@ from sadik.storage.segment_file import (
     SEGMENT_BYTES_LIMIT,
     TEMPORARY_SUFFIX,
     Footer,
-    Gap,
     IndexEntry,
     Segment,
     SegmentHeader,
     SpanReader,
-    count_below,
     decode_footer,
-    entry_flags,
     flagged,
     segment_name,
     segment_number,
     unpack_entry,
-    walk,
 )
+from sadik.storage.segment_scan import Hole, SegmentScan
 from sadik.storage.snapshot import Snapshot, load_snapshot
 from sadik.storage.steps import judge_steps
 
@@ -73,16 +70,6 @@ _REGION: Final = struct.Struct("<IQQ")
 _REGIONS_MAX: Final = 1 << 15
 _SEQ_AT_START_MAX: Final = segment.SEQ_MAX - (1 << 32)
 _NUMBER_AT_START_MAX: Final = (1 << 32) - SEGMENTS_MAX
-
-
-@dataclass(slots=True)
-class Hole:
-    """An unreadable range of a segment. Its records had sequence numbers in [seq_low, seq_high)."""
-
-    start: int
-    stop: int
-    seq_low: int
-    seq_high: int | None
 
 
 class LostRegion(NamedTuple):
@@ -124,7 +111,8 @@ class LogRecovery:
     """Rebuilds the index and the system table of a log when it is opened.
 
     Attributes:
-        proven_runs: The runs of the engine that have a synced segment among those read so far.
+        proven_runs: The runs that have a synced segment among those read so far. A *run* lasts from one open
+            of the engine to the next.
         runs: The run that made each segment, by number.
         headless: One row for each file without a header: its number, its size, whether it is certainly
             corrupt, and the values of ``proven_runs`` and ``seq_beyond`` when it was read.
@@ -137,7 +125,7 @@ class LogRecovery:
         seq_beyond: The first sequence number of the LOG segment after the one being read, or None.
         lost_regions: The unreadable regions whose keys are unknown.
         lost_bytes: The size of all unreadable parts. Sequence numbers that they may hold are not used again.
-        refused: A read has failed with an I/O error.
+        has_read_error: A read has failed with an I/O error.
     """
 
     log: Log
@@ -152,7 +140,7 @@ class LogRecovery:
     seq_beyond: int | None = None
     lost_regions: list[LostRegion] = field(default_factory=list)
     lost_bytes: int = 0
-    refused: bool = False
+    has_read_error: bool = False
     seq_max: int = 0
     tails: list[Tail] = field(default_factory=list)
 
@@ -214,7 +202,7 @@ class LogRecovery:
     def _drop_steps(self) -> None:
         """Drop the incomplete steps from the tails, and all steps that depend on them."""
         tails = [(tail.segment, b"".join(tail.pieces)) for tail in self.tails]
-        judged = judge_steps(self.log, self.manifest, tails, self._seq_next() if self.refused else 0)
+        judged = judge_steps(self.log, self.manifest, tails, self._seq_next() if self.has_read_error else 0)
         for tail, (entries, has_new_steps) in zip(self.tails, judged, strict=True):
             tail.pieces, tail.has_new_steps = [entries], has_new_steps
 
@@ -277,7 +265,7 @@ class LogRecovery:
             snapshot = load_snapshot(log, number)
             header = read_header(reader, size, snapshot) or self.headers.get(number)
             if header is None:
-                self.refused |= bool(reader.failed)
+                self.has_read_error |= bool(reader.failed)
                 self._note_headless(file, number, size, reader)
                 return
             self.runs[number] = header.run
@@ -301,7 +289,7 @@ class LogRecovery:
                 if header.kind == LOG and header.previous_end > DATA_START:
                     self.claims[header.previous] = (header.previous_end, header.seq_first)
             self.seq_beyond = beyond
-            self.refused |= bool(reader.failed)
+            self.has_read_error |= bool(reader.failed)
         finally:
             close_quietly(file)
 
@@ -369,14 +357,14 @@ class LogRecovery:
                 self._take(source, snapshot.pieces(self.log))
                 source.indexed = source.trusted = True
                 start = snapshot.end
-        scan = _SegmentScan(self, source, reader, proven, seq_after)
+        scan = SegmentScan(self, source, reader, proven, seq_after)
         scan.run(start)
         proven = scan.proven
         if source.size < proven:
             self._report_truncated(source, proven, scan.seq_next, seq_after, covered=start >= proven)
-        if scan.held:
-            self.tails.append(Tail(source, max(proven, DATA_START), source.end, scan.held))
-        source.sealed = not scan.held
+        if scan.unproven:
+            self.tails.append(Tail(source, max(proven, DATA_START), source.end, scan.unproven))
+        source.sealed = not scan.unproven
         source.proven = proven
         source.seq_after = (
             listed.seq_after if (listed := self.listed.get(source.header.salt)) else seq_after or 0
@@ -424,7 +412,7 @@ class LogRecovery:
         self.lost_regions.append(LostRegion(region, high if high is not None else self.seq_beyond, is_listed))
         return True
 
-    def take(self, source: Segment, entries: bytes) -> None:
+    def index_records(self, source: Segment, entries: bytes) -> None:
         """Offer records to the index and to the system table."""
         self._take(source, [entries])
 
@@ -492,103 +480,6 @@ class LogRecovery:
                         )
             finally:
                 close_quietly(file)
-
-
-class _SegmentScan:
-    """Reads one segment. Proven records go to the index, and the others wait for a later proof."""
-
-    def __init__(
-        self, recovery: LogRecovery, source: Segment, reader: SpanReader, proven: int, seq_after: int | None
-    ) -> None:
-        self.recovery = recovery
-        self.source = source
-        self.reader = reader
-        self.proven = proven
-        self.seq_after = seq_after
-        self.seq_next = source.header.seq_first
-        self.held: list[bytes] = []
-        self.released = 0
-        self.holes: list[Hole] = []
-        self.stop = DATA_START
-
-    def run(self, start: int) -> None:
-        """Walk from ``start`` to the end of the records."""
-        recovery, source = self.recovery, self.source
-        self.stop = start
-        waiting: Hole | None = None
-        for piece in walk(self.reader, source.codec, start, source.end):
-            if isinstance(piece, Gap):
-                waiting = Hole(piece.start, piece.stop, self.seq_next, None)
-                self.holes.append(waiting)
-                recovery.lost_bytes += piece.stop - piece.start
-                continue
-            scan = piece.scan
-            if waiting is not None:
-                waiting.seq_high = scan.seq_first
-                waiting = None
-            self.seq_next = scan.seq_next
-            self.stop = scan.stop
-            recovery.seq_max = max(recovery.seq_max, scan.seq_next - 1)
-            self._extend_proof(scan)
-            if len(scan.entries):
-                self.held.append(scan.entries)
-            if self.proven > self.released or scan.stop <= self.proven:
-                self._index_proven()
-        self._judge_holes()
-
-    def _extend_proof(self, scan: segment.Scan) -> None:
-        self.proven = max(self.proven, scan.durable)
-        if scan.footer >= 0:
-            # Stray bytes follow this footer. They do not count, because a sealed segment gets no records.
-            self.proven = max(self.proven, scan.footer)
-            self.source.end = min(self.source.end, scan.footer)
-
-    def _index_proven(self) -> None:
-        """Pass the waiting records that are now proven to the index. This looks at all waiting records."""
-        self.released = self.proven
-        keep: list[bytes] = []
-        for entries in self.held:
-            split = count_below(entries, self.proven) * segment.INDEX_ENTRY_BYTES
-            self.recovery.take(self.source, entries[:split])
-            if split < len(entries):
-                keep.append(entries[split:])
-        self.held = keep
-
-    def _judge_holes(self) -> None:
-        """Count each hole as corruption or as a torn write, and drop the torn records."""
-        recovery, source, log = self.recovery, self.source, self.recovery.log
-        self._index_proven()
-        for hole in self.holes:
-            refused = self.reader.failed_within(hole.start, hole.stop)
-            if hole.start < self.proven or refused:
-                if hole.seq_high is None and hole.start < self.proven:
-                    hole.seq_high = self.seq_after
-                source.damaged = True
-                source.holes |= recovery.record_hole(source, hole)
-                reason = (
-                    "the disk returned a read error"
-                    if refused
-                    else "no record header in this region has a valid checksum"
-                )
-                log.damage(Damage(source.number, hole.start, hole.stop - hole.start, reason))
-            else:
-                log.torn_bytes += hole.stop - hole.start
-        self.held = [kept for entries in self.held if (kept := self._drop_torn(entries))]
-
-    def _drop_torn(self, entries: bytes) -> bytes:
-        if not any(flags & segment.FLAG_UNREADABLE for flags in set(entry_flags(entries))):
-            return entries
-        kept = []
-        for number in range(len(entries) // segment.INDEX_ENTRY_BYTES):
-            entry = unpack_entry(entries, number)
-            start = number * segment.INDEX_ENTRY_BYTES
-            if entry.flags & segment.FLAG_UNREADABLE and not self.reader.failed_within(
-                entry.offset, entry.offset + entry.length
-            ):
-                self.recovery.log.torn_bytes += entry.length
-            else:
-                kept.append(entries[start : start + segment.INDEX_ENTRY_BYTES])
-        return b"".join(kept)
 
 
 def encode_regions(regions: list[Region]) -> bytes:

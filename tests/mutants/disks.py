@@ -8,7 +8,7 @@ from typing import Any
 from sadik.errors import CorruptRecord
 from sadik.kernels import segment
 from sadik.node import maintenance
-from sadik.storage import log_engine, recovery, snapshot
+from sadik.storage import log_engine, segment_scan, snapshot
 from sadik.storage.engine import ERROR, STORED, ReadBatch
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.log_files import Log
@@ -64,7 +64,7 @@ def snapshots_are_believed() -> Iterator[None]:
 def zeros_are_an_empty_key() -> Iterator[None]:
     """riak_kv#1120. A power cut leaves zeros at the end of a file. They decode as a record with an empty key,
     which ends the process at every start."""
-    walk = recovery.walk
+    walk = segment_scan.walk
 
     def trusting(reader: SpanReader, codec: segment.Codec, start: int, end: int) -> Iterator[RecordRun | Gap]:
         for piece in walk(reader, codec, start, end):
@@ -72,7 +72,7 @@ def zeros_are_an_empty_key() -> Iterator[None]:
                 raise CorruptRecord("a record with an empty key")
             yield piece
 
-    with replaced(recovery, "walk", trusting):
+    with replaced(segment_scan, "walk", trusting):
         yield
 
 

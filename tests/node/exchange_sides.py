@@ -33,7 +33,7 @@ from sadik.node.throttle import AdmissionController, Throttle
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.engine import Entry
 from sadik.storage.memory_engine import MemoryEngine, MemoryStore
-from sadik.storage.record_engine import Record, Unreadable
+from sadik.storage.record_store import Record, Unreadable
 from tests.clocks import NOON, HandClock
 from tests.members.layouts import layout_of, nodes_of
 from tests.node.store import build_trees

@@ -9,7 +9,7 @@ import pytest
 from sadik.errors import CorruptRecord, InvalidRequest, StorageFailed
 from sadik.storage.engine import ABSENT, ERROR, STORED
 from sadik.storage.memory_engine import MemoryEngine, MemoryStore
-from sadik.storage.record_engine import Record, Unreadable
+from sadik.storage.record_store import Record, Unreadable
 from sadik.testing.suites.engine_calls import LAST, digest, read_batch
 
 
