@@ -368,7 +368,7 @@ def unquoted(variable: str) -> str:
 
 
 def weakness_of_secret(secret: bytes) -> str:
-    """A warning if a secret has quotes or blanks around it, which count as a part of it; or empty."""
+    """A warning if a secret has quotes or spaces around it, which count as a part of it; or empty."""
     if secret.strip() != secret:
         return "has leading or trailing whitespace"
     return "has quotes around it" if secret[:1] == secret[-1:] and secret[:1] in (b'"', b"'") else ""

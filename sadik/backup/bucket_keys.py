@@ -101,7 +101,7 @@ class BackedUpKey(NamedTuple):
 def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey, None, None]:
     """The keys of a bucket by their digests, without flushed ones. Raises SadikError, OSError."""
     if bucket.is_strong:
-        for read, after, last in contents.merged.exact.partitions_of(bucket.name):
+        for read, after, last in contents.merged.strong.partitions_of(bucket.name):
             yield from (BackedUpKey(item, read) for item in read(after, last, 0))
         return
     with (

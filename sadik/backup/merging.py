@@ -33,7 +33,7 @@ class Merged:
     """The merged keys of several data logs. The loss of a log's unreadable regions is accepted first.
 
     Attributes:
-        exact: The strongly consistent buckets, whose keys ``packets`` leaves out.
+        strong: The strongly consistent buckets, whose keys ``packets`` leaves out.
         position: The progress of ``packets``, from 0 to 1.
         unreadable: Digests of records that could not be read, and were in no other log either.
     """
@@ -41,7 +41,7 @@ class Merged:
     engines: Sequence[Engine]
     position: float = 0.0
     unreadable: set[bytes] = field(default_factory=set)
-    exact: StrongCopies = field(default_factory=StrongCopies)
+    strong: StrongCopies = field(default_factory=StrongCopies)
 
     def __post_init__(self) -> None:
         """Merge the bucket tables of all logs. Raises CorruptRecord if one cannot be read."""
@@ -50,8 +50,8 @@ class Merged:
             if has_lost := engine.in_doubt:
                 engine.accept_loss()
             self._registries.append(BucketRegistry(engine))
-            self.exact.add(engine, self._registries[-1], has_lost=has_lost)
-        self.exact.choose()
+            self.strong.add(engine, self._registries[-1], has_lost=has_lost)
+        self.strong.choose()
         exports = [registry.export() for registry in self._registries]
         for registry in self._registries:
             for export in exports:

@@ -186,6 +186,6 @@ def _count_lost_keys(copies: Sequence[str]) -> int:
         if not engines:
             return 0
         merged = Merged(engines)
-        for _ in chain(merged.packets(), merged.exact.packets()):
+        for _ in chain(merged.packets(), merged.strong.packets()):
             pass
-        return len(merged.unreadable | merged.exact.unreadable)
+        return len(merged.unreadable | merged.strong.unreadable)

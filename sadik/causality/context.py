@@ -10,18 +10,21 @@ key.
 The bytes, little-endian, before they become url-safe base64 without padding (pinned by test vectors)::
 
     0     version, 1
-    1     flags: bit 0, a hint follows; bit 1, a floor follows; others are refused
+    1     flags: bit 0, a hint follows; bit 1, cleared_at follows; others are refused
     2     hint u64, only with bit 0: the replica that coordinated the read (Dynamo 5)
-    ...   floor u64, only with bit 1: every event with a stamp up to it is gone by a flush of the bucket
-    ...   entries: actor u64, stamp u64; as many as there is room for
+    ...   cleared_at u64, only with bit 1: a timestamp, explained below
+    ...   entries: actor u64, timestamp u64; they fill the space before the MAC
     -8    first 8 bytes of BLAKE3, keyed, over the address digest and everything before
 
-The *floor* is the bucket's flush timestamp. It tells a reader that older values are gone from the whole
-cluster. A write supersedes only what the entries cover, but its own timestamp is above the floor at any
-coordinator. Without entries and floor the context is the empty string, which covers nothing.
+``cleared_at`` explains to a client session why a read lacks entries that an earlier read had
+(``client/contexts.py``). It is one of two things, which ``is_flush`` tells apart:
 
-A floor whose 16-bit logical counter is all ones is not a flush timestamp, and hides nothing. It says that all
-replicas have received the writes up to it, and may have purged their tombstones.
+* The timestamp of the bucket's last flush. All writes up to it are gone from the whole cluster.
+* A purge cutoff, marked by a 16-bit logical counter of all ones. It hides no value. It says that all
+  replicas have received the writes up to it, and may have purged their tombstones.
+
+A write with a context supersedes only what the entries cover, but any coordinator gives it a timestamp above
+``cleared_at``. Without entries and ``cleared_at`` the context is the empty string, which covers nothing.
 
 This module is compiled (``context.pxd``).
 """
@@ -48,7 +51,7 @@ MAC_BYTES: Final = 8
 KEY_BYTES: Final = 32
 HEADER_BYTES: Final = 2
 NUMBER_BYTES: Final = 8
-"""The size of the hint, and of the floor."""
+"""The size of the hint, and of ``cleared_at``."""
 _NUMBER: Final = struct.Struct("<Q")
 ENTRY: Final = struct.Struct("<QQ")
 ENTRIES_MAX: Final = 64
@@ -65,7 +68,7 @@ TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 
 
 def is_flush(cleared_at: int) -> bool:
-    """Whether the floor of a context stands for a flush, and not for purged tombstones."""
+    """Whether a context's ``cleared_at`` is a flush timestamp, and not a purge cutoff."""
     return bool((cleared_at + 1) % (1 << TIMESTAMP_LOGIC_BITS))
 
 
@@ -90,7 +93,7 @@ class Form(NamedTuple):
 def encode_context(
     entries: versions.Entries, digest: bytes, key: bytes, *, hint: int | None = None, cleared_at: int = 0
 ) -> bytes:
-    """Encode a context as text; ``b""`` if there are no entries and no floor.
+    """Encode a context as text; ``b""`` if there are no entries and no ``cleared_at``.
 
     Only the ENTRIES_MAX newest entries are kept. A context that covers less may cause a sibling, but never
     loses a value. So no read fails because its context is too large.
@@ -100,7 +103,7 @@ def encode_context(
         digest: The digest of bucket and key, 16 bytes.
         key: From ``context_key``.
         hint: The replica that coordinated the read, 0 <= hint < 2**64.
-        cleared_at: The bucket's flush timestamp, uint64.
+        cleared_at: The bucket's flush timestamp or purge cutoff, uint64.
     """
     if not (entries or cleared_at):
         several(entries, "entries")
@@ -129,7 +132,7 @@ def decode_context(context: str | bytes, digest: bytes, key: bytes) -> list[tupl
 
 
 def decode_whole(context: str | bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]], int]:
-    """Decode a context into its entries and its floor."""
+    """Decode a context into its entries and its ``cleared_at``."""
     if not context:
         if not isinstance(context, str | bytes):
             raise InvalidContext(f"a context must be bytes or text, not {type(context).__name__}")
@@ -207,7 +210,7 @@ def decode_hint(context: str | bytes) -> int | None:
 
 
 def decode_cleared_at(context: str | bytes) -> int:
-    """The floor of a context that ``decode_context`` has accepted; 0 if it has none."""
+    """The ``cleared_at`` of a context that ``decode_context`` has accepted; 0 if it has none."""
     form = _form_in(context)
     return 0 if form is None else form.cleared_at
 

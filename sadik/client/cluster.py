@@ -389,7 +389,7 @@ class Cluster:
                 ):
                     continue
                 if is_for_leader or (
-                    operation.writes and operation.hint in (None, routes.places[number].hint)
+                    operation.writes and operation.hint in (None, routes.nodes[number].hint)
                 ):
                     return pool
                 cost = (
@@ -421,7 +421,7 @@ class Cluster:
         if self._routes is None:
             return []
         numbers = self._routes.primaries_of(self._greeting.bucket, operation.key, operation.digest)
-        return [self._routes.places[number] for number in numbers]
+        return [self._routes.nodes[number] for number in numbers]
 
     # The layout.
 
@@ -524,7 +524,7 @@ class Cluster:
             return
         # A conversion keeps the layout's version, so the last answer with the newest version decides.
         self._routes, self.is_strong = routes, routes.is_strong
-        addresses = {node.address for node in routes.places if node.address is not None}
+        addresses = {node.address for node in routes.nodes if node.address is not None}
         for address in sorted(addresses - self._pools.keys()):
             self._pools[address] = self._pool(address)
         for address in [
@@ -534,7 +534,7 @@ class Cluster:
             pool.retire()
             self._retired.append(pool)
         source.site, self._usable = routes.site, []
-        for node in routes.places:
+        for node in routes.nodes:
             if node.address is not None:
                 self._pools[node.address].site = node.site
             self._usable.append(self._pools[node.address] if node.up and node.address else None)

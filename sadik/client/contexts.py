@@ -59,7 +59,7 @@ class Seen(NamedTuple):
 
     Attributes:
         entries: The vector clock: the latest timestamp of each actor. Never mutated.
-        cleared_at: The context's flush or purge timestamp, or 0.
+        cleared_at: The context's flush timestamp or purge cutoff (``causality/context.py``), or 0.
         values: The live values that the entries cover.
         has_ttl: Whether the key has had a TTL.
     """

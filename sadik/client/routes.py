@@ -76,7 +76,7 @@ class Routes:
     Attributes:
         cluster: The id of the cluster.
         version: Rises with every change of the layout.
-        places: The nodes, indexed by node number. A multi-process node has one entry per process.
+        nodes: The nodes, indexed by node number. A multi-process node has one entry per process.
         node_count: The number of distinct nodes.
         partitions: The number of partitions (Dynamo's Q), a power of two.
         is_strong: The client's bucket is strongly consistent.
@@ -102,8 +102,8 @@ class Routes:
         "is_local",
         "is_strong",
         "node_count",
+        "nodes",
         "partitions",
-        "places",
         "preferred",
         "site",
         "tag",
@@ -148,7 +148,7 @@ class Routes:
         self.has_resolver = has_resolver
         self.version = version
         self.partitions = partitions
-        self.places = nodes
+        self.nodes = nodes
         self.node_count = len({node_of(node.node) for node in nodes})
         self.preferred: list[list[int]] = []
         self.site, self.is_local, self.tag = "", False, ""

@@ -102,7 +102,7 @@ class Registry(Collector):
                     if family.name in seen or not _NAME.match(family.name):
                         raise ValueError(f"family {family.name!r} is exported twice or not named sadik_...")
                     seen.add(family.name)
-            except Exception:  # noqa: BLE001  A broken callback must not hide all other figures.
+            except Exception:  # noqa: BLE001  A broken callback must not hide all other metrics.
                 self._scrape_errors.add()
                 _log.exception("a metrics callback failed")
                 continue

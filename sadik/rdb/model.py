@@ -19,9 +19,9 @@ class RdbError(SadikError):
 
 
 class UnreadableRdbError(RdbError):
-    """The input cannot be read beyond ``offset``. ``place`` is the database and the key there, if any."""
+    """The input cannot be read beyond ``offset``. ``db_and_key`` names the key at that offset, if any."""
 
-    place: tuple[int, bytes] | None = None
+    db_and_key: tuple[int, bytes] | None = None
 
     def __init__(self, reason: str, offset: int) -> None:
         super().__init__(f"at offset {offset}: {reason}")

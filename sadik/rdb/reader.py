@@ -69,7 +69,7 @@ class RdbReader:
                 try:
                     value = source.string() if kind == format.STRING else finished(read(source))
                 except UnreadableRdbError as error:
-                    error.place = db, key
+                    error.db_and_key = db, key
                     raise
                 # Redis drops an empty collection, too.
                 if value is not None and (kind == format.STRING or not is_empty(value)):

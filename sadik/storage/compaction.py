@@ -81,7 +81,7 @@ class Survey:
         # The smallest dead sequence number of each segment with its handle, in ascending order.
         oldest = [(0 if s.holes else self._live[h][2], h) for h, s in log.segments.items()]
         self.oldest_dead = [*sorted(oldest), (segment.SEQ_MAX, -1), (segment.SEQ_MAX, -1)]
-        self._has_unreadable_files = bool(log.foreign)
+        self._has_unreadable_files = bool(log.unreadable_files)
 
     def needed(self, candidate: Segment) -> bool:
         """Whether keys or names of the system table point into a segment."""
@@ -192,7 +192,7 @@ class Compactor:
             self._unpinning_bytes = 0
         self._pinned_bytes = total
         # Copies unpin nothing if old keys keep dying in them.
-        if self._unpinning_bytes > total or self._log.foreign:
+        if self._unpinning_bytes > total or self._log.unreadable_files:
             return None
         by_handle = {candidate.handle: candidate for candidate in candidates}
         copied = freed = 0
@@ -341,9 +341,9 @@ class Compactor:
             seq_next = victim.header.seq_first
             yield from until_cached(victim, DATA_START)
             for piece in walk(reader, victim.codec, DATA_START, victim.end):
-                if reader.failed and not victim.refused:
+                if reader.failed and not victim.had_read_error:
                     # The read may succeed at the next attempt, so the first failure is not counted as a loss.
-                    victim.refused = True
+                    victim.had_read_error = True
                     raise OSError(f"{victim.path} cannot be read")
                 if isinstance(piece, Gap):
                     gap = piece

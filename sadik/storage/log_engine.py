@@ -375,7 +375,7 @@ class LogEngine:
         with suppress(StorageFull):
             for digest in [digest for digest, known in log.system.items() if known.value is None]:
                 self._appender.write_system(digest, b"", b"")
-            self.system_put(ACCEPTED_LOSS, encode_regions(log.unknown))
+            self.system_put(ACCEPTED_LOSS, encode_regions(log.lost_regions))
         log.accept_loss()
         return log.seq_next - 1
 

@@ -107,10 +107,10 @@ class Log:
         writers: The writers of all segments that are not sealed yet. Every sync round covers all of them. So
             a mark or footer in one segment proves that the headers of all earlier segments are durable.
         sealing: The writers that get no more records, and wait for their footer to be durable.
-        loose: Other files that the next sync round must cover.
+        unsynced_files: Other files, by path, that the next sync round must cover.
         losses: How often data was found unreadable or given up.
-        unknown: The unreadable regions that recovery has found, including those whose loss is accepted.
-        foreign: The number of files without a readable header, plus one for a lost manifest.
+        lost_regions: The unreadable regions that recovery has found, even if their loss is accepted.
+        unreadable_files: The number of files without a readable header, plus one for a lost manifest.
         system_unverified_below: System values with smaller sequence numbers are unverified, because a newer
             version may have been lost.
         manifest_unverified_below: The value of ``Manifest.unverified_below`` for the next manifest.
@@ -142,16 +142,16 @@ class Log:
         self.seq_next = 1
         self.step_last = 0
         self.steps_dropped = b""
-        self.foreign = 0
+        self.unreadable_files = 0
         self.damages: list[Damage] = []
-        self.unknown: list[Region] = []
+        self.lost_regions: list[Region] = []
         self.losses = 0
         self.corrupt_records = 0
         self.corrupt_bytes = 0
         self.torn_bytes = 0
         self.writers: list[SegmentWriter] = []
         self.sealing: list[SegmentWriter] = []
-        self.loose: dict[str, File] = {}
+        self.unsynced_files: dict[str, File] = {}
         self.directory_changed = False
         self.system_unverified_below = 0
         self.manifest_unverified_below = 0
@@ -194,13 +194,13 @@ class Log:
     def begin_round(self) -> Callable[[], None] | None:
         """Begin a sync round. Returns the function that syncs, or None if everything is durable."""
         self._syncing_writers = [writer for writer in self.writers if self._needs_sync(writer)]
-        if not (self._syncing_writers or self.loose or self.directory_changed or self.manifest_due):
+        if not (self._syncing_writers or self.unsynced_files or self.directory_changed or self.manifest_due):
             return None
         for writer in self._syncing_writers:
             writer.pending = writer.tail
-        targets = [*(writer.file for writer in self._syncing_writers), *self.loose.values()]
+        targets = [*(writer.file for writer in self._syncing_writers), *self.unsynced_files.values()]
         directory = self.directory if self.directory_changed else None
-        self.loose.clear()
+        self.unsynced_files.clear()
         self.directory_changed = False
         self.begun_rounds += 1
         files = self.files
@@ -341,14 +341,14 @@ class Log:
                 member.holes, member.accepted = False, True
         if self.manifest_unverified_below:
             self.manifest_unverified_below = 0
-            self.foreign -= 1
+            self.unreadable_files -= 1
         attached = {member.number for member in self.segments.values()}
-        for number in {region.segment for region in self.unknown if region.segment} - attached:
+        for number in {region.segment for region in self.lost_regions if region.segment} - attached:
             with suppress(OSError):
                 self.files.remove(self.path(segment_name(number)))
                 self.directory_changed = True
-                self.foreign -= 1
-        self.unknown = [region for region in self.unknown if region.segment in attached]
+                self.unreadable_files -= 1
+        self.lost_regions = [region for region in self.lost_regions if region.segment in attached]
 
     def seal(self, writer: SegmentWriter) -> None:
         """Begin to seal a segment. Its footer is written once all its records are durable."""
@@ -362,7 +362,7 @@ class Log:
         for writer in list(self.sealing):
             if writer.synced != writer.tail:
                 continue
-            if not writer.footed:
+            if not writer.is_footer_done:
                 writer.write_footer()
                 if writer.synced != writer.tail:
                     continue
@@ -437,6 +437,7 @@ class SegmentWriter(LogTail):
         limit: A write that ends beyond this offset must first check the space in the segment and on the disk.
         needs_space_check: A sync has finished since the last write, so the next write checks the free disk
             space.
+        is_footer_done: The footer has been written, or left out for lack of space.
         write_at: ``File.write_at`` of this file.
     """
 
@@ -448,14 +449,14 @@ class SegmentWriter(LogTail):
         self.capacity = capacity
         self.synced = self.idle_end = 0
         self.pending = 0
-        self.footed = False
+        self.is_footer_done = False
 
     @classmethod
     def create(cls, log: Log, *, kind: int, capacity: int) -> SegmentWriter:
         """Make a new segment file.
 
         Raises:
-            StorageFull: The disk has no room for the file.
+            StorageFull: The disk has no space for the file.
             StorageError: The file cannot be made. A partial file is removed if the disk allows it.
         """
         number = log.number_next
@@ -537,7 +538,7 @@ class SegmentWriter(LogTail):
 
     def write_footer(self) -> None:
         """Append the footer, once all records are durable. On a full disk the footer is left out."""
-        self.footed = True
+        self.is_footer_done = True
         finished = self.segment
         if self.tail + FOOTER_BYTES > SEGMENT_BYTES_LIMIT:
             return

@@ -108,7 +108,8 @@ class Maintenance:
             segments=len(log.segments),
             corrupt_records=log.corrupt_records,
             corrupt_bytes=log.corrupt_bytes,
-            quarantined_segments=sum(member.damaged for member in log.segments.values()) + log.foreign,
+            quarantined_segments=sum(member.damaged for member in log.segments.values())
+            + log.unreadable_files,
             writable=failure is None,
             details={
                 "torn_bytes": log.torn_bytes,

@@ -240,9 +240,9 @@ class LogRecovery:
         elif self.manifest is not None and Region(0, 0, self.manifest.unverified_below) not in accepted:
             log.manifest_unverified_below = self.manifest.unverified_below
         if below := log.manifest_unverified_below:
-            log.foreign += 1
+            log.unreadable_files += 1
             self.lost_regions.append(LostRegion(Region(0, 0, below), below, listed=False))
-        log.unknown = [lost.region for lost in self.lost_regions]
+        log.lost_regions = [lost.region for lost in self.lost_regions]
         unaccepted = [lost for lost in self.lost_regions if lost.region not in accepted]
         log.index.unverified_below = max((lost.seq_after or log.seq_next for lost in unaccepted), default=0)
         log.system_unverified_below = max(
@@ -310,7 +310,7 @@ class LogRecovery:
         for number, size, is_corrupt, proven_later, seq_beyond in self.headless:
             same_run = any(run in proven_later for before, run in self.runs.items() if before < number)
             if is_corrupt or same_run:
-                log.foreign += 1
+                log.unreadable_files += 1
                 log.damage(Damage(number, 0, size, "the segment's header is unreadable"))
                 self.lost_regions.append(LostRegion(Region(number, 0, size), seq_beyond, listed=False))
             else:

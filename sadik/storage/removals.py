@@ -76,7 +76,7 @@ class Removals:
                         yield len(entries)
         except (OSError, CorruptRecord):
             return
-        self._is_complete = not log.foreign
+        self._is_complete = not log.unreadable_files
 
     def _attach(self) -> int:
         return self._index.attach(bytes(1), bytes(16), 0)

@@ -239,7 +239,7 @@ class Segment:
         holes: The keys of some unreadable parts are unknown, so the file stays until the loss is accepted.
         accepted: The segment had holes, and their loss is accepted.
         evacuated: Compaction has copied its readable live records.
-        refused: A read by compaction has failed with an I/O error once.
+        had_read_error: A read by compaction has failed with an I/O error once.
         compared: A comparison has found its removal records to be needed (``removals.py``).
         trusted: Its offsets came from a snapshot, so after a failed read it is scanned to correct them.
         proven: The number of bytes that must exist at the next open; 0 if the file may be missing.
@@ -264,7 +264,7 @@ class Segment:
     holes: bool = False
     accepted: bool = False
     evacuated: bool = False
-    refused: bool = False
+    had_read_error: bool = False
     compared: bool = False
     trusted: bool = False
     proven: int = 0

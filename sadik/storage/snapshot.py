@@ -172,7 +172,7 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
         records = (offset - HEAD_BYTES) // segment.INDEX_ENTRY_BYTES
         head = _HEAD.pack(_MAGIC, source.header.encode(), source.end, records, crc)
         write_whole(file, head + _CRC.pack(segment.crc32c(head)), 0)
-        log.loose[temporary] = file
+        log.unsynced_files[temporary] = file
         synced = log.next_round()
         while log.finished_rounds < synced:
             yield 0
@@ -189,7 +189,7 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
         if data is not None:
             close_quietly(data)
         if file is not None:
-            log.loose.pop(temporary, None)
+            log.unsynced_files.pop(temporary, None)
             log.close_later(file)
 
 

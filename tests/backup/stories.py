@@ -44,7 +44,7 @@ def merged_of(disks: Iterable[SimFiles]) -> Merged:
 
 def exact_packets(one: Cluster) -> list[bytes]:
     """The exact buckets of a backup of all nodes."""
-    return [packet for _, packet in merged_of(disk_of(one, name) for name in one.names).exact.packets()]
+    return [packet for _, packet in merged_of(disk_of(one, name) for name in one.names).strong.packets()]
 
 
 def restoring_at(one: Cluster, name: str) -> RestoreService:

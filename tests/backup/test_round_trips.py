@@ -116,8 +116,8 @@ def packets(
     # Several are under way at once, and some are sent again.
     found += rng.choices(found, k=2) if found else []
     rng.shuffle(found)
-    exact = [packet for _, packet in merged.exact.packets()]
-    assert not merged.exact.gaps
+    exact = [packet for _, packet in merged.strong.packets()]
+    assert not merged.strong.gaps
     return merged.buckets, iter(found), exact * rng.randint(1, 2)
 
 

@@ -40,7 +40,7 @@ NEW = {b"{t}from": b"seven" * 20, b"{t}to": b"three"}
 
 def values_of(merged: Merged) -> dict[bytes, bytes]:
     found = {}
-    for _, packet in merged.exact.packets():
+    for _, packet in merged.strong.packets():
         batch = packets.decode_sets([packet])[0]
         for index in range(batch.count):
             (value,) = versions.decode(batch.payload(index))[1]
@@ -84,7 +84,7 @@ def test_a_replica_that_lags_brings_nothing_back() -> None:
     disks, _ = disks_with()
     for order in permutations(disks):
         merged = merged_of(disk.fork() for disk in order)
-        assert (values_of(merged), merged.exact.gaps, list(merged.packets())) == (NEW, [], [])
+        assert (values_of(merged), merged.strong.gaps, list(merged.packets())) == (NEW, [], [])
     assert values_of(merged_of(disks[2:])) == OLD
 
 
@@ -105,7 +105,7 @@ def test_copies_that_are_not_sound(
     disks, partition = disks_with(**conditions)
     merged = merged_of(disks)
     assert values_of(merged) == values
-    assert merged.exact.gaps == ([MissingPartitions(BUCKET, [partition], reason)] if reason else [])
+    assert merged.strong.gaps == ([MissingPartitions(BUCKET, [partition], reason)] if reason else [])
 
 
 @pytest.mark.parametrize("before", [0, 150])
@@ -114,7 +114,7 @@ def test_a_damaged_record_comes_from_a_copy_at_the_same_position(before: int) ->
     disks, _ = disks_with()
     spoil(disks[0], NEW[b"{t}from"], before)
     merged = merged_of(disks)
-    assert (values_of(merged), merged.exact.gaps, merged.exact.unreadable) == (NEW, [], set())
+    assert (values_of(merged), merged.strong.gaps, merged.strong.unreadable) == (NEW, [], set())
 
 
 def test_a_damaged_record_never_comes_from_an_older_copy() -> None:
@@ -123,13 +123,13 @@ def test_a_damaged_record_never_comes_from_an_older_copy() -> None:
         spoil(disk, NEW[b"{t}from"])
     merged = merged_of(disks)
     assert values_of(merged) == {b"{t}to": b"three"}
-    assert len(merged.exact.unreadable) == 1
+    assert len(merged.strong.unreadable) == 1
 
 
 def test_a_log_with_a_loss_of_unknown_keys_is_not_sound() -> None:
     disks, partition = disks_with()
     spoil(disks[0], b"deleted later", 150)
-    (gap,) = merged_of(disks[:1]).exact.gaps
+    (gap,) = merged_of(disks[:1]).strong.gaps
     assert (gap.reason, partition in gap.partitions) == (SALVAGED, True)
 
 
@@ -149,7 +149,7 @@ def test_records_and_hints_from_before_the_bucket_was_exact_do_not_come() -> Non
 def test_a_bucket_without_any_copy_is_named() -> None:
     engine = MemoryEngine()
     BucketRegistry(engine).set_properties(b"locks", BucketProperties(consistent=True), 1)
-    assert list(map(str, Merged([engine]).exact.gaps)) == [
+    assert list(map(str, Merged([engine]).strong.gaps)) == [
         f"strongly consistent bucket locks, all partitions: {LEFT_OUT}"
     ]
     assert str(MissingPartitions(b"b", [3], "why")) == "strongly consistent bucket b, partition 3: why"
@@ -187,4 +187,4 @@ def test_an_unreadable_record_of_no_known_bucket_makes_its_partition_unsound() -
     spoil(disk, b"in no space", segment=-1)
     with pytest.raises(CorruptRecord):
         engine.get(record.digest)
-    assert Merged([engine]).exact.gaps == [MissingPartitions(BUCKET, [partition], SALVAGED)]
+    assert Merged([engine]).strong.gaps == [MissingPartitions(BUCKET, [partition], SALVAGED)]

@@ -72,15 +72,15 @@ def test_clients_and_nodes_agree_on_every_key():
 def test_places_say_where_and_whether():
     """An address that is missing or unusable is None: the node is reached through the others."""
     routes = Routes.decode(document())
-    assert [place.address for place in routes.places] == [
+    assert [place.address for place in routes.nodes] == [
         Address("127.0.0.1", 7379),
         Address("::1", 7389),
         None,
     ]
-    assert [place.up for place in routes.places] == [True, False, True]
+    assert [place.up for place in routes.nodes] == [True, False, True]
     nodes = [{"node": "a", "resp": text} for text in ("", "nonsense", "127.0.0.1:0", "127.0.0.1:99999")]
     strange = Routes.decode(document(nodes=nodes))
-    assert [place.address for place in strange.places] == [None] * 4
+    assert [place.address for place in strange.nodes] == [None] * 4
 
 
 def test_cluster_without_nodes_has_no_primaries():

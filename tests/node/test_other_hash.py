@@ -103,7 +103,7 @@ def test_client_finds_the_replicas_of_a_key(hashes, properties):
             routes = Routes.decode((await client("SADIK.LAYOUT")).encode("latin-1"))
             for key in [*(b"k%d" % n for n in range(30)), *(b"{%d}k" % n for n in range(30))]:
                 found = routes.primaries_of(b"b", key, digest.address_digest(b"b", key))
-                assert [routes.places[one].node for one in found] == nodes.preference(key, b"b")[:3]
+                assert [routes.nodes[one].node for one in found] == nodes.preference(key, b"b")[:3]
 
     run(story())
 

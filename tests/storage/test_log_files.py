@@ -104,10 +104,10 @@ def test_segment_is_sealed_once_its_footer_is_durable(log: Log) -> None:
     writer = SegmentWriter.create(log, kind=LOG, capacity=1 << 16)
     write(writer, b"record")
     log.seal(writer)
-    assert not writer.footed
+    assert not writer.is_footer_done
     sync(log)
     log.finish_sealing()
-    assert (writer.footed, writer.segment.sealed) == (True, False)
+    assert (writer.is_footer_done, writer.segment.sealed) == (True, False)
     sync(log)
     log.finish_sealing()
     assert writer.segment.sealed

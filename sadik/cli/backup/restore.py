@@ -229,7 +229,7 @@ def restore(
         for warning in (warnings := run.warnings(merged.buckets)):
             session.note(warning, "yellow")
         set_buckets(session, merged.buckets)
-        converted, strong = converted_since(session, merged.buckets, cluster_id), merged.exact
+        converted, strong = converted_since(session, merged.buckets, cluster_id), merged.strong
         for name in [bucket for bucket in converted if not merged.buckets.get(bucket).is_strong]:
             warnings.append(_deletes_come_back(name))
             session.note(warnings[-1], "yellow")
@@ -285,8 +285,8 @@ def packets_for(merged: Merged, hints: list[Engine], converted: list[bytes]) -> 
     )
     now_strong = [merged.as_strong(name, now_ms) for name in converted if name not in now_eventual]
     hinted = [hinted_packets(engine, merged) for engine in hints]
-    eventual = chain(merged.packets(), *map(merged.exact.plain_packets, now_eventual))
-    return eventual, chain(*hinted), chain(merged.exact.packets(now_eventual), *now_strong)
+    eventual = chain(merged.packets(), *map(merged.strong.plain_packets, now_eventual))
+    return eventual, chain(*hinted), chain(merged.strong.packets(now_eventual), *now_strong)
 
 
 def converted_since(session: CliSession, buckets: BucketRegistry, cluster_id: str) -> list[bytes]:

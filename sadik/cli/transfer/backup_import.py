@@ -70,7 +70,7 @@ def import_backup(
     with reporting_errors(directory), reading_backup(session, directory) as contents:
         bucket = _bucket_in(contents, source)
         merged, target = contents.merged, target or bucket.name
-        gaps = [str(gap) for gap in merged.exact.gaps if gap.bucket == bucket.name]
+        gaps = [str(gap) for gap in merged.strong.gaps if gap.bucket == bucket.name]
         gaps += half_converted(merged.buckets, [bucket.name])
         for gap in gaps:
             session.note(gap, "red")

@@ -45,7 +45,7 @@ def test_clients_learn_where_each_partition_is_and_who_is_down() -> None:
             found = about.client_layout(b"0")
             view, routes = one.node("n1").members.view, Routes.decode(json.dumps(found).encode())
             for key in (b"key-%d" % number for number in range(50)):
-                places = [routes.places[number].node for number in routes.primaries(one.digest(key))]
+                places = [routes.nodes[number].node for number in routes.primaries(one.digest(key))]
                 assert places == list(view.preference(view.partition_of(one.digest(key)), 3))
             assert found["cluster_id"] == about.status()["cluster_id"]
             assert about.layout()["nodes"][0]["peer"] == "127.0.0.1:7000"

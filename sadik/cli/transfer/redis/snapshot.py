@@ -62,7 +62,9 @@ class RdbSnapshot:
                     yield entry
         except UnreadableRdbError as error:
             location = (
-                f", in key {preview(error.place[1])} of database {error.place[0]}" if error.place else ""
+                f", in key {preview(error.db_and_key[1])} of database {error.db_and_key[0]}"
+                if error.db_and_key
+                else ""
             )
             raise InvalidRequest(f"the RDB file cannot be read {error}{location}") from None
 
