@@ -35,7 +35,7 @@ def export_cluster(registry: Registry, node: FullNode) -> None:
         _links,
         _calls,
         _members,
-        _moves,
+        _rebalancing,
         _hints,
         _replay,
         _trees,
@@ -169,30 +169,30 @@ def _members(node: FullNode) -> MetricTable:
     }
 
 
-def _moves(node: FullNode) -> MetricTable:
-    moves = node.moves.statistics()
+def _rebalancing(node: FullNode) -> MetricTable:
+    rebalancing = node.moves.statistics()
     return {
         "sadik_layout_step": (
-            by_label("step", {step: int(step == moves.step) for step in _STEPS}),
+            by_label("step", {step: int(step == rebalancing.step) for step in _STEPS}),
             "1 for the current rebalancing step: copying (new replicas receive data), switching (reads move "
             "to the new replicas) or settled.",
         ),
         "sadik_move_partitions": (
-            moves.partitions_total - moves.partitions_done,
+            rebalancing.partitions_total - rebalancing.partitions_done,
             "Partitions assigned to this node that it has not finished copying.",
         ),
         "sadik_move_surplus_partitions": (
-            moves.surplus,
+            rebalancing.surplus,
             "Partitions still stored on this node that are no longer assigned to it.",
         ),
         "sadik_move_bytes_per_second_max": (
-            moves.bytes_per_second_max,
+            rebalancing.bytes_per_second_max,
             "Rebalancing rate limit of this node; 0 if unlimited.",
         ),
-        "sadik_move_keys_total": (moves.keys_received_total, "Keys received through rebalancing."),
-        "sadik_move_bytes_total": (moves.bytes_received_total, "Bytes received through rebalancing."),
+        "sadik_move_keys_total": (rebalancing.keys_received_total, "Keys received through rebalancing."),
+        "sadik_move_bytes_total": (rebalancing.bytes_received_total, "Bytes received through rebalancing."),
         "sadik_move_given_back_bytes_total": (
-            moves.bytes_given_back_total,
+            rebalancing.bytes_given_back_total,
             "Bytes deleted from partitions that are no longer assigned to this node.",
         ),
     }
@@ -338,7 +338,7 @@ def _pending_batches(node: FullNode) -> MetricTable:
 
 
 def _strong(node: FullNode) -> MetricTable:
-    strong = node.exact
+    strong = node.strong
     role_summaries = [summarize_roles(bucket) for bucket in strong.buckets.values()]
     return {
         "sadik_exact_partitions_owned": (

@@ -77,7 +77,7 @@ class FullNode(Node):
         self.add_features(self._reviver)
 
     def replication_of(self, bucket: bytes) -> Replication:
-        return self._strong_replication if bucket in self.exact.buckets else self._quorum_replication
+        return self._strong_replication if bucket in self.strong.buckets else self._quorum_replication
 
     def _make_collector(self, delivery: RecordDelivery) -> CollectionCollector:
         self.expiry_confirmer = ExpiryConfirmer(self.batches, self.store)
@@ -126,7 +126,7 @@ class FullNode(Node):
 
     def _add_strong_consistency(self) -> None:
         batches, store, limits, storage = self.batches, self.store, self.config.limits, self.config.storage
-        self.exact = strong = StrongService(
+        self.strong = strong = StrongService(
             self.id,
             store=store,
             sync=self.sync,
@@ -167,7 +167,7 @@ class FullNode(Node):
 
     def _add_keyspace(self) -> None:
         batches, store, sync, members, peers = self.batches, self.store, self.sync, self.members, self.peers
-        strong, records, timeout_ms = self.exact, self.strong_records, self._timeout_ms
+        strong, records, timeout_ms = self.strong, self.strong_records, self._timeout_ms
         self.listing = StrongLister(
             batches, store, strong, peers, lambda: self.exchange.is_complete, timeout_ms
         )

@@ -75,7 +75,7 @@ class Logins:
     Args:
         secret: The cluster secret, which grants all permissions. With None, every client has them all.
         old_secret: A second valid secret, while ``secret`` replaces it.
-        stamp: Returns a timestamp for a change, higher than all earlier ones.
+        timestamp: Returns a timestamp for a change, higher than all earlier ones.
         durable: Waits until the write with a ticket is as durable as the sync mode promises.
         changing: ``Membership.changing``.
         compute: Runs long computations beside the event loop, as ``Worker.compute``.

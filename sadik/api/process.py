@@ -175,7 +175,7 @@ async def assemble(
         config,
         clock=clock,
         instruments=RespInstruments(registry),
-        facts=server_info,
+        server_info=server_info,
         certificates=certificates,
         logins=logins,
         quotas=quotas,

@@ -54,9 +54,9 @@ class TracePiece(TypedDict):
 
     Attributes:
         trace: Its name, for further requests.
-        lines: CSV without a header, in the order of the answers. The last line may go on in the next piece.
+        lines: CSV without a header, in reply order. The last line may continue in the next piece.
         bytes: The size of all lines so far.
-        ended: The limit that has ended the trace; empty while it goes on.
+        ended: The limit that has ended the trace; empty while it is recording.
         until_us: The Unix time at which it has ended, or the present time.
         processor_ms: The time that the node has spent on the lines.
     """

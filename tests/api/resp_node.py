@@ -392,7 +392,7 @@ def resp_server(node: FullNode, clock: Clock, node_id: str, quotas: Quotas | Non
         node.config,
         clock=clock,
         instruments=RespInstruments(Registry()),
-        facts=facts,
+        server_info=facts,
         logins=logins(node.config.secret, node, clock),
         quotas=quotas,
     )

@@ -153,7 +153,7 @@ def test_open_transactions_count_in_the_budget_of_clients():
 @pytest.mark.parametrize("is_hot", [True, False])
 def test_the_doctor_names_a_hot_key_on_the_fast_path(is_hot, monkeypatch):
     # With the real window, a backlog would take far more commands.
-    for name, size in {"_WINDOW_BUSY": 64, "_WINDOW_CALM": 64, "_ADMITTED_BYTES": 1}.items():
+    for name, size in {"_WINDOW_CONGESTED": 64, "_WINDOW_UNCONGESTED": 64, "_ADMITTED_BYTES": 1}.items():
         monkeypatch.setattr(batcher, name, size)
 
     async def story(sites):

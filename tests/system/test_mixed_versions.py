@@ -11,7 +11,7 @@ import pytest
 import redis
 
 import sadik
-from sadik.api.overview.problems import MIXED_VERSIONS_MS, HealthLimits, troubles
+from sadik.api.overview.problems import MIXED_VERSIONS_MS, HealthLimits, find_problems
 from sadik.client import SyncClient
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 from tests.system.versions import (
@@ -209,7 +209,7 @@ def versions_told_later(node: ClusterNode) -> list[str]:
 
     overview = wait_until(complete, 20, "all nodes report")
     later_ms = overview["time_ms"] + MIXED_VERSIONS_MS + 1000
-    found = troubles(overview["nodes"], overview["moves"], HealthLimits(500, 1 << 40, 1 << 40), later_ms)
+    found = find_problems(overview["nodes"], overview["moves"], HealthLimits(500, 1 << 40, 1 << 40), later_ms)
     return [one["text"] for one in found if "versions" in one["text"]]
 
 

@@ -29,7 +29,7 @@ from sadik.api.overview.file_access import FileAccessCheck, file_access_findings
 from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
 from sadik.api.overview.links import broken_links
-from sadik.api.overview.problems import HealthLimits, troubles
+from sadik.api.overview.problems import HealthLimits, find_problems
 from sadik.api.overview.recent import CounterSampler
 from sadik.api.overview.refusals import cluster_refusals, node_refusals
 from sadik.api.overview.report import NodeReport, report
@@ -163,7 +163,7 @@ class OverviewService:
             if node_report.keys is not None
         }
         keys = keys_of(view.layout, stored)
-        moves = self._node.administration.moves_of(
+        rebalancing = self._node.administration.moves_of(
             {name: received[name][1].moves if name in received else None for name in names}
         )
         processes = [
@@ -189,9 +189,9 @@ class OverviewService:
             "time_ms": self._clock.wall_ms(),
             "node": node_of(self._node.identity.node_id),
             "cluster": self._node.identity.cluster,
-            "troubles": troubles(
+            "troubles": find_problems(
                 nodes,
-                moves,
+                rebalancing,
                 HealthLimits(
                     limits.clock_offset_max_ms, self._node.config.peers.hint_age_ms, limits.horizon_ms
                 ),
@@ -222,7 +222,7 @@ class OverviewService:
                 "staged": len(state.staged),
             },
             "total": {**total(reports, keys), "staleness": self._predictions.staleness(reports, copies)},
-            "moves": moves,
+            "moves": rebalancing,
             "nodes": nodes,
             "sites": sites,
             "events": [

@@ -1,6 +1,6 @@
 """Finds a cluster's health problems in the reports of its nodes, and gives advice for each.
 
-``overview.py`` calls ``troubles``. Each check yields *findings*: tuples of level, text and advice.
+``overview.py`` calls ``find_problems``. Each check yields *findings*: tuples of level, text and advice.
 """
 
 from __future__ import annotations
@@ -96,14 +96,14 @@ class HealthLimits(NamedTuple):
     horizon_ms: int
 
 
-def troubles(
+def find_problems(
     nodes: Sequence[Mapping[str, Any]],
-    moves: Mapping[str, Any],
+    rebalancing: Mapping[str, Any],
     limits: HealthLimits,
     now_ms: int,
     replicas: int = 1,
-    exact: Sequence[Mapping[str, Any]] = (),
-    of_buckets: Iterable[tuple[str, str, str]] = (),
+    strong_buckets: Sequence[Mapping[str, Any]] = (),
+    bucket_findings: Iterable[tuple[str, str, str]] = (),
     links: BrokenLinks = MappingProxyType({}),
     leaving: Collection[str] = (),
 ) -> list[dict[str, str]]:
@@ -113,23 +113,23 @@ def troubles(
 
     Args:
         nodes: The nodes, as the overview lists them.
-        moves: The answer of ``/v1/moves``.
+        rebalancing: The answer of ``/v1/moves``.
         replicas: The number of replicas of each key.
-        exact: The strongly consistent buckets, as the overview lists them.
-        of_buckets: The result of ``buckets.findings``.
+        strong_buckets: The strongly consistent buckets, as the overview lists them.
+        bucket_findings: The result of ``buckets.findings``.
         leaving: The nodes of the previous layout, while their data is being rebalanced.
     """
     reports = {node["node"]: node["report"] for node in nodes if node["report"] is not None}
     findings = [
-        *_missing_majorities(exact),
-        *_losses(exact),
+        *_missing_majorities(strong_buckets),
+        *_losses(strong_buckets),
         *_missing_quorums(nodes, reports),
         *_memory(reports),
         *_failures(reports),
         *_down_nodes(nodes, links, leaving, limits.horizon_ms, now_ms),
         *_processes(nodes, reports),
         *_refills(reports),
-        *of_buckets,
+        *bucket_findings,
         *_shared_hosts(nodes, replicas),
         *link_findings(nodes, links),
         *_cluster_ports(nodes, reports),
@@ -142,8 +142,8 @@ def troubles(
         *_missing_secrets(reports),
         *_certificates(reports, now_ms),
     ]
-    if moves["waits_for"]:
-        text = f"Rebalancing is blocked: {moves['waits_for']}"
+    if rebalancing["waits_for"]:
+        text = f"Rebalancing is blocked: {rebalancing['waits_for']}"
         findings.append(
             (
                 "warning",

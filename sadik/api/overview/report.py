@@ -229,8 +229,8 @@ def report(
         health=health_of(node.members.view, sample_buckets(node.buckets).items()),
         live_replicas=live_replicas_of(node.members.view, sample_buckets(node.buckets).items()),
         processes_wait=node.administration.processes.waits,
-        exact=[summarize_roles(bucket) for bucket in node.exact.buckets.values()],
-        losses=losses_of(node.exact.buckets.values()),
+        exact=[summarize_roles(bucket) for bucket in node.strong.buckets.values()],
+        losses=losses_of(node.strong.buckets.values()),
     )
 
 

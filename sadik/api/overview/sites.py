@@ -31,7 +31,8 @@ def sites_of(zones: Mapping[NodeId, str], reports: Mapping[NodeId, NodeReport]) 
             ):
                 times_ms[other] = round(median(times), 3)
             if backlogs := [report.backlog[other] for report in site_reports if other in report.backlog]:
-                writes, lag_ms = sum(owed.writes for owed in backlogs), max(one.lag_ms for one in backlogs)
+                writes = sum(share.writes for share in backlogs)
+                lag_ms = max(share.lag_ms for share in backlogs)
                 backlog[other] = {"writes": writes, "lag_ms": lag_ms}
         documents.append({"site": site, "round_trips_ms": times_ms, "backlog": backlog})
     return documents

@@ -139,7 +139,7 @@ def _bucket_document(node: FullNode, name: bytes, parts: Mapping[NodeId, BucketU
 
 def queue_documents(parts: Iterable[Sequence[QueueLength]]) -> list[dict[str, Any]]:
     """The longest queues of the cluster, each by its longest replica."""
-    longest = {one[:2]: one for one in sorted(chain(*parts), key=lambda one: one.length)}
+    longest = {queue[:2]: queue for queue in sorted(chain(*parts), key=lambda queue: queue.length)}
     return [
         {**queue._asdict(), "groups": [group._asdict() for group in queue.groups]}
         for queue in nlargest(_SHOWN_MAX, longest.values(), key=lambda replica: replica.length)

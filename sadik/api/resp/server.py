@@ -84,7 +84,7 @@ class RespServer:
         *,
         clock: Clock,
         instruments: RespInstruments,
-        facts: information.ServerInfo,
+        server_info: information.ServerInfo,
         certificates: Certificates | None = None,
         logins: Logins,
         quotas: Quotas | None = None,
@@ -103,7 +103,7 @@ class RespServer:
         if quotas is not None:
             quotas.on_change.subscribe(self._on_limits)
         self._clock = clock
-        self._server_info = facts
+        self._server_info = server_info
         self._certificates = certificates
         self._ipv6_only = config.ipv6_only
         self.budget = ClientBudget(node.store.memory, node.limit_hits)
@@ -136,7 +136,7 @@ class RespServer:
             may_gather,
         )
         self.monitors = Monitors(self._connections, self.executor.taps, clock)
-        self.saved_ms = facts.started_ms
+        self.saved_ms = server_info.started_ms
         self._last_id = 0
         self.tracking = TrackingTable(
             node.batches, node.limit_hits, node.notices, node.peers, node.store, self._connections
@@ -145,7 +145,7 @@ class RespServer:
         self.events.publish.subscribe(self.pubsub.publish_event)
         self.pubsub.is_first = self.events.announcer.note
         node.settings.on_change.subscribe(self._on_settings)
-        self.cluster = ClusterPort(node.batches, node.buckets, node.exact, clock)
+        self.cluster = ClusterPort(node.batches, node.buckets, node.strong, clock)
         self.sentinel: Sentinel = Sentinel(
             node.batches,
             node.buckets,

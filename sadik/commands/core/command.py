@@ -59,13 +59,13 @@ class NeedsAnswer(Interruption):
     """An interruption: the command needs the result of asynchronous work (``Call.fetched``).
 
     Attributes:
-        question: The key under which the result is cached in ``Job.answers``.
+        request_key: The key under which the result is cached in ``Job.answers``.
         fetch: The coroutine function that produces the result.
     """
 
     def __init__(self, request_key: Hashable, fetch: Callable[[], Awaitable[Any]]) -> None:
         super().__init__(request_key)
-        self.question = request_key
+        self.request_key = request_key
         self.fetch = fetch
 
 

@@ -19,7 +19,7 @@ from sadik.commands.execution.request_queue import RequestQueue
 from sadik.config import NodeConfig
 from sadik.ids import NodeId
 
-_WINDOW_BUSY: Final = 24
+_WINDOW_CONGESTED: Final = 24
 _WINDOW_SCRIPTS: Final = 256
 _WINDOW_COMMANDS: Final = 4096
 """The windows, in pipelines: under congestion, and otherwise for scripts and for other commands."""
@@ -67,7 +67,7 @@ class AdmissionControl:
         if len(self._queues) >= _QUEUES_MAX:
             self._queues = {kind: queue for kind, queue in self._queues.items() if queue.waiting}
         window = _WINDOW_SCRIPTS if is_for_scripts else _WINDOW_COMMANDS
-        return RequestQueue(self, self._server.node.load, self._config, node, _WINDOW_BUSY, window)
+        return RequestQueue(self, self._server.node.load, self._config, node, _WINDOW_CONGESTED, window)
 
     # ``QueueOwner``.
 

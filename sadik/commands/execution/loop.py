@@ -573,7 +573,7 @@ async def _fetch_records(server: Services, pipeline: Pipeline, job: Job, cold: C
 
 
 async def _fetch(job: Job, wanted: NeedsAnswer) -> None:
-    job.answers = {**(job.answers or {}), wanted.question: await wanted.fetch()}
+    job.answers = {**(job.answers or {}), wanted.request_key: await wanted.fetch()}
 
 
 async def _run_later(server: Services, pipeline: Pipeline, job: Job, reply: Reply) -> None:

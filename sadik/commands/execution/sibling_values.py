@@ -39,7 +39,8 @@ class ReadOutcome(NamedTuple):
     """Live siblings, newest first, and the context a following write hands back.
 
     ``context`` is text-safe bytes, and is ``b""`` only if nothing is known of the key. A deleted or flushed
-    key has a context, but no siblings. Counters and values of exact buckets have a ``version``.
+    key has a context, but no siblings. Counters, and values in strongly consistent buckets, have a
+    ``version``.
     """
 
     siblings: list[versions.Value]
@@ -158,7 +159,7 @@ class SiblingValues:
         """Store a value that replaces the siblings of ``context``, or is a new sibling without one.
 
         Raises:
-            ConditionFailed: The condition does not hold. Only an exact bucket takes one.
+            ConditionFailed: The condition does not hold. Only strongly consistent buckets accept one.
             InvalidContext, LimitReached, ClockError, StorageError: ``maybe_applied`` tells whether the write
                 may have happened.
             Unavailable: Too few replicas have stored the write in time, as durably as their mode promises.

@@ -61,22 +61,22 @@ class _BlockedClient:
         since_ms: The wall clock time at which it started to wait.
         fails: The wait ends with an error (CLIENT UNBLOCK).
         turns: The queues whose keys have an element for the client.
-        call: Set when the client gets a turn, and at the end of the wait.
+        wakeup: Set when the client gets a turn, and at the end of the wait.
     """
 
     def __init__(self, since_ms: int) -> None:
         self.since_ms = since_ms
         self.is_over = self.fails = False
         self.turns: list[_WaitQueue] = []
-        self.call = asyncio.Event()
+        self.wakeup = asyncio.Event()
 
     def end(self) -> None:
         self.is_over = True
-        self.call.set()
+        self.wakeup.set()
 
     def end_turns(self) -> None:
         while self.turns:
-            self.turns.pop().called -= 1
+            self.turns.pop().woken -= 1
 
 
 class _WaitQueue:
@@ -84,16 +84,16 @@ class _WaitQueue:
 
     Attributes:
         watched_ms: The ``since_ms`` that is registered with the coordinator; None if no watch is active.
-        called: The number of clients that have a turn.
+        woken: The number of clients that have a turn.
         readers: The stream consumers that keep the watch active between their calls (``keep``).
     """
 
     def __init__(self, watch: Watched) -> None:
         # The bucket, key and collection type that the clients wait for.
-        self.place = watch
+        self.watched = watch
         self.waiters: OrderedDict[_BlockedClient, None] = OrderedDict()
         self.watched_ms: int | None = None
-        self.called = 0
+        self.woken = 0
         self.readers: set[bytes] = set()
 
 
@@ -110,11 +110,11 @@ class BlockedClients:
         self._clock = clock
         self._queues: dict[Watched, _WaitQueue] = {}
         self._by_client: dict[int, _BlockedClient] = {}
-        self._turns: WeakValueDictionary[tuple[bytes, ...], asyncio.Lock] = WeakValueDictionary()
+        self._locks: WeakValueDictionary[tuple[bytes, ...], asyncio.Lock] = WeakValueDictionary()
 
     def lock_for(self, *names: bytes) -> asyncio.Lock:
         """A lock that serialises this node's multi-step commands on one element."""
-        return self._turns.setdefault(names, asyncio.Lock())
+        return self._locks.setdefault(names, asyncio.Lock())
 
     def has(self, client: int) -> bool:
         """Whether the connection with this id is blocked."""
@@ -149,7 +149,7 @@ class BlockedClients:
     def _release(self, queues: list[_WaitQueue], reader: bytes) -> None:
         for queue in queues:
             queue.readers.discard(reader)
-            if not queue.waiters and self._queues.get(queue.place) is queue:
+            if not queue.waiters and self._queues.get(queue.watched) is queue:
                 self._watch(queue)
 
     def _queue_of(self, watch: Watched) -> _WaitQueue:
@@ -213,12 +213,12 @@ class BlockedClients:
         misses = 0
         try:
             while not waiter.is_over:
-                waiter.call.clear()
+                waiter.wakeup.clear()
                 for queue in queues:
                     self._watch(queue)
                 if misses > _MISSES_FREE:
                     await asyncio.sleep(_PAUSE_S)
-                await waiter.call.wait()
+                await waiter.wakeup.wait()
                 length = None if pops is None or misses > _MISSES_MAX else pops.length
                 # Only pops prefer earlier keys.
                 tried = (
@@ -250,13 +250,13 @@ class BlockedClients:
         if queue.readers and queue.watched_ms is not None:
             return
         if not queue.waiters:
-            del self._queues[queue.place]
-            watches.end(queue.place)
+            del self._queues[queue.watched]
+            watches.end(queue.watched)
             return
         first = next(iter(queue.waiters))
-        if not queue.called and queue.watched_ms != first.since_ms:
+        if not queue.woken and queue.watched_ms != first.since_ms:
             queue.watched_ms = first.since_ms
-            watches.begin(queue.place, first.since_ms, partial(self._wake_clients, queue))
+            watches.begin(queue.watched, first.since_ms, partial(self._wake_clients, queue))
 
     def _wake_clients(self, queue: _WaitQueue, elements: int) -> None:
         """Give the first clients of a queue a turn, also those that are busy with another key."""
@@ -265,9 +265,9 @@ class BlockedClients:
         if not queue.waiters:
             asyncio.get_running_loop().call_soon(self._release, [queue], b"")
         for waiter in islice(queue.waiters, min(elements, _WOKEN_MAX)):
-            queue.called += 1
+            queue.woken += 1
             waiter.turns.append(queue)
-            waiter.call.set()
+            waiter.wakeup.set()
 
 
 def poll_disconnect(session: Session) -> None:
@@ -302,13 +302,13 @@ async def _use_turns(
     for queue in queues[: last + 1]:
         # The same transaction may have filled an earlier key, whose turn is still to come.
         if queue not in waiter.turns and length is not None:
-            if not await length(queue.place.key):
+            if not await length(queue.watched.key):
                 continue
             if queue not in waiter.turns:
                 return None
         poll_disconnect(session)
         if session.has_ended:
             return None
-        if elements := await attempt(queue.place.key):
-            return queue.place.key, elements
+        if elements := await attempt(queue.watched.key):
+            return queue.watched.key, elements
     return None

@@ -85,7 +85,7 @@ class StrongBucketChecks:
 
     def count(self, node: SimNode) -> None:
         """Report A2 if a node has salvaged partitions. Called before each run of the node ends."""
-        if self._has_strong_bucket and (salvaged := node.node.exact.counts.salvaged):
+        if self._has_strong_bucket and (salvaged := node.node.strong.counts.salvaged):
             self._findings.add("A2", f"{node.name} has salvaged {salvaged} partitions")
 
     # After healing.
@@ -143,7 +143,7 @@ class StrongBucketChecks:
                 self._sometimes.see("watched key changed", int(request.reason.startswith("CHANGED")))
 
     def _buckets(self) -> dict[str, StrongBucket]:
-        buckets = {node.name: node.node.exact.buckets.get(EXACT) for node in self._cluster.up()}
+        buckets = {node.name: node.node.strong.buckets.get(EXACT) for node in self._cluster.up()}
         return {name: bucket for name, bucket in buckets.items() if bucket is not None}
 
     def _unsettled_reasons(self) -> Iterator[str]:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sadik.api.overview.problems import HealthLimits, troubles
+from sadik.api.overview.problems import HealthLimits, find_problems
 from sadik.api.overview.summary import errors_of
 
 HOUR_MS = 3_600_000
@@ -58,7 +58,7 @@ def well() -> Nodes:
 
 
 def told(nodes: Nodes, waits_for: str = "") -> list[tuple[str, str]]:
-    found = troubles(list(nodes.values()), {"waits_for": waits_for}, LIMITS, NOW_MS, replicas=3)
+    found = find_problems(list(nodes.values()), {"waits_for": waits_for}, LIMITS, NOW_MS, replicas=3)
     assert all(one["advice"] for one in found)
     return [(one["level"], one["text"]) for one in found]
 
@@ -230,7 +230,7 @@ def advised(down: dict[str, Any], leaving: tuple[str, ...] = (), **others: Any) 
     nodes = well()
     dead = nodes["n3"] | {"state": "dead", "missing": "no", "report": None, "since_ms": NOW_MS - 7 * DAY_MS}
     nodes |= {name: dead | {"node": name} | fields for name, fields in {"n3": down, **others}.items()}
-    found = troubles(list(nodes.values()), {"waits_for": ""}, LIMITS, NOW_MS, leaving=leaving)
+    found = find_problems(list(nodes.values()), {"waits_for": ""}, LIMITS, NOW_MS, leaving=leaving)
     return [f"{one['text']}. {one['advice']}" for one in found]
 
 

@@ -27,7 +27,7 @@ async def exact_cluster(count, n=3, **options):
 
 
 def bucket_at(one, name):
-    return one.node(name).exact.buckets[BUCKET]
+    return one.node(name).strong.buckets[BUCKET]
 
 
 def partition_of(one, key):
@@ -51,7 +51,7 @@ def term_of(one, key):
 
 def is_at_rest(one, under_load=False):
     """Whether all live replicas follow one owner, which is the first replica if that one lives."""
-    if not one.is_settled() or any(BUCKET not in one.node(name).exact.buckets for name in one.lives):
+    if not one.is_settled() or any(BUCKET not in one.node(name).strong.buckets for name in one.lives):
         return False
     buckets = {name: bucket_at(one, name) for name in one.lives}
     for partition, wanted in enumerate(next(iter(buckets.values())).assigned):

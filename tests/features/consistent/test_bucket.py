@@ -73,7 +73,7 @@ def test_a_record_that_the_owner_cannot_read_comes_from_another_replica(words):
             assert await call(one, owner, *words.split()) in (bulk(b"precious"), b":8\r\n")
             await at_rest(one)
             assert b"precious" in records_at(one, owner)[digest]
-            assert not one.node(owner).exact.counts.salvaged
+            assert not one.node(owner).strong.counts.salvaged
 
     run(story())
 

@@ -32,7 +32,7 @@ async def write_without(one, absent, value):
 
 
 def salvaged(one):
-    return sum(life.node.exact.counts.salvaged for life in one.lives.values())
+    return sum(life.node.strong.counts.salvaged for life in one.lives.values())
 
 
 def test_a_partition_serves_again_soon_after_its_owner_is_killed():

@@ -98,7 +98,7 @@ def test_a_node_holds_few_elections_at_once_and_each_bucket_gets_its_turn():
             one.delay = lambda: 0.01
             for name in one.names:
                 await one.restart(name, agreed=False)
-            nodes = [one.node(name).exact.buckets.values() for name in one.names]
+            nodes = [one.node(name).strong.buckets.values() for name in one.names]
             at_once = set()
 
             def are_served():

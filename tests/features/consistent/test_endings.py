@@ -69,7 +69,7 @@ async def the_disk_loses_data(one, owner, second):
 
 
 async def the_node_hands_over(one, owner, second):
-    one.node(owner).exact.resign()
+    one.node(owner).strong.resign()
 
 
 async def the_node_stops(one, owner, second):

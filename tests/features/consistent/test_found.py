@@ -228,11 +228,11 @@ def test_a_wiped_replica_that_knows_few_members_founds_no_partition():
             await call(one, "n1", "SET", "k", "v")
             one.crash("n3")
             node = await one.restart("n3", files=SimFiles(), agreed=False)
-            node.exact.on_tick = lambda now_ns: None
-            await one.wait_until(lambda: one.is_agreed() and node.exact.buckets)
+            node.strong.on_tick = lambda now_ns: None
+            await one.wait_until(lambda: one.is_agreed() and node.strong.buckets)
             await one.isolate("n3")
-            node.exact.members = lambda: {"n3"}
-            del node.exact.on_tick
+            node.strong.members = lambda: {"n3"}
+            del node.strong.on_tick
             await one.pass_s(5)
             assert bucket_at(one, "n3").terms == []
 

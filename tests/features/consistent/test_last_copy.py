@@ -119,7 +119,7 @@ def test_a_follower_stays_sound_while_it_copies_and_the_owner_writes(monkeypatch
         async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as one:
             assert await lose_the_owner_in_a_copy(one, monkeypatch, pages=0) == INTACT
             assert await call(one, "n1", "MGET", "{k}0", "{k}7") == b"*2\r\n" + 2 * bulk(b"old")
-            assert not any(one.node(name).exact.counts.salvaged for name in one.lives)
+            assert not any(one.node(name).strong.counts.salvaged for name in one.lives)
 
     run(story())
 
@@ -131,6 +131,6 @@ def test_a_salvage_keeps_the_acknowledged_writes_of_a_mixed_copy(monkeypatch):
     async def story():
         async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as one:
             assert await lose_the_owner_in_a_copy(one, monkeypatch, pages=2) == MIXED
-            assert any(one.node(name).exact.counts.salvaged for name in one.lives)
+            assert any(one.node(name).strong.counts.salvaged for name in one.lives)
 
     run(story())

@@ -53,7 +53,7 @@ def test_the_loss_of_all_copies_is_counted_and_remembered_for_a_day(nodes, n, ca
             assert await until_served(one, "n1", "INCR", key) == b":1\r\n"
             lost = [partition for partition, replicas in enumerate(wanted) if {*replicas} == {*losers}]
             assert emptied(one) == lost
-            assert sum(one.node(name).exact.counts.salvaged for name in losers) >= len(lost)
+            assert sum(one.node(name).strong.counts.salvaged for name in losers) >= len(lost)
             for name in losers:
                 one.crash(name)
                 await one.restart(name)
@@ -114,7 +114,7 @@ def test_a_bucket_that_is_removed_and_made_again_has_lost_nothing():
                 await one.node(name).bucket_changes.remove(BUCKET)
                 await one.node(name).bucket_changes.set_properties(BUCKET, BucketProperties(consistent=True))
                 await at_rest(one)
-            assert not any(one.node(name).exact.counts.salvaged for name in one.names)
+            assert not any(one.node(name).strong.counts.salvaged for name in one.names)
 
     run(story())
 

@@ -68,7 +68,7 @@ def test_metrics_follow_takeovers_and_the_loss_of_a_majority():
                 await one.restart(name)
             await at_rest(one)
             assert sum(figures(one, name)[3] for name in one.names) >= 16
-            one.node("n1").exact.counts.failed_elections = 7
+            one.node("n1").strong.counts.failed_elections = 7
             assert scraped(one)["sadik_exact_failed_elections_total",] == 7
 
     run(story())
@@ -130,8 +130,8 @@ def test_can_stop_counts_only_primaries_that_vote():
             await one.pass_s(4)
             assert await refusal() == ""
             # The node follows no owner, and its links stay up.
-            await one.node(second).exact.close()
-            one.node(second).exact.on_tick = lambda now_ns: None
+            await one.node(second).strong.close()
+            one.node(second).strong.on_tick = lambda now_ns: None
             await one.pass_s(4)
             assert summarize_roles(bucket_at(one, second)).behind == sum(second in nodes for nodes in wanted)
             assert list(non_voters(await made["n1"].document())) == [second]

@@ -189,7 +189,7 @@ def test_a_removed_bucket_leaves_no_key_and_no_property_and_can_be_used_again(ki
             for name in nodes.names:
                 node = nodes.node(name)
                 space = node.buckets.get(BUCKET).space
-                assert (node.buckets.listed(), node.exact.buckets) == ([], {})
+                assert (node.buckets.listed(), node.strong.buckets) == ([], {})
                 assert node.buckets.properties(BUCKET) == BucketProperties(slots=True)
                 assert node.engine.count(space) == node.engine.count(space | ELEMENTS) == 0
             assert await caller.pipeline([["KEYS", "*"], ["INCR", "counter"], ["TTL", "counter"]]) == [

@@ -59,8 +59,8 @@ from sadik.node.load import LoadMonitor
 log = logging.getLogger("sadik.resp")
 
 _ROUNDS_PER_TURN: Final = 8
-_WINDOW_BUSY: Final = 4096
-_WINDOW_CALM: Final = 12_288
+_WINDOW_CONGESTED: Final = 4096
+_WINDOW_UNCONGESTED: Final = 12_288
 """The admission window with and without congestion, in operations (see ``RequestQueue``)."""
 _ADMITTED_BYTES: Final = 128 * 1024
 """A round admits queued connections until their input adds up to this many bytes."""
@@ -128,7 +128,7 @@ class Batcher:
         self._readiness = readiness
         self._store = store
         self._resume_guard = resume_guard
-        self._queue = RequestQueue(self, load, config, None, _WINDOW_BUSY, _WINDOW_CALM)
+        self._queue = RequestQueue(self, load, config, None, _WINDOW_CONGESTED, _WINDOW_UNCONGESTED)
         self._instruments = instruments
         self._clock = clock
         self._operations_max = config.resp.batch_operations_max

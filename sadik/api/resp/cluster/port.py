@@ -79,14 +79,14 @@ class ClusterPort:
     """
 
     def __init__(
-        self, batches: BatchCoordinator, buckets: BucketRegistry, exact: StrongService, clock: Clock
+        self, batches: BatchCoordinator, buckets: BucketRegistry, strong: StrongService, clock: Clock
     ) -> None:
         self.address: Address | None = None
         self.is_local = False
         self._machine = ""
         self._batches = batches
         self._buckets = buckets
-        self._strong = exact
+        self._strong = strong
         self._clock = clock
         self._cluster_id = ""
         self._endpoint: Endpoint[_PortRequest, bytes] | None = None

@@ -79,7 +79,7 @@ class PublishedMessage(Packed, frozen=True):
         slot: The slot of the key, if the message is a keyspace event.
         number: The message's sequence number at the sender.
         after: By node, the sequence number of a message that must be delivered before this one.
-        ending: The id of an expiry or eviction event, which several nodes may publish. It removes duplicates.
+        event_id: Deduplicates an expiry or eviction event, which several nodes may publish.
     """
 
     channel: bytes
@@ -89,7 +89,7 @@ class PublishedMessage(Packed, frozen=True):
     slot: Annotated[int, msgspec.Meta(ge=0, lt=digest.SLOTS)] | None = None
     number: Unsigned = 0
     after: dict[Name, Unsigned] = msgspec.field(default_factory=dict)
-    ending: EventId | None = None
+    event_id: EventId | None = None
 
 
 class ListenRequest(Packed, frozen=True):
@@ -270,10 +270,12 @@ class PubSub:
         return receivers
 
     def publish_event(
-        self, channel: bytes, message: bytes, bucket: bytes, key: bytes, ending: EventId | None
+        self, channel: bytes, message: bytes, bucket: bytes, key: bytes, event_id: EventId | None
     ) -> None:
         """Publish a keyspace event of a key."""
-        self._publish(PublishedMessage(channel, message, bucket, slot=digest.key_slot(key), ending=ending), 0)
+        self._publish(
+            PublishedMessage(channel, message, bucket, slot=digest.key_slot(key), event_id=event_id), 0
+        )
         if self.has_listeners and not self._has_unannounced_events:
             self._has_unannounced_events = True
             asyncio.get_running_loop().call_soon(self._announce_events)
@@ -310,7 +312,7 @@ class PubSub:
 
     def _take(self, node: str, published: PublishedMessage) -> None:
         """Pass a message of any node, even this one, to ``MessageOrder``. Skips duplicate events."""
-        is_new = published.ending is None or self.is_first(NodeId(node), published.ending)
+        is_new = published.event_id is None or self.is_first(NodeId(node), published.event_id)
         deliver = partial(self.after_input, partial(self._deliver, published)) if is_new else lambda: None
         self._order.add(node, published.number, published.after, deliver, waits=bool(self._subscribers))
 

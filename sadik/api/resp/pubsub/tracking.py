@@ -58,7 +58,7 @@ _REPLICAS_S: Final = 0.05
 _SESSION_COMMANDS: Final = frozenset({"select", "sadik.use", "auth", "hello", "client|tracking"})
 """After one of these commands, the later commands of an EXEC may read keys that are not tracked."""
 
-_Place = TypeVar("_Place")
+_Key = TypeVar("_Key")
 _Address = tuple[bytes, bytes]
 """The address of a key: its bucket and its name."""
 
@@ -387,7 +387,7 @@ def _note_change(tracker: Tracker, address: _Address, fingerprints: list[int]) -
             recorded[:] = _UNKNOWN
 
 
-def _remove(table: dict[_Place, dict[Tracker, None]], key: _Place, tracker: Tracker) -> None:
+def _remove(table: dict[_Key, dict[Tracker, None]], key: _Key, tracker: Tracker) -> None:
     if (trackers := table.get(key)) is not None:
         trackers.pop(tracker, None)
         if not trackers:

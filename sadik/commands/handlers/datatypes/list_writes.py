@@ -167,7 +167,9 @@ def is_element(position: bytes, value: bytes) -> bool:
     return len(position) <= POSITION_BYTES_MAX and is_position(position)
 
 
-def place(call: Call, kind: int = typed.LIST, is_valid: Callable[[bytes, bytes], bool] = is_element) -> Reply:
+def import_elements(
+    call: Call, kind: int = typed.LIST, is_valid: Callable[[bytes, bytes], bool] = is_element
+) -> Reply:
     """SADIK.PLACE key position element [position element ...]: writes the elements of an export.
 
     They keep their positions, so a second import adds nothing.
@@ -268,5 +270,12 @@ ROWS: Final = (
     _row("lrem", 4, "", "1.0.0", "Removes elements by their value.", remove),
     _row("ltrim", 4, "", "1.0.0", "Trims a list to a range.", trim),
     _row("sadik.pop", 4, "", "0.3.0", "Pops as many elements as fit in one commit.", pop_part),
-    _row("sadik.place", -4, "denyoom", "0.3.0", "Imports list elements at their exported positions.", place),
+    _row(
+        "sadik.place",
+        -4,
+        "denyoom",
+        "0.3.0",
+        "Imports list elements at their exported positions.",
+        import_elements,
+    ),
 )

@@ -30,7 +30,7 @@ cdef class ConsumerGroup:
     cpdef put_pending(self, pending)
     cpdef assign(self, pending)
     cpdef remove_pending(self, pending)
-    cpdef release(self, one)
+    cpdef release(self, pending)
     cpdef release_all(self, number)
     cpdef acknowledge(self, number)
 

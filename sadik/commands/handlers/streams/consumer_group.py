@@ -181,13 +181,13 @@ class ConsumerGroup:
         for name in pending.names_in(self.prefix):
             self.record(name).delete()
 
-    def release(self, one: PendingEntry) -> None:
+    def release(self, pending: PendingEntry) -> None:
         """Remove a pending entry. If its entry has not been replicated here, record a gap to redeliver it."""
-        entry, tag = one.entry, records.tag_in(one.entry)
+        entry, tag = pending.entry, records.tag_in(pending.entry)
         if tag >= 0 and entry not in self.members and not self.record(entry).stored:
             ends = records.predecessor_in(entry), records.id_in(entry)
             self.note_missing(EntryGap(tag, *ends, self.call.now_ms))
-        self.remove_pending(one)
+        self.remove_pending(pending)
 
     def release_all(self, number: int) -> None:
         for pending in self.pending_with(number):

@@ -32,7 +32,7 @@ from sadik.commands.core.reply_limit import ReplyLimit
 from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import NO_ARRAY, Encoded, Reply, size_of
 from sadik.commands.handlers.datatypes.list_positions import mark_of
-from sadik.commands.handlers.datatypes.list_writes import place
+from sadik.commands.handlers.datatypes.list_writes import import_elements
 from sadik.commands.handlers.datatypes.ordered import Entry, OrderedCollection
 from sadik.commands.handlers.datatypes.range_removal import MANY, RemovalProgress, sweep
 from sadik.commands.handlers.datatypes.whole_collections import PART_ELEMENTS, last_reply, sum_of_parts
@@ -332,9 +332,9 @@ def delete_ids(call: Call, numbers: list[int]) -> int:
     return len(doomed)
 
 
-def place_records(call: Call) -> Reply:
+def import_records(call: Call) -> Reply:
     """SADIK.XPLACE key name value [name value ...]: writes the records of an export."""
-    return place(call, _STREAM, is_record)
+    return import_elements(call, _STREAM, is_record)
 
 
 def is_record(name: bytes, value: bytes) -> bool:
@@ -569,7 +569,7 @@ ROWS: Final = (
     _write_row("xadd", -5, "denyoom fast", "Adds an entry.", add),
     _write_row("xtrim", -4, "", "Removes the oldest entries.", trim_entries),
     _write_row("xdel", -3, "fast", "Removes entries by their ids.", delete),
-    _write_row("sadik.xplace", -4, "denyoom", "Imports stream entries from an export.", place_records),
+    _write_row("sadik.xplace", -4, "denyoom", "Imports stream entries from an export.", import_records),
     _read_row("xlen", 2, "fast", "Number of entries.", length),
     _read_row("xrange", -4, "", "Returns a range of entries.", partial(entries, False)),
     _read_row("xrevrange", -4, "", "Returns a range of entries, newest first.", partial(entries, True)),
