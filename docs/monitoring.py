@@ -9,7 +9,7 @@ import json
 from typing import Any, Final, NamedTuple
 
 from sadik.api import disk
-from sadik.api.overview import problems, sites
+from sadik.api.overview import problems, resources, sites
 from sadik.config import SETTINGS
 
 
@@ -160,7 +160,7 @@ ALERTS: Final = (
     Alert(
         "SadikMemoryNearlyFull",
         "warning",
-        f"sum by (instance) (sadik_memory_bytes) > {problems.MEMORY_SHARE}"
+        f"sum by (instance) (sadik_memory_bytes) > {resources.MEMORY_SHARE}"
         " * min by (instance) (sadik_memory_max_bytes > 0)",
         "10m",
         f"{_NODE} is close to its memory limit",

@@ -7,8 +7,7 @@ import asyncio
 import pytest
 
 from sadik.commands.handlers.datatypes import range_removal
-from sadik.commands.handlers.streams import entries as streams
-from sadik.commands.handlers.streams import group_admin, group_cursor, group_pending
+from sadik.commands.handlers.streams import entry_writes, group_admin, group_cursor, group_pending
 from sadik.commands.handlers.streams.stream_state import read_stream, stream_items
 from sadik.comms.messages import Kind
 from sadik.features.collections import stream_records as records
@@ -114,7 +113,7 @@ def test_long_commands_run_in_parts(monkeypatch, way, name):
 
 @pytest.mark.parametrize("left", [0, 20])
 def test_a_trim_by_a_floor_spares_the_groups(monkeypatch, left):
-    for module in (streams, range_removal):
+    for module in (entry_writes, range_removal):
         monkeypatch.setattr(module, "MANY", 4)
     monkeypatch.setattr(range_removal, "PART_ELEMENTS", 12)
 

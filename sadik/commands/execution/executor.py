@@ -36,7 +36,8 @@ from sadik.commands.execution.commit_order import CommitOrder
 from sadik.commands.execution.context_batches import ContextBatches
 from sadik.commands.execution.first_try import try_first
 from sadik.commands.execution.forwarding import Forwarding
-from sadik.commands.execution.loop import TIMED_OUT, TransactionLoop, may_return
+from sadik.commands.execution.interruptions import TIMED_OUT, may_return
+from sadik.commands.execution.loop import TransactionLoop
 from sadik.commands.execution.parts import is_long, run_in_parts
 from sadik.commands.execution.router import Router
 from sadik.commands.handlers import sadik_commands, transactions, watching

@@ -14,6 +14,8 @@ loop that must validate a second time therefore *holds* (locks) the keys that it
 Other loops that write these keys move their commands to the holder's *backlog*. Commands that exceed the size
 or time limit of a run go there too. After the commit, the backlog is rerouted and runs together.
 
+A handler that cannot finish yet raises an exception, which ``interruptions.py`` handles.
+
 This module is compiled (``loop.pxd``).
 """
 
@@ -21,29 +23,26 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from sadik.commands.core.call import run_command
-from sadik.commands.core.command import Interruption, NeedsAnswer, NeedsNode, NeedsTask, Partial
+from sadik.commands.core.command import Interruption, Partial
 from sadik.commands.core.error_replies import failures_in, refusal, refusal_of_parts, reply_of
 from sadik.commands.core.job import REPLIES_BYTES, Job, Pipeline, Run
 from sadik.commands.core.services import Services
-from sadik.commands.core.session import CommandError
 from sadik.commands.core.values import NOT_RUN, Failure, Reply, size_of
 from sadik.commands.execution.commit_order import OrderedCommit
+from sadik.commands.execution.interruptions import TIMED_OUT, handle_interruption
 from sadik.commands.execution.memory_limit import check_growth
 from sadik.commands.monitoring.events import JobEvents, report_noloop_writes
 from sadik.env.clock import monotonic_ns
 from sadik.env.tracebacks import drop_traceback
 from sadik.errors import MemoryFull, Misrouted, SadikError, Unavailable
 from sadik.features.collections.remote_copies import RemoteCopies, SentFingerprints, Unloaded, Unread
-from sadik.features.transactions.calls import RETURNS_MAX, CallsOfClient
 from sadik.features.transactions.interface import COORDINATOR, CommitOutcome
 from sadik.features.transactions.transaction import Transaction
-from sadik.kernels import digest
-from sadik.node.coordinator.batches import TICK_MS
 from sadik.node.load import LoadMonitor, describe_key
 from sadik.node.quorums.options import RequestOptions
 from sadik.storage.cold_reads import WAITS_MAX, ColdRead
@@ -52,17 +51,13 @@ _CHANGES_MAX: Final = 2048
 """A run with more changes than this takes no further command, so that other clients get a turn."""
 _RUN_NS: Final = 10_000_000
 """A run ends after this time if its last command is a script or a transaction, and else after twice that."""
-_LOAD_TARGETS: Final = 3
-"""A forwarded command waits at most this many target latencies for the disk, as it delays its message."""
 _SAMPLED_RUNS: Final = 64
 _AHEAD_KEYS: Final = 64
 """About this many keys are read ahead together, so that their data stays in the CPU cache."""
 _AHEAD_KEYS_OF_COMMAND: Final = 4
 """The limit per command for reading ahead. A script may name many keys, and use few."""
-_FETCHED_KEYS_MAX: Final = 4096
 _WAITS_MAX: Final = WAITS_MAX
 _COORDINATOR: Final = COORDINATOR
-TIMED_OUT: Final = "the command timed out while reading its data; nothing was done"
 
 
 class TransactionLoop:
@@ -429,7 +424,7 @@ class TransactionLoop:
 
     def _answer(self, pipeline: Pipeline, job: Job, result: Reply) -> None:
         if job.is_interrupted and isinstance(result, Exception):
-            self._interrupt(pipeline, job, result)
+            handle_interruption(self._server, pipeline, job, result)
             return
         pipeline.budget.left -= size_of(result)
         if type(result) is not Failure or not isinstance(result.cause, Unavailable):
@@ -445,29 +440,6 @@ class TransactionLoop:
             for words in job.later:
                 executor.run_keyless(pipeline.session, executor.admit(pipeline.session.for_parts(), words))
             job.finish(result)
-
-    def _interrupt(self, pipeline: Pipeline, job: Job, cause: Exception) -> None:
-        """Handle the exception that aborted a command, so that its next run can succeed."""
-        if isinstance(cause, Misrouted):
-            retry(pipeline, job, cause, monotonic_ns(self._store.clock))
-        elif isinstance(cause, Unloaded):
-            job.wait = partial(
-                _wait_for_disk, self._server, pipeline, partial(_load, self._server, job, cause)
-            )
-        elif isinstance(cause, ColdRead):
-            job.disk_waits += 1
-            fetch = partial(_fetch_records, self._server, pipeline, job, cause)
-            job.wait = partial(_wait_for_disk, self._server, pipeline, fetch)
-        elif isinstance(cause, NeedsAnswer):
-            if monotonic_ns(self._store.clock) >= pipeline.deadline_ns > 0:
-                job.finish(refusal(CommandError(f"ERR {TIMED_OUT}")))
-            else:
-                job.wait = partial(_fetch, job, cause)
-        elif isinstance(cause, NeedsNode):
-            job.keys = job.keys or [cause.key]
-            job.written, job.need = [cause.key], cause.need
-        elif isinstance(cause, NeedsTask):
-            job.is_awaited = True
 
     # The end.
 
@@ -495,15 +467,6 @@ class TransactionLoop:
             self._transaction.release()
 
 
-def retry(pipeline: Pipeline, job: Job, cause: Misrouted, now_ns: int) -> None:
-    """Reroute a misrouted command after one tick, or fail it if that would pass its deadline."""
-    pipeline.is_sent = False
-    if now_ns + TICK_MS * 1_000_000 >= pipeline.deadline_ns > 0:
-        job.finish(refusal(cause))
-    else:
-        job.wait = partial(asyncio.sleep, TICK_MS / 1000)
-
-
 def _depends_on_writes(job: Job) -> bool:
     """Return True for writes, and for WATCH, UNWATCH and SADIK.MARK."""
     # GETEX has the flag of a write, but without an option it only reads.
@@ -524,56 +487,6 @@ def _report_backlog(load: LoadMonitor, backlog: list[Run]) -> None:
         for key, count in keys.most_common(1):
             if 2 * count > _SAMPLED_RUNS:
                 load.note("hot_key", describe_key(oldest.bucket, key))
-
-
-def may_return(pipeline: Pipeline) -> bool:
-    """True if delayed forwarded commands may be returned to their sender, which sees clients time out."""
-    return _has_sender_deadline(pipeline) and pipeline.returns < RETURNS_MAX
-
-
-def _has_sender_deadline(pipeline: Pipeline) -> bool:
-    return isinstance(pipeline.owner, CallsOfClient) and pipeline.owner.left_ms > 0
-
-
-async def _wait_for_disk(
-    server: Services, pipeline: Pipeline, read: Callable[[], Coroutine[Any, Any, None]]
-) -> None:
-    """Wait for a disk read. The deadline is then reset, unless it was set by a forwarding node."""
-    if may_return(pipeline) and not pipeline.returns:
-        task = server.executor.spawn(read())
-        await asyncio.wait([task], timeout=_LOAD_TARGETS * server.node.load.target_ns / 1e9)
-        if task.done():
-            task.result()
-        else:
-            # If the read fails, the command hits the same error again when its sender resends it.
-            task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
-    else:
-        await read()
-    pipeline.has_waited = True
-    if not _has_sender_deadline(pipeline):
-        pipeline.deadline_ns = 0
-
-
-async def _load(server: Services, job: Job, wanted: Unloaded) -> None:
-    collection = await server.node.collection_reader.indexed(wanted.key, wanted.kind, wanted.cleared_at)
-    job.loaded = {**(job.loaded or {}), wanted.key.digest: collection}
-
-
-async def _fetch_records(server: Services, pipeline: Pipeline, job: Job, cold: ColdRead) -> None:
-    """Fetch the cold records of a command. A first wait includes all keys of the command or its pipeline."""
-    store, jobs = server.node.store, [job] if job.disk_waits == 1 else []
-    if sum([other.disk_waits for other in pipeline.jobs]) == 1:
-        jobs = [other for other in pipeline.jobs if other.reply is NOT_RUN]
-    bucket, keys = store.bucket(pipeline.bucket), [key for other in jobs for key in other.keys]
-    names = [digest.address_name(bucket.name, key) for key in keys[:_FETCHED_KEYS_MAX] if len(key) < 1 << 16]
-    if len(names) > 1:
-        digests = b"".join(cold.digests) + digest.key_digests(names, bucket.rule, bucket.hasher)
-        cold = store.cold_reads.find_cold(digests) or cold
-    await server.node.prefetcher.fetch(bucket, cold)
-
-
-async def _fetch(job: Job, wanted: NeedsAnswer) -> None:
-    job.answers = {**(job.answers or {}), wanted.request_key: await wanted.fetch()}
 
 
 async def _run_later(server: Services, pipeline: Pipeline, job: Job, reply: Reply) -> None:

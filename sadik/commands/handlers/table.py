@@ -27,7 +27,7 @@ from sadik.commands.handlers.datatypes import (
 )
 from sadik.commands.handlers.keyspace import conditional, copying, expiry, keys, payloads, sorting
 from sadik.commands.handlers.lua import scripts
-from sadik.commands.handlers.streams import entries, group_admin, group_pending, group_reads
+from sadik.commands.handlers.streams import entry_reads, entry_writes, group_admin, group_pending, group_reads
 
 _MODULES: Final = (
     strings,
@@ -45,7 +45,8 @@ _MODULES: Final = (
     list_writes,
     blocking,
     sorting,
-    entries,
+    entry_writes,
+    entry_reads,
     group_admin,
     group_pending,
     group_reads,

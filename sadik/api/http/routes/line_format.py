@@ -39,7 +39,7 @@ from sadik.commands.core.call import ELEMENT_BYTES_MAX
 from sadik.commands.handlers.datatypes.list_positions import pushed
 from sadik.commands.handlers.datatypes.list_writes import is_element
 from sadik.commands.handlers.datatypes.scores import pack, parse_score
-from sadik.commands.handlers.streams.entries import is_record
+from sadik.commands.handlers.streams.entry_writes import is_record
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, LimitReached
 from sadik.kernels import resp, typed

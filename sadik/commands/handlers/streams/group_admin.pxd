@@ -4,7 +4,7 @@ from sadik.commands.core.arguments cimport option_word, parse_integer
 from sadik.commands.core.call cimport Call
 from sadik.commands.handlers.datatypes.ordered cimport OrderedCollection
 from sadik.commands.handlers.streams.consumer_group cimport ConsumerGroup, find_group, groups_in
-from sadik.commands.handlers.streams.entries cimport id_text, last_id_of, parse_id
+from sadik.commands.handlers.streams.entry_ids cimport id_text, last_id_of, parse_id
 from sadik.commands.handlers.streams.group_cursor cimport StreamCounts
 from sadik.kernels.native cimport typed
 from sadik.kernels.native.collection_index cimport CollectionIndex

@@ -18,14 +18,14 @@ from sadik.commands.core.values import OK, Reply
 from sadik.commands.handlers.datatypes.ordered import OrderedCollection
 from sadik.commands.handlers.datatypes.whole_collections import PART_ELEMENTS
 from sadik.commands.handlers.streams.consumer_group import ConsumerGroup, find_group, group_row, groups_in
-from sadik.commands.handlers.streams.entries import (
-    entry_reply,
+from sadik.commands.handlers.streams.entry_ids import (
     id_text,
     last_id_of,
     last_id_record,
     parse_bound,
     parse_id,
 )
+from sadik.commands.handlers.streams.entry_reads import entry_reply
 from sadik.commands.handlers.streams.group_cursor import StreamCounts, lag_of
 from sadik.commands.handlers.streams.stream_series import put_number, set_entries_added
 from sadik.features.collections import stream_records as records

@@ -1,7 +1,7 @@
 cimport cython
 
 from sadik.commands.handlers.streams.consumer_group cimport ConsumerGroup
-from sadik.commands.handlers.streams.entries cimport last_id_of
+from sadik.commands.handlers.streams.entry_ids cimport last_id_of
 from sadik.kernels.native.collection_index cimport CollectionIndex
 from sadik.features.collections cimport stream_records as records
 from sadik.features.collections.stream_records cimport GroupProgress, count_of, id_in, ranks_of_ids

@@ -17,7 +17,7 @@ from typing import Final
 from sadik.commands.core.arguments import INT64_MAX
 from sadik.commands.handlers.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS
 from sadik.commands.handlers.streams.consumer_group import ConsumerGroup
-from sadik.commands.handlers.streams.entries import last_id_of
+from sadik.commands.handlers.streams.entry_ids import last_id_of
 from sadik.commands.handlers.streams.stream_series import is_settled
 from sadik.features.collections import stream_records as records
 from sadik.features.collections.stream_records import Element, EntryGap, count_of, id_in, ranks_of_ids, tag_in

@@ -3,7 +3,9 @@ cimport cython
 from sadik.commands.core.arguments cimport parse_integer
 from sadik.commands.core.call cimport Call
 from sadik.commands.handlers.streams.consumer_group cimport ConsumerGroup, find_group, groups_in, require_group
-from sadik.commands.handlers.streams.entries cimport delete_ids, entry_reply, id_text, parse_bound, parse_id
+from sadik.commands.handlers.streams.entry_ids cimport id_text, parse_bound, parse_id
+from sadik.commands.handlers.streams.entry_reads cimport entry_reply
+from sadik.commands.handlers.streams.entry_writes cimport delete_ids
 from sadik.kernels.native cimport typed
 from sadik.kernels.native.collection_index cimport CollectionIndex
 from sadik.features.collections cimport stream_records as records

@@ -30,7 +30,9 @@ from sadik.commands.handlers.streams.consumer_group import (
     groups_in,
     require_group,
 )
-from sadik.commands.handlers.streams.entries import delete_ids, entry_reply, id_text, parse_bound, parse_id
+from sadik.commands.handlers.streams.entry_ids import id_text, parse_bound, parse_id
+from sadik.commands.handlers.streams.entry_reads import entry_reply
+from sadik.commands.handlers.streams.entry_writes import delete_ids
 from sadik.features.collections import stream_records as records
 from sadik.features.collections.stream_records import PendingEntry, id_in, ranks_of_ids
 from sadik.kernels import typed

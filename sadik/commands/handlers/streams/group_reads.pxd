@@ -2,7 +2,8 @@ cimport cython
 
 from sadik.commands.core.call cimport Call
 from sadik.commands.handlers.streams.consumer_group cimport ConsumerGroup, require_group
-from sadik.commands.handlers.streams.entries cimport by_key, check_may_block, entry_reply, parse_id, parse_read
+from sadik.commands.handlers.streams.entry_ids cimport parse_id
+from sadik.commands.handlers.streams.entry_reads cimport by_key, check_may_block, entry_reply, parse_read
 from sadik.commands.handlers.streams.group_cursor cimport EntryPortion, take_undelivered
 from sadik.commands.core.values cimport size_of
 from sadik.kernels.native cimport typed

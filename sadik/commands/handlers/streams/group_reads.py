@@ -18,13 +18,13 @@ from sadik.commands.core.values import NO_ARRAY, Failure, Reply, size_of
 from sadik.commands.handlers.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS
 from sadik.commands.handlers.keyspace.copying import reply_to
 from sadik.commands.handlers.streams.consumer_group import ConsumerGroup, require_group
-from sadik.commands.handlers.streams.entries import (
+from sadik.commands.handlers.streams.entry_ids import parse_id
+from sadik.commands.handlers.streams.entry_reads import (
     StreamRead,
     by_key,
     check_may_block,
     entry_reply,
     may_block,
-    parse_id,
     parse_read,
     read_positions,
 )

@@ -7,7 +7,7 @@ from typing import Final
 
 from sadik.commands.core.replies import texts_of
 from sadik.commands.handlers.datatypes.whole_collections import STEP, Steps
-from sadik.commands.handlers.streams.entries import last_id_of, last_id_record
+from sadik.commands.handlers.streams.entry_ids import last_id_of, last_id_record
 from sadik.features.collections import stream_records as records
 from sadik.features.collections.stream_records import (
     Element,

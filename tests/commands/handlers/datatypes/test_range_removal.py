@@ -7,7 +7,7 @@ import random
 import pytest
 
 from sadik.commands.handlers.datatypes import list_writes, range_removal, sorted_set_ranges
-from sadik.commands.handlers.streams import entries
+from sadik.commands.handlers.streams import entry_writes
 from sadik.kernels import typed
 from tests.commands.nodes import OK, Nodes, serving
 from tests.node.cluster import run
@@ -20,9 +20,9 @@ AGED_S = 6
 
 @pytest.fixture(autouse=True)
 def few_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (list_writes, entries, range_removal):
+    for module in (list_writes, entry_writes, range_removal):
         monkeypatch.setattr(module, "MANY", 4)
-    for module in (list_writes, entries, sorted_set_ranges):
+    for module in (list_writes, entry_writes, sorted_set_ranges):
         monkeypatch.setattr(module, "PART_ELEMENTS", 3)
 
 
