@@ -126,7 +126,7 @@ def test_a_trim_by_a_floor_spares_the_groups(monkeypatch, left):
             assert await call("XTRIM", "s", "MAXLEN", left) == 40 - left
             members = await stream_of(nodes)
             after = state_of(members)
-            assert members.flushed_at
+            assert members.cleared_at
             assert (len(after.entries), after.entries_added, after.groups) == (left, 40, groups)
 
     run(story())
