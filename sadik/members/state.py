@@ -223,16 +223,16 @@ class MemberTable(NodeRecordTable[Member]):
         return self._join([record])
 
     def remove(self, node: NodeId, *, is_up: bool, in_layout: bool, now_ms: int) -> Member:
-        """Record that a node which is down has left permanently; returns its record.
+        """Mark a node that is down as having left the cluster permanently, and return its new record.
 
-        If the node ever comes back with its directory, it is refused. If it already has a new directory,
-        which this node has not heard of yet, the node's next record wins over this one.
+        If the node restarts on the same data directory, its handshakes are refused. It may already run on a
+        new directory that this node has not heard of. Its next record then supersedes this one.
 
         Args:
-            is_up: Whether this node has a link to the node, or is the node itself.
-            in_layout: Whether the node is in the layout, or was in it and its data still moves.
+            is_up: This node has a link to the node, or is that node.
+            in_layout: The node is in the layout, or is leaving it and its data is still being copied.
         Raises:
-            InvalidRequest: It is no member, is up, or is in the layout; nothing is changed.
+            InvalidRequest: The node is not a member, is up, or is in the layout. Nothing is changed.
         """
         known = self._records.get(node)
         if known is None:

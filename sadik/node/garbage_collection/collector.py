@@ -14,6 +14,9 @@ Expired keys are found by their deadlines (``Store.deadlines``), and tombstones 
 (``sweeping.py``). The full scan (``node/full_scans.py``) finds the rest, and the garbage from before a
 restart. Each step reads a page, decides by a pure function (``data/pruning.py``), and writes the changes as
 one batch.
+
+The elements of collections are records of their own, whose *space* (the engine's label of a record) has the
+``ELEMENTS`` bit. Records of strongly consistent buckets are left to their partitions' leaders.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ _PAGE_BYTES = 16 * 1024 * 1024
 _EXPIRE_PAGES = 16
 _EXPIRE_NS = 4_000_000
 _EXPIRE_NS_MAX = 16_000_000
+"""One call of ``expire`` handles up to ``_EXPIRE_PAGES`` pages, in a time between these two bounds."""
 _OBSOLETE_MAX = 100_000
 """The most obsolete deadlines that are tolerated in memory, 24 bytes each."""
 GRACE_MS = 1000
@@ -51,8 +55,9 @@ GRACE_MS = 1000
 Changes = Sequence[tuple[Entry, bytes]]
 """Stored records, each with its pruned version set."""
 Decoded = tuple[versions.Entries, Sequence[versions.Value]]
+"""A version set's vector clock and sibling values."""
 CollectStrong = Callable[[Sequence[Entry], int], int]
-"""``BucketProtocol.collect``, which takes the records of strongly consistent buckets."""
+"""Takes records of strongly consistent buckets and the time; returns how many keys have expired."""
 
 
 def _has_expired(stored: bytes, now_ms: int) -> bool:
@@ -69,7 +74,8 @@ class Collector:
     """The garbage collector of one node. A feature with records of its own extends it (``hooks.py``).
 
     Attributes:
-        is_first_scan: ``Store.deadlines`` is incomplete until the next full scan ends.
+        is_first_scan: ``Store.deadlines``, the in-memory queue of expiry times, is incomplete until the next
+            full scan ends. That scan fills it.
         is_scanning: A scan has begun with ``begin_scan``, and is still valid.
         reduced: The number of version sets that were pruned, but not removed.
         expired: The number of keys whose TTL has elapsed.
@@ -85,6 +91,7 @@ class Collector:
         self.reduced = self.expired = self._removed = 0
         self.is_first_scan, self.is_scanning = True, False
         self.expiring: dict[bytes, int] = {}
+        # The statistics of the current scan, which `end_scan` publishes.
         self._counting: dict[bytes, int] = {}
         # The records with a TTL that this scan has found.
         self._ttl_records = 0
@@ -189,6 +196,7 @@ class Collector:
             raise
 
     def _expire_records(self, records: Sequence[tuple[Entry, Bucket]], now_ms: int) -> None:
+        """Prune records whose deadlines have passed, and schedule the next deadline of those that stay."""
         changed: list[tuple[Entry, bytes]] = []
         waiting: list[Entry] = []
         for entry, bucket in records:
@@ -196,6 +204,7 @@ class Collector:
             if bucket.is_strong:
                 self._check_again(entry, bucket, now_ms)
             elif 0 < versions.all_gone_at(stored) <= now_ms and not bucket.properties.lww:
+                # All values, and all that they have replaced, have expired. So no tombstone is needed.
                 changed.append((entry, b""))
                 continue
             elif tombstone := self._tombstone_for(entry, decoded := versions.decode(stored), bucket, now_ms):
@@ -204,6 +213,7 @@ class Collector:
             elif (remaining := self._prune_set(bucket, entry.name, stored, decoded, now_ms)) != stored:
                 changed.append((entry, remaining))
             elif self._store.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= now_ms:
+                # The expired value must stay for now, but subscribers learn that the key has expired.
                 self._store.changes.notify_expired(entry.digest)
             waiting.append(entry)
         self._to_leaders([entry for entry, bucket in records if bucket.is_strong], now_ms)
@@ -223,6 +233,7 @@ class Collector:
             self._schedule([entry.digest], now_ms + max(GRACE_MS, now_ms - expiry_ms))
 
     def _to_leaders(self, entries: Sequence[Entry], now_ms: int) -> None:
+        """Pass records of strongly consistent buckets to their leaders, which remove what is due."""
         if entries:
             self.expired += self._collect_strong(entries, now_ms)
 
@@ -277,8 +288,8 @@ class Collector:
         Updates can be backdated (``Store.backdating``). Such an update would be hidden at a replica that
         still has the expired value.
         """
+        # Only a node that is alone has a horizon in the future, and it has no other replica.
         if self._store.horizon > timestamp_at(now_ms + GRACE_MS + self._horizon_ms):
-            # The node is alone, so there is no other replica.
             return changes
         kept: list[tuple[Entry, bytes]] = []
         for entry, remaining in changes:
@@ -334,6 +345,7 @@ class Collector:
     def _prune_set(
         self, bucket: Bucket, name: bytes, stored: bytes, decoded: Decoded, now_ms: int, by_age: bool = False
     ) -> bytes:
+        """Return a version set without its garbage; ``b""`` if nothing is left."""
         entries, values = decoded
         tombstones, clocks, aged = self._horizons(values, now_ms, by_age)
         limits = {
@@ -342,6 +354,7 @@ class Collector:
             "tombstone_horizon": tombstones,
             "entry_horizon": clocks,
         }
+        # A typed version set holds a counter, or the head of a collection.
         if typed.is_typed(stored):
             return pruning.prune_key(stored, entries, values, **limits, fold_horizon=aged)
         return collect(stored, entries, values, **limits, lww=bucket.properties.lww)
@@ -355,6 +368,7 @@ class Collector:
         horizon = by_age_only if by_age else self._store.horizon
         aged, proven = min(by_age_only, horizon), self._store.proven
         if proven and max(map(pruning.proof_needed, values), default=0) >= proven:
+            # The proof does not cover all values of this key yet.
             proven = 0
         return max(aged, proven), max(horizon, proven), aged
 
@@ -363,6 +377,7 @@ class Collector:
 
         It is made from the scanned entry, because a second read might exceed the read limit.
         """
+        # A name is: the bucket's length (1 byte), the bucket, the key's length (2 bytes), the key.
         cut = 1 + entry.name[0]
         bucket = self._store.buckets.of(entry.name)
         record = Record(

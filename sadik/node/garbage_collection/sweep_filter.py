@@ -2,6 +2,10 @@
 
 A record is *dead* if it has only tombstones. Most of them are too young to be purged.
 
+A page packs its records' digests (16 bytes each), names and values into three buffers. A name consists of the
+length of the bucket's name (1 byte), that name, the key's length (2 bytes, big-endian), the key, and for an
+element of a collection the element's name.
+
 This module is compiled (``sweep_filter.pxd``).
 """
 
@@ -34,7 +38,9 @@ def select_candidates(
     digests, names, values, scan = bytes(page.digests), bytes(page.names), bytes(page.values), engine.scan
     name_lengths = memoryview(page.name_lengths).cast("I").tolist()
     value_lengths = memoryview(page.value_lengths).cast("I").tolist()
-    wanted, name_stop, value_stop, bucket, is_strong, space = [], 0, 0, b"", False, 0
+    wanted, name_stop, value_stop = [], 0, 0
+    # The bucket of the previous record. `space` is the engine's label of its elements, or 0 to ignore them.
+    bucket, is_strong, space = b"", False, 0
     for at in range(page.taken):
         name_at, name_stop = name_stop, name_stop + name_lengths[at]
         value_at, value_stop = value_stop, value_stop + value_lengths[at]
@@ -43,6 +49,7 @@ def select_candidates(
             bucket, is_strong = own, own in strong
             space = buckets.get(own).space | ELEMENTS if own in hiding else 0
         is_wanted = is_strong or versions.timestamp_max(_part(values, value_at, value_stop)) < proven
+        # If the name ends with the key, the record is a key and no element. Look for one element of it.
         if not is_wanted and space and key_at + 256 * names[key_at - 2] + names[key_at - 1] == name_stop:
             first, last = range_of(_part(digests, 16 * at, 16 * at + 16))
             is_wanted = bool(scan(first, last, 1, 1, space))
@@ -52,6 +59,6 @@ def select_candidates(
 
 
 def _part(data: bytes, start: int, stop: int) -> bytes:
-    """``data[start:stop]``. Compiled, this needs no slice object."""
+    """Return ``data[start:stop]``. Compiled, ``text`` is a C pointer, so this needs no slice object."""
     text = data
     return text[start:stop] if 0 <= start <= stop <= len(data) else data[start:stop]

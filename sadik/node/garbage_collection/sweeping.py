@@ -1,7 +1,13 @@
 """The tombstone sweep: removes the tombstones that a proof (``node/purging``) allows to be purged.
 
 ``collector.py`` runs it a page at a time. A sweep scans only the records that the engine has flagged as
-*dead*, which have nothing but tombstones, so it needs no queue.
+*dead*, which have nothing but tombstones, so it needs no queue. A sweep starts:
+
+* when a proof has raised ``Store.proven_max``, the timestamp below which tombstones may be purged;
+* when ``has_swept`` requests one, which the next proof does before it completes;
+* every minute, if there are strongly consistent buckets, whose leaders purge their tombstones.
+
+``features/collections/sweeping.py`` extends the sweep, to remove the elements that a dead key hides.
 """
 
 from __future__ import annotations
@@ -30,6 +36,7 @@ _REST_MAX_NS: Final = 600_000_000_000
 _LONG_SWEEP: Final = 250_000
 """A sweep through this many tombstones takes about a second."""
 _LONG_REST_NS: Final = 120_000_000_000
+"""The pause after such a long sweep, unless ``has_swept`` requests the next one."""
 
 ToLeaders = Callable[[Sequence[Entry], int], None]
 """Passes records of strongly consistent buckets to their leaders, with the current time."""
@@ -54,6 +61,7 @@ class TombstoneSweeper:
         # keys that still have elements.
         self._strong: set[bytes] = set()
         self._hiding: set[bytes] = set()
+        # The wasted time (see `_TOMBSTONE_NS`) and the number of records of the latest sweep.
         self._wasted_ns = self._read = 0
         self._ended_ns = self._clock.monotonic_ns()
 
@@ -98,6 +106,7 @@ class TombstoneSweeper:
         return True
 
     def _begin(self) -> bool:
+        """Start a sweep if one is due, and the pause after the last one is over. Returns True if it has."""
         store, rested_ns = self._store, self._clock.monotonic_ns() - self._ended_ns
         if rested_ns < min(_REST_FACTOR * self._wasted_ns, _REST_MAX_NS):
             return False
@@ -119,6 +128,7 @@ class TombstoneSweeper:
     def _purgeable(self, entries: Sequence[Entry], bucket: Bucket) -> list[Entry]:
         """Select the tombstones of one space that may be purged now."""
         census, proven = self._store.census, self._store.proven_max
+        # During an outage, only the records that no absent member can hold may be purged.
         if census is not None:
             return [
                 entry

@@ -4,9 +4,12 @@
 primaries as stale (``node/takeover/site_failover.py``). Local quorums of different sites do not intersect, so
 the stale nodes must get those writes before they serve again.
 
-**States.** The marked nodes that are fit, and for which no hints wait, are *returning*. The one with the
-lowest name runs the hand-over, in the same steps as a planned change of the bucket's home. Each step is a
-round of PAUSE calls (``WritePauses.pause_and_replicate``):
+**Messages.** The stale marks travel in the nodes' takeover views. Each step below is a round of PAUSE calls
+(``WritePauses.pause_and_replicate`` in ``pauses.py``).
+
+**States.** A node is *stale* while some node marks it. A stale node that is healthy, and for which no hints
+wait, is *returning*. The returning node with the lowest name runs the *hand-over*, in the same steps as a
+planned change of the bucket's home site:
 
 1. The returning nodes run anti-entropy.
 2. The running nodes hold the bucket's writes briefly, and drain those in flight.
@@ -52,7 +55,7 @@ class Failback(BackgroundWorker):
         takeover.enable_site_failover()
 
     def progress(self) -> list[WorkProgress]:
-        return [WorkProgress("failback")] * self._is_stale
+        return [WorkProgress("failback")] if self._is_stale else []
 
     @property
     def _is_stale(self) -> bool:
@@ -74,6 +77,7 @@ class Failback(BackgroundWorker):
     def _due(self) -> list[PauseRequest]:
         """Return a request for each hand-over that this node should run now."""
         ready, zones, due = self._takeover.ready_to_return(), self._batches.view.layout.zones, []
+        # `holders` maps each node that has marks in the bucket to the nodes that it has marked.
         for name, holders in self._site_failover.by_bucket().items():
             bucket = self._buckets.get(name)
             returning = sorted(ready.intersection(node for nodes in holders.values() for node in nodes))

@@ -1,7 +1,9 @@
 """Runs anti-entropy at a node of a fallback site, which serves keys in place of unavailable replicas.
 
-The node may lack writes that a third site has. So until a round succeeds, its ``local`` reads include the
-primaries of all sites (``node/takeover/site_failover.py``).
+A bucket with ``w=local`` acknowledges a write within one site, so this node may lack writes that a third site
+has. Until an anti-entropy round succeeds, its ``local`` reads therefore include the primaries of all sites
+(``node/takeover/site_failover.py``). This worker runs that round, and reports its success to ``Takeover``,
+which makes the reads local again. Any change of the available nodes voids the round, even a running one.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ one node are its *share*. A page is read in rounds over 1, 2, 4, ... partitions 
 their SCAN calls concurrently. So a full bucket costs little more than its page, and an empty bucket takes a
 few rounds. If a replica reports *gaps*, that is, it may lack keys, all live replicas list the round's
 partitions.
+
+No state is kept between pages. A *cursor* is a *position*, the leading bits of the next key's digest,
+combined with the bucket's generation (``cursor_at``). Only ``BucketLister.page`` takes and returns such
+cursors. The methods below it use plain positions.
 """
 
 from __future__ import annotations
@@ -81,13 +85,13 @@ class _Round(NamedTuple):
     """The result of one round: the keys of some partitions, and the position at which to continue.
 
     Attributes:
-        is_whole: No key of these partitions is left for the next round.
+        is_exhausted: No key of these partitions is left for the next round.
         gaps: The gaps that each node has reported, by node number.
     """
 
     found: Found
-    cursor: int
-    is_whole: bool
+    position: int
+    is_exhausted: bool
     gaps: dict[int, ListingGaps]
 
 
@@ -175,8 +179,9 @@ class BucketLister:
                 return page
 
     async def _page(
-        self, bucket: bytes, cursor: int, count: int, only: Partitions | None, *, asks_all: bool
+        self, bucket: bytes, position: int, count: int, only: Partitions | None, *, asks_all: bool
     ) -> BucketPage:
+        """Run rounds until the page is full. ``width`` is the number of remote partitions per round."""
         if (found_bucket := self._buckets.get(bucket)).properties.together:
             # The replicas of other partitions need not be up.
             is_own = partitions_of_bucket(found_bucket, self._batches.view)
@@ -186,32 +191,33 @@ class BucketLister:
         for _ in range(_ROUNDS_MAX):
             view = self._batches.view
             shift = POSITION_BITS - view.partition_bits
-            wanted = np.arange(cursor >> shift, 1 << view.partition_bits)
+            wanted = np.arange(position >> shift, 1 << view.partition_bits)
             if only is not None:
                 wanted = wanted[only[wanted]]
                 if not wanted.size:
                     return BucketPage(keys, 0)
-                cursor = max(cursor, int(wanted[0]) << shift)
+                position = max(position, int(wanted[0]) << shift)
             shares = self._assign_partitions(view, bucket, wanted, width)
             if not shares:
                 if keys:
                     break
-                raise Unavailable(f"no replica of partition {cursor >> shift} can be reached")
-            read = partial(self._round, view, bucket, cursor, count - len(keys))
+                raise Unavailable(f"no replica of partition {position >> shift} can be reached")
+            read = partial(self._round, view, bucket, position, count - len(keys))
             listed = None if asks_all and not self._buckets.is_strong(bucket) else await read(shares)
             if listed is None or any(listed.gaps.values()):
                 listed = await read(shares := self._all_replicas(view, bucket, shares))
                 if asks_all:
                     _check_gaps(shares, listed.gaps)
-            found, cursor, is_whole, _ = listed
+            found, position, is_exhausted, _ = listed
             keys += found.values()
             size += sum(map(len, found.values()))
-            if cursor == 1 << POSITION_BITS:
+            if position == 1 << POSITION_BITS:
                 return BucketPage(keys, 0)
-            if len(keys) >= count or size >= PAGE_BYTES or (keys and not is_whole):
+            if len(keys) >= count or size >= PAGE_BYTES or (keys and not is_exhausted):
                 break
-            width += width * is_whole
-        return BucketPage(keys, cursor)
+            if is_exhausted:
+                width *= 2
+        return BucketPage(keys, position)
 
     def _assign_partitions(
         self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int
@@ -222,6 +228,7 @@ class BucketLister:
         empty if no node can list the first partition.
         """
         numbers = self._listers(view, bucket)[wanted]
+        # Stop at the first remote partition beyond `width`, or at the first one without a live replica.
         ends = [len(numbers), *np.flatnonzero(numbers != view.me)[width : width + 1].tolist()]
         ends += np.flatnonzero(numbers == NO_NODE)[:1].tolist()
         numbers = numbers[: min(ends)]
@@ -248,9 +255,10 @@ class BucketLister:
                 wider.setdefault(number, []).append(partition)
         return wider
 
-    async def _round(self, view: View, bucket: bytes, cursor: int, count: int, shares: Shares) -> _Round:
+    async def _round(self, view: View, bucket: bytes, position: int, count: int, shares: Shares) -> _Round:
         """List up to ``count`` keys of some partitions."""
-        after = ((cursor << (128 - POSITION_BITS)) - 1).to_bytes(DIGEST_BYTES, "big") if cursor else b""
+        # The digests to list are those in (`after`, `last`]. `end` is the position that follows them.
+        after = ((position << (128 - POSITION_BITS)) - 1).to_bytes(DIGEST_BYTES, "big") if position else b""
         total = len({partition for partitions in shares.values() for partition in partitions})
         stop = max(partitions[-1] for partitions in shares.values()) + 1
         _, last = digest_range(stop - 1, view.partition_bits)
@@ -259,6 +267,7 @@ class BucketLister:
         for number, partitions in shares.items():
             # Keys are spread evenly, so twice a node's share of the page is seldom too little.
             wanted = min(count, 2 * count * len(partitions) // total + 8)
+            # One node lists a contiguous range, so the request need not name the partitions.
             is_range = len(shares) == 1 and stop - partitions[0] == total
             packed = b"" if is_range else pack(partitions, 2)
             request = ScanRequest(bucket, after, last, wanted, packed)
@@ -285,6 +294,7 @@ class BucketLister:
         return _Round(chosen, next_position, next_position == end, gaps)
 
     async def _ask(self, node: NodeId, request: ScanRequest) -> NodeList:
+        """Send another node a SCAN call, and validate its reply."""
         reply = await self._endpoint.call(node, request)
         if reply.last and not request.after < reply.last <= request.stop:
             raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
@@ -298,12 +308,14 @@ class BucketLister:
         return NodeList(found, reply.last, reply.gaps)
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
+        """List this node's keys for a request, and yield to the event loop between steps."""
         bucket = self._buckets.get(request.bucket)
         scan, cached = self._store.engine.scan, partial(read_cached, self._store.cold_reads)
         found: Found = {}
         gaps = ListingGaps.NONE if bucket.is_strong or self.is_complete() else ListingGaps.LOST
         scanned = read = size = steps = 0
         for after, last in self._ranges(request) if bucket.stored else ():
+            # Once the page is full, the loop only completes the current position.
             is_full = False
             while True:
                 wanted = _STEP_KEYS if is_full else min(_STEP_KEYS, request.count - len(found))
@@ -345,7 +357,7 @@ class BucketLister:
     def _report_unreadable(self, digest: bytes) -> ListingGaps:
         """Report an unreadable record for repair, and return the kind of gap that it causes.
 
-        The leader of a strongly consistent partition gives that partition up.
+        In a strongly consistent bucket, another replica's copy then replaces this node's partition.
         """
         engine, trees = self._store.engine, self._store.trees
         if engine.in_doubt:

@@ -37,7 +37,7 @@ class ListingGaps(IntEnum):
 
 
 class ScanReply(Packed, array_like=True, frozen=True):
-    """Keys, and the digest looked at last; ``b""`` when the end was reached."""
+    """The reply to a ``ScanRequest``: the keys, and the last digest that was read; ``b""`` at the end."""
 
     keys: list[bytes]
     last: bytes
@@ -53,7 +53,8 @@ class PauseRequest(Packed, array_like=True, frozen=True):
             ``repairs`` ends the hold.
         repairs: The receiver must run a round of anti-entropy.
         returning: In a failback, the stale nodes. A hold with ``metadata`` removes their stale marks.
-        spared: The nodes that only wait for their requests in flight, and hold nothing back.
+        spared: In a failback, the nodes whose clients are not affected. They only wait for their requests in
+            flight, and hold nothing back.
     """
 
     bucket: bytes
@@ -71,8 +72,8 @@ class PauseReply(Packed, array_like=True, frozen=True):
         metadata: The node's metadata of the bucket, in the gossip format.
         actor: The node's actor id, which changes when it restarts or loses data.
         has_records: The node stores a record of the bucket.
-        has_hints: The node keeps hinted version sets of any bucket, and not only for members that are absent
-            from the conversion.
+        has_hints: The node keeps hints with version sets, of any bucket. Hints for members that are absent
+            from the conversion do not count.
         usage: The node's usage, including that of this bucket. None from earlier versions.
         is_drained: After a hold: the node's requests have ended, and it keeps no hint for a running node.
     """

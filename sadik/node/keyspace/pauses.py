@@ -4,9 +4,14 @@ The initiator sends PAUSE calls (``messages.py``). Each receiver holds back the 
 (``commands/execution/paused.py``), but lets forwarded ones pass. It then waits for the requests that it has
 begun. So no write is in flight once all nodes have replied.
 
-Writes are paused in two ways. A *hold* is a short lease, which ends by itself if the initiator dies. The
-pause of a conversion is part of the bucket's metadata, and lasts until that changes.
-Every reply carries the receiver's metadata, so a call also synchronizes it.
+Writes are paused in three ways:
+
+* A *hold* is a short lease, which ends by itself if the initiator dies. Flushes and hand-overs use it.
+* The pause of a conversion (``features/conversions``) is part of the bucket's metadata, and lasts until that
+  changes.
+* A cache whose eviction falls behind pauses its writes on one node only (``throttle_writes``).
+
+Every reply carries the receiver's metadata of the bucket, so a call also synchronizes it.
 """
 
 from __future__ import annotations
@@ -79,6 +84,8 @@ class WritePauses(Feature):
         self._hints, self._exchange = hints, exchange
         self._meter = meter
         self._timeout_ms = timeout_ms
+        # The expiry timer of each hold, by bucket and holder. The holder is the initiator of a failback, so
+        # that concurrent failbacks do not end each other's holds. It is "" for all other holds.
         self._leases: dict[tuple[bytes, str], asyncio.TimerHandle] = {}
         self._changed: dict[bytes, asyncio.Event] = {}
         self._endpoint = Endpoint(
@@ -93,7 +100,7 @@ class WritePauses(Feature):
 
     @property
     def _drain_ms(self) -> int:
-        """The time in which all requests end. Guards last longest, for twice the request timeout."""
+        """The time within which all requests end. The longest take twice the request timeout."""
         return 3 * (self._timeout_ms + self._peers.limits.request_extra_ms)
 
     @property
@@ -124,7 +131,11 @@ class WritePauses(Feature):
             self.on_bucket(bucket.name)
 
     def conversion_tag(self) -> str:
-        """Return a tag that changes with each conversion. Raises ``Unavailable`` while one pauses writes."""
+        """Return a tag that changes with each conversion, so that a backup can detect one.
+
+        Raises:
+            Unavailable: A conversion is pausing writes.
+        """
         with self.writing(self._buckets.paused):
             converted = [bucket for bucket in self._buckets.by_name.values() if bucket.conversion]
             return str(
@@ -210,6 +221,7 @@ class WritePauses(Feature):
             yield
             # Gossip brings the metadata to a node that does not respond now.
             with suppress(Unavailable):
+                # Renew the holds with the new metadata. In a failback, this removes the stale marks.
                 await self._ask_all(nodes, self._with_metadata(hold))
         except SadikError:
             await self._resume(nodes, request)
@@ -232,6 +244,7 @@ class WritePauses(Feature):
     # For all nodes.
 
     async def _answer(self, sender: NodeId, request: PauseRequest) -> PauseReply:
+        """Serve a PAUSE call: merge its metadata, do what it asks, and report this node's state."""
         name, buckets, engine = request.bucket, self._buckets, self._store.engine
         bucket = buckets.for_merge(name)
         if request.metadata:
@@ -240,6 +253,7 @@ class WritePauses(Feature):
             raise Unavailable("its anti-entropy has not reached all nodes that are up")
         is_drained = not request.repairs and await self._hold_or_release(sender, request)
         absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converting else set()
+        # Confirm the pause of a conversion only once no write can still be in flight here.
         if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
             if conversion.phase <= ConversionPhase.PREPARED and (
                 returned := [*filter(self._peers.is_up, absent)]
@@ -267,13 +281,15 @@ class WritePauses(Feature):
 
         Returns True after a hold in which this node's writes have reached the nodes that need them.
         """
-        name, me, holder = request.bucket, self._peers.node, sender if request.returning else ""
+        name, me = request.bucket, self._peers.node
+        holder = sender if request.returning else ""
         if not request.holds:
             self.release_here(name, holder)
             return False
         # Once the lease has run out, clients may have written again.
         was_held = (name, holder) in self._leases
         has_ended = await (self._requests_ended() if me in request.spared else self.hold_here(name, holder))
+        # No hint waits for a returning node, or outside a failback for any running node.
         is_delivered = ({*(request.returning or self._running())} - {me}).isdisjoint(self._hints.waiting)
         if request.returning and request.metadata and was_held and is_delivered:
             await self._finish_failback(name, request.returning)
@@ -306,6 +322,7 @@ class WritePauses(Feature):
 
 
 def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
+    """Name the node in its error, and drop the part after ";", which states the outcome at that node."""
     return Unavailable(f"node {node} does not confirm: {str(error).partition(';')[0]}")
 
 

@@ -32,7 +32,8 @@ class PropertyChange(NamedTuple):
     Attributes:
         properties: All properties, as they will be unless another change comes in between.
         named: The properties that this change sets.
-        has_lowest_timestamp: Any concurrent change wins over it. A conversion ignores this.
+        has_lowest_timestamp: The change is stored with timestamp 0, so any concurrent change wins over it. A
+            conversion ignores this.
     """
 
     properties: BucketProperties
@@ -83,7 +84,10 @@ class PropertyChanges:
             await self._apply(bucket, PropertyChange(properties, named, only_unset))
 
     async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
-        """Replace all properties of a bucket, except those that ``completed`` keeps. Raises as ``change``."""
+        """Replace all properties of a bucket. Raises as ``change``.
+
+        Some properties keep their value if left unset (``node/buckets/merging.py``, ``completed``).
+        """
         async with self._members.changing(self._buckets, bucket):
             properties = self._buckets.completed(bucket, properties)
             named = named_properties(self._buckets.properties(bucket), properties)
@@ -92,7 +96,7 @@ class PropertyChanges:
     async def _apply(self, bucket: bytes, change: PropertyChange) -> None:
         known, properties = self._buckets.get(bucket), change.properties
         self._check(known, properties)
-        async with self._resizing(known, properties.n), self._catching_up(known, properties):
+        async with self._resizing(known, properties.n), self._pausing_for_sites(known, properties):
             await self._store_change(bucket, change)
 
     def _check(self, bucket: Bucket, properties: BucketProperties) -> None:
@@ -112,6 +116,7 @@ class PropertyChanges:
             if site not in existing:
                 names = ", ".join(sorted(existing - {""})) or "none: start nodes with --zone"
                 raise InvalidRequest(f"no node of the layout is in zone {site}; there are {names}")
+        # Count the primaries in the current layout, and in the next one if data is moving.
         if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
             raise InvalidRequest(
                 f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, "
@@ -139,6 +144,7 @@ class PropertyChanges:
             raise InvalidRequest(f"n of this bucket is becoming {changing[name]}: wait until that is done")
         if name in changing or n == bucket.properties.n:
             return False
+        # Each is a table of preference lists, and the number of primaries in them.
         before, after = (order_by(layout, copies) for copies in (bucket.properties.n, n))
         # A rebalancing copies buckets by their N, so N must not change while it moves this one.
         is_moving = bool(changing_partitions(layout, CopiesChange(n, bucket.properties.n)))
@@ -150,10 +156,10 @@ class PropertyChanges:
         return True
 
     @asynccontextmanager
-    async def _catching_up(self, bucket: Bucket, after: BucketProperties) -> AsyncIterator[None]:
+    async def _pausing_for_sites(self, bucket: Bucket, after: BucketProperties) -> AsyncIterator[None]:
         """Pause a bucket until all sites have its writes, if a new local quorum or home could miss some."""
         before, home, members = bucket.properties, after.home or None, self._members
-        switches = any(
+        switches_local = any(
             (old == "local") != (new == "local") for old, new in ((before.r, after.r), (before.w, after.w))
         )
         async with AsyncExitStack() as stack:
@@ -165,7 +171,7 @@ class PropertyChanges:
                 await stack.enter_async_context(
                     self._pauses.pause_and_replicate(PauseRequest(bucket.name), serving)
                 )
-            elif switches and len(members.view.site_names) > 1:
+            elif switches_local and len(members.view.site_names) > 1:
                 # A site that is being cut off must be able to switch, to keep serving.
                 with suppress(Unavailable):
                     await stack.enter_async_context(
@@ -174,6 +180,7 @@ class PropertyChanges:
             yield
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
+        """Store the new properties durably. Gossip spreads them."""
         timestamp = 0 if change.has_lowest_timestamp else self._store.timestamp_above(0)
         await self._sync.durable(
             self._buckets.set_properties(bucket, change.properties, timestamp, change.named)

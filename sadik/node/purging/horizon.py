@@ -1,6 +1,8 @@
 """The horizon: purges tombstones by age (like Cassandra's ``gc_grace_seconds``) if no proof succeeds.
 
-Unlike in Cassandra, the horizon stops while any node of the layout is down. ``leader.py`` has the proofs.
+A *proof* (``leader.py``) normally shows much earlier that all replicas have a tombstone. Unlike in Cassandra,
+the horizon stops while any node of the layout is down, and until that node has had time to catch up.
+``node/node.py`` calls ``Horizon.advance`` periodically, and gives the result to the garbage collector.
 """
 
 from __future__ import annotations
@@ -12,10 +14,10 @@ from sadik.ids import timestamp_at
 _CATCH_UP_MS = 1_800_000
 """The time that hinted handoff and anti-entropy get to repair all replicas after the last node returns.
 
-If ``_EXCHANGES`` anti-entropy rounds take longer, their time counts instead.
+If ``_CATCH_UP_ROUNDS`` anti-entropy rounds take longer, their time counts instead.
 """
-_EXCHANGES = 3
-_STEP = timestamp_at(60_000)
+_CATCH_UP_ROUNDS = 3
+_MINUTE = timestamp_at(60_000)
 
 
 class Horizon:
@@ -33,19 +35,19 @@ class Horizon:
 
     def __init__(self, horizon_ms: int, exchange_interval_ms: int) -> None:
         self.timestamp = 0
-        self._catch_up_ms = max(_CATCH_UP_MS, _EXCHANGES * exchange_interval_ms)
+        self._catch_up_ms = max(_CATCH_UP_MS, _CATCH_UP_ROUNDS * exchange_interval_ms)
         # Without periodic anti-entropy, at least one requested round must have completed.
         self._is_manual = not exchange_interval_ms
-        self._rounds = 0
+        self._rounds_at_outage = 0
         self._horizon_ms = horizon_ms
         self._all_up_since_ms: int | None = None
-        self._waiting_ms: int | None = None
+        self._hints_wait_since_ms: int | None = None
         self._checked_ms: int | None = None
 
     @property
     def rounded_up(self) -> int:
         """``timestamp`` rounded up to whole minutes, so that a node seldom has to store it."""
-        return -(-self.timestamp // _STEP) * _STEP
+        return -(-self.timestamp // _MINUTE) * _MINUTE
 
     def advance(self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
         """Advance the horizon if all nodes have been up for long enough; returns ``timestamp``.
@@ -56,21 +58,23 @@ class Horizon:
             waiting: A live node has not received all of its hints yet, so it may lack writes.
         """
         if not waiting:
-            self._waiting_ms = None
-        elif self._waiting_ms is None:
-            self._waiting_ms = now_ms
+            self._hints_wait_since_ms = None
+        elif self._hints_wait_since_ms is None:
+            self._hints_wait_since_ms = now_ms
         # Anti-entropy skips nodes for which hints wait. After this long, such a node counts as down.
-        missed = self._waiting_ms is not None and now_ms - self._waiting_ms >= self._catch_up_ms
+        hints_are_stuck = (
+            self._hints_wait_since_ms is not None and now_ms - self._hints_wait_since_ms >= self._catch_up_ms
+        )
         # A long pause of this node counts as an absence, too, although all others seem to have stayed up.
         passed_ms = 0 if self._checked_ms is None else now_ms - self._checked_ms
         self._checked_ms = now_ms
-        if passed_ms >= _CATCH_UP_MS or missed or not all(up):
-            self._all_up_since_ms, self._rounds = None, rounds
+        if passed_ms >= _CATCH_UP_MS or hints_are_stuck or not all(up):
+            self._all_up_since_ms, self._rounds_at_outage = None, rounds
         elif self._all_up_since_ms is None:
             self._all_up_since_ms = now_ms
         elif now_ms - self._all_up_since_ms < self._catch_up_ms:
             # Time during which anti-entropy skips a node does not count as catch-up time.
             self._all_up_since_ms += passed_ms if waiting else 0
-        elif not waiting and (not self._is_manual or rounds > self._rounds):
+        elif not waiting and (not self._is_manual or rounds > self._rounds_at_outage):
             self.timestamp = timestamp_at(max(0, now_ms - self._horizon_ms))
         return self.timestamp

@@ -1,6 +1,7 @@
 """The tombstone purging protocol, and its leader.
 
-**Purpose.** A tombstone may be purged only when no copy of the value that it deletes can reappear. A *proof*
+**Purpose.** A tombstone may be purged only when no copy of the value that it deletes can reappear. Cassandra
+assumes this after ``gc_grace_seconds``; Sadik checks it. A *proof* is one run of this protocol. It
 establishes that every replica has every write below some timestamp, and that no older copy exists in any
 message or hint. Proofs run continuously. The connected member with the lowest name leads them. A proof needs
 all connected members, so it needs no election.
@@ -8,9 +9,9 @@ all connected members, so it needs no election.
 **Messages** (``messages.py``). The leader sends each member (``participant.py``) a PROOF call that names a
 step, and repeats it until the member reports the step done.
 
-**States.** A series of proofs opens with SUSPEND, which stops purging and collects each member's *epoch*, and
-GIVE_BACK, which hands off the keys of which a member is not a replica. Each proof then has these steps, with
-these guarantees::
+**States.** A series of proofs opens with SUSPEND, which stops purging and collects each member's *epoch* (a
+token of its current state), and GIVE_BACK, which hands off the keys of which a member is not a replica. Each
+proof then has these steps, with these guarantees::
 
     DRAIN     every write made before the timestamp has reached one of its replicas
     COMPARE   anti-entropy has brought it to all of them
@@ -82,6 +83,7 @@ class ProofLeader(BackgroundWorker):
         self._members = members
         self._participant = participant
         self._margin_ms = margin_ms
+        # Each member's reply to SUSPEND, whose epoch must last for the whole series of proofs.
         self._initial_replies: Replies = {}
         self._waited_s = 0.0
 
@@ -105,6 +107,7 @@ class ProofLeader(BackgroundWorker):
         self._initial_replies = await self._ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
         if len({cluster, *(reply.cluster for reply in self._initial_replies.values())}) > 1:
             raise Unavailable("the members have different layouts, members or links")
+        # `before` has the members' clocks from before the DRAIN that opens the next proof.
         before = await self._drain()
         await self._step(ProofStep.GIVE_BACK)
         drained = await self._drain()
@@ -127,6 +130,7 @@ class ProofLeader(BackgroundWorker):
             self.waits, self._waited_s = "", 0.0
 
     async def _drain(self) -> Replies:
+        """Wait until all earlier requests, messages and hints have arrived. Returns the members' states."""
         # Drain twice, because a message of the first pass may cause a hint or another message at a member
         # that has already finished.
         await self._step(ProofStep.DRAIN)
@@ -143,7 +147,13 @@ class ProofLeader(BackgroundWorker):
     async def _step(
         self, step: ProofStep, after: Mapping[NodeId, int] | None = None, proof: Proof = NO_PROOF
     ) -> Replies:
-        """Poll all members until each has finished a step, and return their replies."""
+        """Poll all members until each has finished a step, and return their replies.
+
+        Args:
+            after: Each member's ``ProofRequest.after``.
+        Raises:
+            Unavailable: A member's epoch has changed, or it does not answer.
+        """
         directories = [
             reply.directory for reply in self._initial_replies.values() if step == ProofStep.FORGET
         ]

@@ -19,7 +19,7 @@ TIMEOUT_MS: Final = 10_000
 
 
 class ProofStep(IntEnum):
-    """A task for each member. A step may be repeated."""
+    """A task for each member. A step may be repeated. The numbers are sent, so they must not change."""
 
     REPORT = 0
     """Report the member's state, and do nothing else."""
@@ -36,7 +36,7 @@ class ProofStep(IntEnum):
     FORGET = 6
     """Purge the tombstones below the proof's timestamp."""
     CENSUS = 7
-    """Take the census if there is none, and remove the values deleted or expired at the time ``after``."""
+    """Note all stored records (``partial.py``), and remove the values deleted or expired at ``after``."""
     DISCARD = 8
     """Remove the hints for absent members that the proof makes obsolete."""
     CHECK = 9
@@ -50,6 +50,7 @@ class ProofRequest(Packed, frozen=True):
         epoch: The member's epoch in its reply to SUSPEND.
         after: A round number in COMPARE, and a Unix time in ms in RECORD and CENSUS.
         directories: In FORGET, the ids of the data directories that have stored the proof.
+        hints: In CHECK, the hints to check.
     """
 
     step: ProofStep
@@ -71,9 +72,11 @@ class ProofReply(Packed, frozen=True):
         hops: The number of rounds that a write may need to get from one replica to all others.
         recorded: The number of the last proof that the member has stored.
         lost_ms: The last time at which the member may have lost data; 0 for never.
-        evicted: In the reply to SUSPEND, the member's ``EvictionTombstones.forgotten``.
+        evicted: In the reply to SUSPEND: by cache bucket, the timestamp up to which the member may have
+            purged the tombstones of evictions.
+        directory: The id of the member's data directory.
         obsolete: In the reply to CHECK, a flag for each hint.
-        horizon: The member's ``ProofRecord.horizon``.
+        horizon: The timestamp below which some node may have purged tombstones by age (``horizon.py``).
     """
 
     waits: str

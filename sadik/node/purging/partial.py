@@ -60,7 +60,8 @@ class PartialProofs:
         self._primaries_of, self._without_purgeable = primaries_of, without_purgeable
         self._now_ns = store.clock.monotonic_ns
         self._has_census = False
-        # The proof for which hints are being checked, and the scan position of each remaining owner.
+        # The proof for which hints are being checked, and for each absent node whose hints are not all
+        # checked yet, the position of the scan.
         self._proof = NO_PROOF
         self._unchecked: dict[NodeId, bytes] = {}
 
@@ -75,6 +76,7 @@ class PartialProofs:
         return self._has_census
 
     def _next_keys(self) -> list[tuple[bytes, int]]:
+        """Return the digests of the census's next page, each with its space (its bucket's label)."""
         engine, after = self._store.engine, self.census.last
         if isinstance(engine, LogEngine):
             return engine.keys_after(after, _PAGE_KEYS)
@@ -104,8 +106,11 @@ class PartialProofs:
         return not self._unchecked
 
     async def _discard_obsolete(self, page: list[Hint], absent: Collection[NodeId], ask: AskPrimary) -> None:
+        """Ask the live primaries about a page of hints, and remove those that any of them finds obsolete."""
+
         async def at_primary(node: NodeId, hints: list[Hint]) -> list[Hint]:
-            # The first request has no version sets, so those of live records are never sent.
+            # Ask twice. The first request has only the keys, and filters out the live records. Only the
+            # version sets of the remaining hints are then sent.
             for with_sets in (False, True):
                 items = [(hint.digest, hint.name, hint.set if with_sets else b"") for hint in hints]
                 answers = await ask(node, items) if items else b""

@@ -6,6 +6,9 @@ partial, and the garbage collector purges the tombstones below that timestamp.
 A replica that is being filled gets old records in any order, such as the head record of a collection before
 its elements. So a proof is valid only until the next restart, link change, rebalancing, restore or data loss.
 Each of these starts a new *epoch* of this member.
+
+Restores use this module too: ``outdated_since`` finds the records of an old copy whose tombstones may have
+been purged, and which would therefore resurrect deleted data.
 """
 
 from __future__ import annotations
@@ -41,9 +44,11 @@ class ProofParticipant:
     """Answers PROOF calls, and sets ``Store.proven`` or ``Store.census``.
 
     Args:
-        has_cleared: ``Collector.has_cleared``.
+        has_cleared: Given a Unix time in ms, returns True once the garbage collector has removed all data
+            that was deleted or expired by then. The first call starts that work.
         sync: Returns once all writes to the data and to the hints are on disk.
-        make_partial: Creates the state of a new epoch.
+        make_partial: Creates the state of partial proofs (``partial.py``) for a new epoch.
+        purges: Knows the timestamps up to which this node has purged tombstones.
     """
 
     def __init__(
@@ -140,9 +145,10 @@ class ProofParticipant:
         return is_outdated
 
     async def ambiguous_losses_since(self, made_ms: int) -> list[NodeId]:
-        """Return the members that have lost data since a time, if all replicas of some partition have.
+        """Return the members that have lost data since a time, if they are all replicas of some partition.
 
-        It is then impossible to tell whether an old record of that partition was lost or deleted.
+        It is then impossible to tell whether an old record of that partition was lost or deleted. Otherwise
+        the result is empty. This suspends purging on all reachable members.
         """
         damaged, view = _damaged_since(await self._suspend_all(), made_ms), self._members.view
         is_damaged = np.array([node in damaged for node in view.nodes])
@@ -195,11 +201,16 @@ class ProofParticipant:
                 return await self._take_census(request)
             case ProofStep.DISCARD:
                 return await self._discard_hints(request.proof)
+            # `forgotten` is the last proof by which tombstones were purged. A census exists only in a partial
+            # proof.
             case ProofStep.RECORD if request.proof > self._record.forgotten:
                 if census is None and not self._has_cleared(request.after):
                     return _REMOVING_ELEMENTS
                 await self._sync()
-                (self._record.record if census is None else self._record.record_partial)(request.proof)
+                if census is None:
+                    self._record.record(request.proof)
+                else:
+                    self._record.record_partial(request.proof)
                 await self._sync()
             case ProofStep.FORGET if census is not None:
                 self._record.note_partial_purge(request.directories)
@@ -211,6 +222,7 @@ class ProofParticipant:
         return ""
 
     async def _drain(self) -> str:
+        """Run the DRAIN step. Hints for nodes that are down may stay, because DISCARD handles them."""
         down, absent = self._members.view.down, self._members.absent()
         if not down <= absent:
             return "does not see all nodes"
@@ -253,6 +265,7 @@ class ProofParticipant:
         return digest.digest(" ".join([str(self._members.state.layout.mark), *names]).encode())
 
     def _epoch(self) -> bytes:
+        """Return a token that changes with each restart, each suspension, and each change of the cluster."""
         self.check()
         return digest.digest(b"%d %d %b" % (self._members.node_info.actor, self._suspensions, self.cluster()))
 
@@ -261,4 +274,5 @@ class ProofParticipant:
 
 
 def _damaged_since(replies: Mapping[NodeId, ProofReply], time_ms: int) -> set[NodeId]:
+    """Return the members that may have lost data at or after a Unix time."""
     return {node for node, reply in replies.items() if reply.lost_ms >= max(1, time_ms)}

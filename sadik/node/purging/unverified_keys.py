@@ -3,7 +3,7 @@
 An engine with an unreadable region is ``in_doubt``: older records are unverified and cannot be read, because
 the region may have superseded them. It may have held a key's tombstone, and the purge of that tombstone. Once
 the loss is accepted, the key's older record is readable again, and no other replica remembers the delete.
-Such records must therefore be removed in the same step.
+Such records must therefore be removed in the same step. ``repair/anti_entropy/rounds.py`` decides when.
 """
 
 from __future__ import annotations
@@ -30,10 +30,12 @@ async def accept_lost_regions(
     Call this after anti-entropy with all nodes, which has rewritten every key that another replica has.
     """
     engine = store.engine
+    # The timestamp below which tombstones may have been purged. If none ever were, no record is at risk.
     purged = max(proofs.purged_here, proofs.horizon)
     if not (purged or participant.purges.evicted()):
         engine.accept_loss()
         return
+    # Collect the records that are still unreadable, which no other replica has rewritten.
     unverified: list[bytes] = []
     after, began_ns = b"", store.clock.monotonic_ns()
     while page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES):

@@ -3,6 +3,9 @@
 ``service.py`` calls it once the layout is settled. For each page of keys, this node sends the fingerprints to
 a current replica (``Same``), and pushes the version sets that differ. Once that replica has a key on disk,
 this node removes the key, unless it was written meanwhile.
+
+A *fingerprint* is a 64-bit hash of a version set. A page (``PackedScan``) holds ``taken`` records as packed
+arrays of digests, names and values.
 """
 
 from __future__ import annotations
@@ -76,8 +79,9 @@ class PartitionCleanup:
     Args:
         partition_bits: log2 of the cluster's partitions.
         layout: Returns ``Layout.mark``. Only a node with the same layout accepts keys.
-        before_removal: Awaited before keys are removed, with the page's digests and a function that returns
-            the page's items at some indices.
+        before_removal: Awaited before keys are removed, so that the key-only hints that refer to them can
+            copy their version sets. It gets the page's digests, and a function that returns the page's items
+            at some indices.
     Attributes:
         progress: Replaced by the next call of ``clean_up``.
     """
@@ -105,7 +109,9 @@ class PartitionCleanup:
         self._clock = clock
         self._entropy = entropy
         self._layout = layout
+        # The layout for which this node last drew a new actor id.
         self._actor_layout = -1
+        # When the work last resumed after a wait. The time since then counts as work for the throttle.
         self._began_ns = 0
         self.progress = CleanupProgress()
 
@@ -203,24 +209,25 @@ class PartitionCleanup:
         failed: set[NodeId],
     ) -> KeyMask:
         """Hand a page to ``nodes`` in turn until all keys are stored. Returns a mask of the stored keys."""
-        taken = np.zeros(page.taken, np.bool_)
+        is_stored = np.zeros(page.taken, np.bool_)
         for node in nodes:
-            if taken.all() or node in failed or not self._peers.is_up(node):
+            if is_stored.all() or node in failed or not self._peers.is_up(node):
                 continue
             try:
-                taken |= await self._hand_to(node, page, fingerprints, layout)
+                is_stored |= await self._hand_to(node, page, fingerprints, layout)
             except (ProtocolError, Unavailable) as error:
                 failed.add(node)
                 log.info("node %s cannot take over what it is a replica of now: %s", node, error)
                 if len(self.progress.errors) < ERRORS_KEPT:
                     self.progress.errors.append(f"{node}: {error}")
-        return taken
+        return is_stored
 
     async def _hand_to(
         self, node: NodeId, page: PackedScan, fingerprints: Fingerprints, layout: int
     ) -> KeyMask:
         """Send a node the keys of a page that it lacks; returns a mask of the keys that it now has."""
-        taken = np.zeros(page.taken, np.bool_)
+        is_stored = np.zeros(page.taken, np.bool_)
+        # A reply may cover only the first keys, so ask again for the rest.
         asked = 0
         while asked < page.taken:
             digests = bytes(page.digests[DIGEST_BYTES * asked :])
@@ -229,17 +236,17 @@ class PartitionCleanup:
             stop = asked + len(reply.flags)
             if not asked < stop <= page.taken:
                 raise ProtocolError(f"{len(reply.flags)} answers for {page.taken - asked} keys")
-            taken[asked:stop] = np.frombuffer(reply.flags, np.uint8) == messages.EQUAL
+            is_stored[asked:stop] = np.frombuffer(reply.flags, np.uint8) == messages.EQUAL
             asked = stop
-        if not taken.all():
-            different = np.flatnonzero(~taken).tolist()
+        if not is_stored.all():
+            different = np.flatnonzero(~is_stored).tolist()
             items = _items(page, different)
             await self._rest(sum([len(version_set) for _, _, version_set in items]))
             statuses = await self._oversized.send(partial(push, self._peers, node, reason="hint"), items)
             self._began_ns = self._clock.monotonic_ns()
             self.progress.keys_sent += len(items)
-            taken[different] = np.frombuffer(statuses, np.uint8) == 0
-        return taken
+            is_stored[different] = np.frombuffer(statuses, np.uint8) == 0
+        return is_stored
 
     async def _call(self, node: NodeId, payload: bytes) -> bytes:
         await self._rest(len(payload))
@@ -253,11 +260,11 @@ class PartitionCleanup:
         self._began_ns = self._clock.monotonic_ns()
         return reply
 
-    def _remove(self, n: Copies, page: PackedScan, fingerprints: Fingerprints, taken: KeyMask) -> int:
+    def _remove(self, n: Copies, page: PackedScan, fingerprints: Fingerprints, is_stored: KeyMask) -> int:
         """Remove the keys of a page that were handed over and have not changed since; returns how many."""
         stored = self._store.engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
         current = _fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
-        removable = np.flatnonzero(taken & (current == fingerprints))
+        removable = np.flatnonzero(is_stored & (current == fingerprints))
         digests = [bytes(page.digests[at : at + DIGEST_BYTES]) for at in (DIGEST_BYTES * removable).tolist()]
         self._store.remove_records(n, digests, fingerprints[removable].tobytes())
         self.progress.keys += len(digests)

@@ -1,8 +1,8 @@
 """The persistent progress of rebalancing at the receiving node, so that a restart resumes the copy.
 
-``copying.py`` updates it. It is one small value in the engine's system table. That value follows the copied
-data in the same log, so it survives a power failure only if the data does. Progress for another version of
-the layout is discarded. A *state* is the part of the work for the buckets with one N.
+``copying.py`` updates it, separately for the buckets of each replication factor N (``Copies``). It is one
+small value in the engine's system table. That value follows the copied data in the same log, so it survives a
+power failure only if the data does. Progress for another version of the layout is discarded.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from sadik.node.repair.anti_entropy.messages import pack, unpack
 from sadik.storage.engine import Engine
 
 _NAME: Final = b"arrivals"
+"""The name of the stored value. It is on disk, so it must not change."""
 _WRITE_NS: Final = 2_000_000_000
 """The least time between two writes during a copy. With many partitions the value has some 100 KB."""
 
 
 class _StoredPartitions(msgspec.Struct, array_like=True, frozen=True):
-    """The stored form of an ``PartitionProgress``. Partitions are uint16 each."""
+    """The stored form of a ``PartitionProgress``. Partitions are uint16 each."""
 
     copied: bytes
     in_flight: dict[int, bytes]
@@ -87,7 +88,7 @@ class CopyProgressStore:
         return self._by_copies.setdefault(n, PartitionProgress())
 
     def discard_comparisons(self) -> None:
-        """Drop the results of all comparisons, and keep those of the pages."""
+        """Drop the results of all comparisons, because a bucket has changed its N. Copied pages are kept."""
         if any(state.compared for state in self._by_copies.values()):
             for state in self._by_copies.values():
                 state.compared.clear()

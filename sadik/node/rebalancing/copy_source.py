@@ -38,7 +38,7 @@ class CopySource:
 
     Args:
         partition_bits: log2 of the cluster's partitions.
-        bytes_max: ``OversizedSets.bytes_max``.
+        bytes_max: The most bytes of version sets that one message can carry.
     """
 
     def __init__(
@@ -72,6 +72,7 @@ class CopySource:
         return self.page(request, reason) if self._buckets.caches else page
 
     def _counted_page(self, request: CopyRequest, reason: int) -> CopyPage:
+        """Read a page, and charge its time and size to the throttle."""
         began_ns = self._clock.monotonic_ns()
         page = self.page(request, reason)
         self._throttle.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
@@ -80,6 +81,8 @@ class CopySource:
     def page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read the next page of version sets of some partitions.
 
+        Args:
+            reason: The code in the packet's header that tells the receiver why it gets these sets.
         Raises:
             ProtocolError: The partitions are out of range, unsorted, or too many.
             StorageError: The engine cannot answer.

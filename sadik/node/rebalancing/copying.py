@@ -7,8 +7,8 @@ arrives in two steps:
 2. A Merkle tree comparison with each old replica finds the rest (``repair/anti_entropy/comparison.py``). Only
    this step proves a partition complete.
 
-All data is merged, so neither step can overwrite a newer write. ``copy_progress.py`` stores the progress. A
-``state`` is that progress for the buckets with one N.
+All data is merged, so neither step can overwrite a newer write. ``copy_progress.py`` stores the progress,
+which the methods here pass around as ``state``. Each call handles the buckets with one N.
 """
 
 from __future__ import annotations
@@ -108,6 +108,7 @@ class PartitionFetcher:
         self._pause_s = pause_ms / 1000
         self._bits = local_replica.trees.partition_bits
         self._progress_store = CopyProgressStore(store.engine, clock)
+        # When a comparison last resumed after a wait. The time since then counts as work for the throttle.
         self._resumed_ns = 0
         self._sites: Mapping[NodeId, int] = {}
         self.progress = CopyProgress()
@@ -177,18 +178,18 @@ class PartitionFetcher:
     ) -> None:
         """Fetch pages of each partition from one node that is up, and from another one where that fails."""
         while True:
-            loads = selection.copy_sources(
+            by_source = selection.copy_sources(
                 self._me,
                 {partition: sources[partition] for partition in partitions if partition not in state.copied},
                 lambda node: node not in failed and self._peers.is_up(node),
                 self._sites,
             )
-            if not loads:
+            if not by_source:
                 return
             try:
                 async with asyncio.TaskGroup() as streams:
-                    for node, load in loads.items():
-                        groups = deque(_groups(load, state))
+                    for node, assigned in by_source.items():
+                        groups = deque(_groups(assigned, state))
                         for _ in range(REQUESTS_PER_NODE):
                             streams.create_task(self._copy_from(node, n, state, groups, failed))
             except ExceptionGroup as errors:
@@ -208,6 +209,7 @@ class PartitionFetcher:
     async def _copy_group(
         self, node: NodeId, n: Copies, state: PartitionProgress, partitions: list[int]
     ) -> None:
+        """Fetch all pages of some partitions from one node, and record the progress after each page."""
         after = state.in_flight.get(partitions[0], b"")
         while partitions:
             page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, 2), after))

@@ -3,6 +3,9 @@
 Anti-entropy decides on a refill (``repair/anti_entropy/comparison.py``), and finds the remaining differences
 afterwards. The pages are those of rebalancing (``copy_source.py``). A refill stores no progress, because the
 Merkle trees show which partitions are done.
+
+The initiator of the exchange drives both directions: it fetches pages by COPY calls, or pushes its own pages
+by REPAIRS calls. Each of these steps returns the digest at which the page ended, or ``b""`` after the last.
 """
 
 from __future__ import annotations
@@ -58,6 +61,8 @@ class Refill:
     async def _copy(
         self, copy_page: Callable[[CopyRequest], Awaitable[bytes]], n: Copies, partitions: Sequence[int]
     ) -> None:
+        """Deal the partitions out to concurrent streams, each of which copies its pages in order."""
+
         async def stream(packed: bytes) -> None:
             after = b""
             while after := await copy_page(CopyRequest(n, packed, after)):

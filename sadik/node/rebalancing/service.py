@@ -3,10 +3,10 @@
 **Purpose.** After a commit, new replicas must get their partitions, and former replicas must remove theirs.
 Every node runs the same loop, and there is no leader.
 
-**Messages.** Each node gossips a report (``members/rebalancing_reports.py``) with the layout step under which
-it coordinates all requests, identified by ``Layout.mark``, and whether it has completed its own work for that
-step (``is_whole``). The first node that has the necessary reports advances the layout, and gossip spreads it.
-``copying.py`` and ``cleanup.py`` transfer the data.
+**Messages.** A *mark* (``Layout.mark``) is a number that identifies a layout and its step. Each node gossips
+a report (``members/rebalancing_reports.py``) with the mark under which it coordinates all requests, and
+whether it has completed its own work for that step (``is_whole``). The first node that has the necessary
+reports advances the layout, and gossip spreads it. ``copying.py`` and ``cleanup.py`` transfer the data.
 
 **States.** The layout takes three steps (``members/layout.py``)::
 
@@ -22,6 +22,9 @@ step (``is_whole``). The first node that has the necessary reports advances the 
 * A new replica reports a partition complete only if the old replicas that it has not been compared with
   cannot form a write quorum, or have all left the cluster.
 * A former replica removes a key only after a current replica has it on disk.
+
+Buckets differ in their replication factor N (``Copies``), and so in their replicas. The work is therefore
+done once for each N. A ``CopiesChange`` names one such N before and after the change.
 """
 
 from __future__ import annotations
@@ -78,7 +81,7 @@ class RebalancingService(BackgroundWorker):
         live_bytes: Returns the size of this node's data.
         has_late_writes: Returns whether this node may still send other nodes writes from before the last
             rebalancing. Until that ends, they do not consider the rebalancing finished.
-        blocker: ``BucketProtocol.rebalancing_blocker``.
+        blocker: Returns why a strongly consistent bucket keeps this node from finishing its copy, or ``""``.
         usage, other_work: For the statistics.
         stored: The last values given to ``store``, by name.
         store: Persists a small value across restarts.
@@ -124,7 +127,9 @@ class RebalancingService(BackgroundWorker):
         self._cleaned_mark = int.from_bytes(stored.get(CLEANED_UP, b""), "big")
         # The mark of the present layout, and the number of its first view.
         self._mark = self._first_view = -1
+        # When the layout last changed or took a step.
         self._stepped_ns = 0
+        # The mark of the last layout for which this node has fetched all of its new partitions.
         self._fetched_mark = -1
         # The marks of the layouts for which a second cleanup of all keys is wanted, and is done.
         self._rescan_mark = self._rescanned_mark = -1
@@ -204,7 +209,10 @@ class RebalancingService(BackgroundWorker):
         return _POLL_S
 
     def _resize(self, layout: Layout) -> None:
-        """Apply a layout's changes of N to the buckets, and undo those of a commit that another one beat."""
+        """Apply a layout's changes of N to the buckets.
+
+        If a concurrent commit of the same version has replaced the previous layout, its changes are undone.
+        """
         last = self._resizing
         if last is not None and last.version == layout.version and last.target != layout.target:
             for resized in last.resized:
@@ -216,6 +224,7 @@ class RebalancingService(BackgroundWorker):
             self._buckets.resize(resized.bucket, resized.after, layout.mark)
 
     def _changes(self, layout: Layout) -> list[CopiesChange]:
+        """Return the old and new N of each group of buckets that this layout may have to copy."""
         return changes_of(layout, self._buckets.copies())
 
     def _incomplete_nodes(self, layout: Layout) -> list[NodeId]:
@@ -245,11 +254,12 @@ class RebalancingService(BackgroundWorker):
         if stopped := sorted(unlinked.intersection(receivers)):
             return f"data must be copied to nodes that are down: {', '.join(stopped)}"
         for change, node in product(changes, receivers):
+            # Check whether a receiver could miss a write, because it cannot sync with some old replicas.
             old, new = _replicas(layout, change, incoming(layout, change).get(node, ()))
             for partition, nodes in old.items():
-                unknown = [replica for replica in nodes if replica in unlinked]
+                unsynced = [replica for replica in nodes if replica in unlinked]
                 if (waited := sorted(down.intersection(nodes))) and self._may_miss_write(
-                    layout, change, node, unknown, nodes, new[partition]
+                    layout, change, node, unsynced, nodes, new[partition]
                 ):
                     return f"some writes may be only on nodes that are down: {', '.join(waited)}"
         return ""
@@ -259,25 +269,26 @@ class RebalancingService(BackgroundWorker):
         layout: Layout,
         change: CopiesChange,
         receiver: NodeId,
-        unknown: list[NodeId],
+        unsynced: list[NodeId],
         old: list[NodeId],
         new: list[NodeId],
     ) -> bool:
         """Return True if a new replica may lack an acknowledged write of some bucket.
 
         Args:
-            unknown: The old replicas that ``receiver`` has not synced with.
+            unsynced: The old replicas that ``receiver`` has not synced with.
             old, new: All replicas of the partition before and after the change.
         """
+        # The distinct properties of the buckets with this N, each of which may have its own W.
         kinds = [kind for kind in self._buckets.distinct_properties() if kind.n == change.copies] or [
             BucketProperties()
         ]
         zones = layout.zones
-        unknown_sites = [zones[node] for node in unknown]
+        unsynced_sites = [zones[node] for node in unsynced]
         old_sites, new_sites = [zones[node] for node in old], [zones[node] for node in new]
         quorums = [quorum_sizes_of(kind, None, len(old)) for kind in kinds]
         return any(
-            _may_hold_write_quorum(sizes, zones[receiver], unknown_sites, old_sites, new_sites)
+            _may_hold_write_quorum(sizes, zones[receiver], unsynced_sites, old_sites, new_sites)
             for sizes in quorums
         )
 
@@ -344,6 +355,7 @@ class RebalancingService(BackgroundWorker):
         )
 
     def _partition_bytes(self) -> int:
+        """Return the mean size of the partitions that this node holds with the default N."""
         view = self._members.view
         held = int((view.targets(BucketProperties().n).primaries == view.me).sum())
         return self._live_bytes() // held if held else 0
@@ -382,11 +394,14 @@ class RebalancingService(BackgroundWorker):
         """Fetch all new partitions. Sets ``_fetched_mark`` on success, and otherwise notes the reason."""
         me, present = self._members.me, self._members.present()
         zones, names = layout.zones, self._members.view.site_names
+        # Number the sites by distance. A site that the view does not list comes last.
         sites = {node: (*names, zone).index(zone) for node, zone in zones.items()}
         for change in self._changes(layout):
             if not (partitions := incoming(layout, change).get(me, ())):
                 continue
             old, new = _replicas(layout, change, partitions)
+            # If a partition is new to this site, only one replica copies it across the WAN. The others wait
+            # for that neighbour, and then copy from it.
             neighbours = selection.first_at_new_site(me, old, new, zones)
             for node in sorted({*neighbours.values()} & {*self._members.linked()}):
                 if not self._members.reports.is_whole(node, layout.mark):
@@ -400,9 +415,9 @@ class RebalancingService(BackgroundWorker):
                 still_members = [node for node in nodes if node in present]
                 if not still_members:
                     self.on_loss()
-                unknown = [node for node in nodes if node not in compared.get(partition, ())]
-                if len(nodes) - len(unknown) < len(still_members) and self._may_miss_write(
-                    layout, change, me, unknown, nodes, new[partition]
+                unsynced = [node for node in nodes if node not in compared.get(partition, ())]
+                if len(nodes) - len(unsynced) < len(still_members) and self._may_miss_write(
+                    layout, change, me, unsynced, nodes, new[partition]
                 ):
                     old_names = ", ".join(nodes)
                     why = f"partition {partition} has not yet been synced with enough of {old_names}"
@@ -436,12 +451,13 @@ class RebalancingService(BackgroundWorker):
         """
         view, is_done = self._members.view, True
         copies = sorted(self._buckets.copies(), key=in_order)
+        # By N, a mask of the partitions of which this node is not a replica.
         foreign_by_n = {n: (view.targets(n).primaries != view.me).all(axis=1) for n in copies}
-        everywhere = np.all([*foreign_by_n.values()], axis=0)
+        foreign_for_all = np.all([*foreign_by_n.values()], axis=0)
         rescans = self._rescan_mark == layout.mark != self._rescanned_mark
         scans_all = rescans or self._cleaned_mark != layout.mark
         for n, is_foreign in foreign_by_n.items():
-            foreign = np.flatnonzero(is_foreign if scans_all else everywhere).tolist()
+            foreign = np.flatnonzero(is_foreign if scans_all else foreign_for_all).tolist()
             if foreign:
                 owners = partial(view.preference, count=view.effective_n(n), copies=n)
                 is_done &= len(await self._cleanup.clean_up(n, foreign, owners)) == len(foreign)
@@ -471,7 +487,7 @@ def _replicas(
 
 
 def _may_hold_write_quorum(
-    sizes: QuorumSizes, own: str, unknown: list[str], old: list[str], new: list[str]
+    sizes: QuorumSizes, own: str, unsynced: list[str], old: list[str], new: list[str]
 ) -> bool:
     """Whether the unsynced old replicas may hold a write quorum that matters to a new replica.
 
@@ -480,9 +496,10 @@ def _may_hold_write_quorum(
 
     Args:
         own: The site of the new replica.
-        unknown, old, new: The sites of the unsynced replicas, of all old ones, and of all new ones.
+        unsynced, old, new: The sites of the unsynced replicas, of all old ones, and of all new ones.
     """
+    # A negative `w` stands for a quorum that is counted by site, such as `w=local`.
     if sizes.w >= 0:
-        return len(unknown) >= sizes.write
-    sites = selection.sites_with_quorum(unknown, old)
+        return len(unsynced) >= sizes.write
+    sites = selection.sites_with_quorum(unsynced, old)
     return any(site == own or own not in old or new.count(site) < old.count(site) for site in sites)

@@ -22,7 +22,7 @@ class RebalancingStatistics:
         step: ``copying``: new replicas get the data; ``switching``: reads go to the new replicas;
             ``settled``: only the new layout is in force.
         partitions_total: The partitions that this node receives.
-        partitions_done: Those of them of which it has all data.
+        partitions_done: The number of those that it has received completely.
         keys: The keys received by copying in this rebalancing.
         bytes: The bytes received by copying in this rebalancing.
         bytes_total: An estimate of all bytes that this node receives.

@@ -1,6 +1,10 @@
 """Sends records to their replicas in the background, for hinted handoff and garbage collection.
 
-An ``Item`` is a record as nodes exchange it: its digest, its name (bucket and key) and its version set.
+``RecordDelivery`` connects ``hints/handoff.py`` to this node's data and its peers: it reads the version sets
+of key-only hints, finds a key's primaries, and pushes items to them.
+
+An ``Item`` is a record as nodes exchange it: its digest, its name and its version set. A name consists of the
+length of the bucket's name (one byte), that name, and the encoded key.
 """
 
 from __future__ import annotations
@@ -55,8 +59,9 @@ class RecordDelivery:
         statuses = await self._store_at(node, items)
         if not any(statuses):
             return statuses
-        # An old disk may have hints from before a bucket conversion. No replica will ever accept them, so
-        # report them as delivered.
+        # An old disk may have hints from before a bucket conversion: the bucket has since become strongly
+        # consistent, or hashes its keys differently. No replica will ever accept these hints, so report them
+        # as delivered.
         buckets = [self._store.buckets.of(name) for _, name, _ in items]
         return bytes(
             0
@@ -67,6 +72,7 @@ class RecordDelivery:
         )
 
     async def _store_at(self, node: NodeId, items: Sequence[Item]) -> bytes:
+        """Merge items durably at a node, which may be this one. Returns a status for each: 0 if stored."""
         if node != self._members.me:
             return await push_missed(self._peers, self._members.view, node, items)
         statuses = self._store.merge_items(items)
@@ -78,9 +84,10 @@ class RecordDelivery:
         return bytes(0 if status <= replica.KNOWN else status for status in statuses)
 
     def replicate(self, item: Item) -> None:
-        """Send the record of a revived key to its other primaries, without waiting.
+        """Send a record that this node has rewritten to the key's other primaries, without waiting.
 
-        A primary that is down gets a key-only hint, as it does for the key's elements.
+        ``features/collections/revival.py`` uses this to restore the head record of a collection. A primary
+        that is down gets a key-only hint.
         """
         others = [node for node in self.primaries_of(*item[:2]) if node != self._members.me]
         send_without_reply(self._peers, others, item)
@@ -91,6 +98,7 @@ class RecordDelivery:
                     self._hints.add_keys(node, 1, digest, name, bytes(8), len(name).to_bytes(8, "little"))
 
     def primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:
+        """Return the current primaries of the key with this digest and name."""
         view = self._members.view
         bucket = name[1 : 1 + name[0]]
         return list(

@@ -20,10 +20,11 @@ log = logging.getLogger("sadik.exchange")
 _HEAD_BYTES: Final = 128 << 10
 """The bytes of a message that are reserved for a name of 64 KiB and the headers of all items."""
 _NOTED_MAX: Final = 16
+"""The most oversized keys that are remembered for ``sadik doctor``."""
 
 
 class OversizedKey(NamedTuple):
-    """A key whose siblings take ``size`` bytes. A long key is cut."""
+    """A key whose siblings take ``size`` bytes. The key is truncated to 200 bytes."""
 
     bucket: bytes
     key: bytes
@@ -31,7 +32,7 @@ class OversizedKey(NamedTuple):
 
 
 class OversizedSets:
-    """Keeps version sets that are too large out of messages, and remembers the first of their keys.
+    """Keeps version sets that are too large out of messages, and remembers a few of their keys.
 
     Attributes:
         bytes_max: The bytes of version sets that one message can carry.
@@ -48,6 +49,7 @@ class OversizedSets:
         if len(stored) <= self.bytes_max:
             return True
         if digest not in self._noted and len(self.keys()) < _NOTED_MAX:
+            # A name is: the bucket's length (1 byte), the bucket, the key's length (2 bytes), the key.
             bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : key_bytes(name)][:200]
             self._noted[digest] = OversizedKey(bucket, key, len(stored))
             log.warning("the siblings of key %r of bucket %r fit into no message", key, bucket)

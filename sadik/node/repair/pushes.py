@@ -1,6 +1,8 @@
 """Sends version sets to a replica for hinted handoff, anti-entropy and bucket conversions.
 
-A *push* is one REPAIRS call on the bulk lane, whose reply has a status for each version set.
+A *push* is one REPAIRS call on the bulk lane, the connection that carries background traffic. The receiver
+(``node/replica/service.py``) merges the version sets. Its reply has a status byte for each of them, or is
+empty if all were stored.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ async def push(peers: Peers, node: NodeId, items: Sequence[Item], reason: str) -
     if not payload:
         return bytes(len(items))
     statuses = payload if len(payload) == len(items) else bytes((replica.INVALID,)) * len(items)
-    # Known already is as good as stored.
+    # A set that the replica already had (KNOWN) counts as stored.
     return bytes(0 if status <= replica.KNOWN else status for status in statuses)
 
 
@@ -52,7 +54,10 @@ def send_without_reply(peers: Peers, nodes: Sequence[NodeId], item: Item) -> Non
 
 
 async def push_missed(peers: Peers, view: View, node: NodeId, items: Sequence[Item]) -> bytes:
-    """Push hints. A node in another site is first asked which of them it already has."""
+    """Push hints, and return their statuses as ``push`` does.
+
+    A node in another site is first asked which of them it already has (``Same``), which saves WAN traffic.
+    """
     if node not in view.nodes or not view.sites[view.nodes.index(node)]:
         return await push(peers, node, items, "hint")
     digests, fingerprints = (

@@ -9,8 +9,11 @@ until a client writes the key again. So it is *given up* (removed) once every ot
 the key is absent, unless the disk error may be transient.
 
 The record's bucket may be unknown, so the replicas for every bucket's N are asked. A record is never given up
-if it may belong to a bucket with N=1. The record's space identifies its bucket, if the engine still knows the
-space.
+if it may belong to a bucket with N=1. The record's *space*, a label in the engine's index, identifies its
+bucket if the engine still knows it.
+
+``Trees.unreadable`` lists the records to repair, by digest. Its value is True for a record that is *lost*:
+permanently corrupt and on no other replica, but not removed.
 """
 
 from __future__ import annotations
@@ -69,14 +72,15 @@ class UnreadableRecords:
             nodes = dict.fromkeys(node for n in copies for node in view.owners(partition, n))
             me = view.nodes[view.me] if view.me >= 0 else None
             # No node can be asked if this node is not a replica of the key, or is its only one.
-            if others := [node for node in nodes if node != me] if me in nodes else []:
+            others = [node for node in nodes if node != me] if me in nodes else []
+            if others:
                 if not silent.isdisjoint(others):
                     continue
                 local = self._local_replica.read_key(digest)
                 versions_found = await self._ask_all(digest, local.stored or b"", others, silent)
                 if versions_found is None or not self._repair(digest, local, versions_found, progress):
-                    # Mark a corrupt only copy as lost. Reads still fail, but rebalancing must not wait for
-                    # it.
+                    # Mark the record as lost if it is the only copy and is permanently corrupt. Reads of it
+                    # still fail, but rebalancing must not wait for it.
                     known[digest] |= versions_found == [] and self._local_replica.engine.is_rotten(digest)
                     continue
             del known[digest]

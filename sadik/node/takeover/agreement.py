@@ -1,32 +1,35 @@
-"""The takeover protocol: the rules by which the coordinator of a key changes, without clocks or timeouts.
+"""The takeover protocol (coordinator failover): how a key's coordinator changes, without clocks or leases.
 
 **Purpose.** One coordinator orders the updates (read-modify-writes) of a key: normally its first primary that
 is not *demoted*. Failover must be fast, so a false suspicion must not produce two orders. ``scopes.py``
-decides who is demoted, and ``service.py`` sends the messages.
+decides who is demoted, and ``service.py`` sends the messages. Decision 27 has the correctness argument.
 
-**Messages** (``messages.py``). Each node reports its *view* to its peers whenever the view changes. It has
-the node's *terms*, which are the inputs to routing that all nodes must share, and unrelated to Raft's terms:
-an *epoch* per node (odd while that node is demoted), the layout, and the buckets' routing modes. The view
-also says whether the sender is *drained*, that is, has finished the updates that it began under earlier
-terms.
+**Messages** (``messages.py``). Each node sends its peers its *view* (``ReportedView``) whenever that changes.
+The view contains the node's *routing state*, the inputs to routing that all nodes must share: an *epoch* per
+node (odd while that node is demoted), the layout, and the buckets' routing modes. The view also says whether
+the sender is *drained*, that is, has finished the updates that it began under an earlier routing state.
 
-**States.** New terms are unconfirmed at first (``Agreement.earlier`` is not empty), and updates of the keys
-that this node has *gained*, as their new coordinator, wait. ``confirm`` releases them. Terms that only demote
-further nodes need no confirmation.
+**States.** A new routing state is unconfirmed at first (``Agreement.earlier`` is not empty). Meanwhile this
+node starts no updates of the keys that it has *gained*, that is, whose coordinator it has just become.
+``confirm`` releases them. A routing state that only demotes further nodes needs no confirmation.
 
-**Invariants.**
+**Invariants.** The other modules cite these rules by number.
 
-1. **A view precedes all later messages** on each link, and is stored before it is used. So a replica merges
-   the view of a request's sender before it responds, and a coordinator learns that view before the replica
-   acknowledges its update.
-2. **A node that gains a key waits** until each undemoted node has reported the same terms, and is drained.
-   The keys that a node keeps never wait. Neither do those that it takes from a demoted node.
-3. **A coordinator that learns of its demotion acknowledges no update** that lacks its quorum at that moment,
-   unless no other primary has used the key (``conflicts.py``). For an update that a demoted node has begun,
-   any change of the terms or of the broken links counts as such a demotion.
-4. **A demoted node begins no update while a linked node has another layout.** It coordinates a key only if
+1. **A view precedes all later messages** on each link, and its epochs are stored before it is sent. So a
+   replica merges the view of a request's sender before it responds, and a coordinator learns that view before
+   the replica acknowledges its update.
+2. **A node that gains a key waits** until each undemoted node has reported the same routing state, and is
+   drained. The keys that a node keeps never wait. Neither do those that it takes from a demoted node.
+3. **A coordinator that learns of its demotion validates its updates in flight** (``conflicts.py``). It
+   acknowledges one only if no other primary has used the key meanwhile. An update that a demoted node has
+   begun is validated after any change of the routing state or of the broken links.
+4. **Fingerprints that are piggybacked on a forwarded command count only under the same routing state.** The
+   receiver compares the sender's ``Routes.tag`` with its own (``features/transactions/quorum.py``).
+5. **A fallback counts for an update only while no node reaches most of the key's primaries,** so that the
+   quorums of updates intersect. ``kernels/reference/quorum_rule.py`` applies this rule.
+6. **A demoted node begins no update while a linked node has another layout.** It coordinates a key only if
    all primaries are demoted. Rule 2 waits for none of them, so each layout could have its own coordinator.
-5. **Nodes that return (end their demotion) concurrently treat all their keys as gained.** Each has taken the
+7. **Nodes that return (end their demotion) concurrently treat all their keys as gained.** Each has taken the
    other for demoted, so both may have begun updates of a key.
 
 A node without a majority waits only for the nodes that it reaches, so that each side of a network partition
@@ -46,7 +49,7 @@ from sadik.node.takeover.messages import ReportedView, RoutingState
 
 
 class UpdateAction(Enum):
-    """The effect of new terms on this node's updates in flight."""
+    """What this node must do with its updates in flight, after its routing state has changed."""
 
     NONE = 0
     """Nothing has changed, or only other nodes were demoted, so this node keeps its keys."""
@@ -69,14 +72,17 @@ def demoting(epochs: dict[NodeId, int], nodes: Collection[NodeId]) -> dict[NodeI
 
 
 class Agreement:
-    """The takeover state of one scope: this node's terms, its peers' views, and what is unconfirmed.
+    """The takeover state of one scope: this node's routing state, its peers' views, and what is unconfirmed.
+
+    A scope is the whole cluster or one site (``scopes.py``). This class does no I/O.
 
     Attributes:
+        state: This node's current routing state.
         reported: The latest view that each linked node has reported.
         inputs: The current inputs from which each key's coordinator is computed.
         earlier: The previous values of ``inputs`` since the last confirmed one; empty if the current one is
             confirmed. Comparing them with ``inputs`` shows which keys this node has gained.
-        tag: A digest of the terms.
+        tag: A digest of ``state`` (rule 4).
     """
 
     def __init__(self, me: NodeId, state: RoutingState, inputs: RoutingInputs) -> None:
@@ -88,10 +94,11 @@ class Agreement:
         self._me = me
         # The nodes that were demoted when this node returned, and may not know of that return.
         self._unaware: set[NodeId] = set()
+        # Another node has returned concurrently with this one (rule 7).
         self._has_rival = False
 
     def adopt(self, state: RoutingState, inputs: RoutingInputs) -> UpdateAction:
-        """Switch to new terms or routing inputs, and return the effect on the updates in flight."""
+        """Adopt a routing state and its inputs, and return the effect on the updates in flight."""
         before, only_demotes = self.state, _only_demotes(self.state, state)
         if (self.earlier or not only_demotes) and self.inputs not in self.earlier:
             self.earlier += (self.inputs,)
@@ -109,11 +116,13 @@ class Agreement:
         return UpdateAction.NONE if only_demotes else UpdateAction.DRAIN
 
     def _find_rivals(self, before: RoutingState) -> None:
-        """Detect a node that has returned concurrently (rule 5). All keys then wait for ``confirm``."""
+        """Detect a node that has returned concurrently (rule 7). All keys then wait for ``confirm``."""
         state, me = self.state, self._me
         if before.is_demoted(me) and not state.is_demoted(me):
             self._unaware = {node for node in before.epochs if node != me and before.is_demoted(node)}
         for node in tuple(self._unaware):
+            # A node whose epoch rises before it has reported this node's return has returned without knowing
+            # of it.
             if state.epochs.get(node, 0) > before.epochs[node]:
                 self._has_rival = True
                 self._unaware.remove(node)
@@ -122,7 +131,7 @@ class Agreement:
 
     @property
     def awaits_layout(self) -> bool:
-        """True while this node is demoted and a linked node has another layout. It then begins no updates."""
+        """True while this node is demoted and a linked node has another layout (rule 6)."""
         state = self.state
         return state.is_demoted(self._me) and any(
             view.state.layout != state.layout for view in self.reported.values()
@@ -134,7 +143,7 @@ class Agreement:
         return self._has_rival or self.awaits_layout
 
     def agrees(self, node: NodeId) -> bool:
-        """Whether a node has reported the current terms, and has drained its earlier updates."""
+        """Whether a node has reported the current routing state, and has drained its earlier updates."""
         view = self.reported.get(node)
         return view is not None and view.is_drained and view.state == self.state
 
@@ -162,7 +171,9 @@ class Agreement:
 def _only_demotes(before: RoutingState, after: RoutingState) -> bool:
     """Whether ``after`` differs from ``before`` at most by further demotions."""
     return after.has_same_metadata(before) and all(
-        epoch <= before.epochs.get(node, 0) | 1 for node, epoch in after.epochs.items()
+        # `epoch | 1` is the epoch of a node's current or next demotion. A greater one means that it returned.
+        epoch <= before.epochs.get(node, 0) | 1
+        for node, epoch in after.epochs.items()
     )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+# The reasons for a demotion. Views carry them as text, and operators see them. Peers compare SLOW literally.
 STARTS: Final = "it is catching up after startup"
 SUSPECTED: Final = "it did not respond to another node"
 SLOW: Final = "it is much slower than its peers"
@@ -36,13 +37,16 @@ class DemotionBackoff:
         """Start a demotion. The backoff doubles if the last one ended within the longest period."""
         longest_ns = self._first_ns << _DOUBLINGS_MAX
         is_relapse = now_ns - self._returned_ns < longest_ns
-        self._backoff_ns = min(max(2 * self._backoff_ns * is_relapse, self._first_ns), longest_ns)
+        doubled_ns = 2 * self._backoff_ns if is_relapse else 0
+        self._backoff_ns = min(max(doubled_ns, self._first_ns), longest_ns)
         self.reason, self._healthy_since_ns = reason, now_ns
 
     def note_unhealthy(self, now_ns: int) -> None:
+        """Restart the current backoff period, because this node is unfit, paused or disconnected."""
         self._healthy_since_ns = now_ns
 
     def is_over(self, now_ns: int, *, is_behind: bool) -> bool:
+        """Whether this node may return. ``is_behind`` means that it lacks data, or hints wait for it."""
         return not is_behind and now_ns - self._healthy_since_ns >= self._backoff_ns
 
     def end(self, now_ns: int) -> None:

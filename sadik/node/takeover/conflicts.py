@@ -2,7 +2,7 @@
 
 This implements rules 2 and 3 of ``agreement.py`` at the old coordinator, for ``service.py``. Normally the
 next coordinator waits until these updates have their quorum. It does not wait for a demoted node, so that
-node *doubts* its updates:
+node *validates* its updates:
 
 1. It holds back their replies to clients.
 2. Once their quorums are decided, it sends CONFLICTS to the keys' other primaries. Each returns those of the
@@ -32,10 +32,15 @@ from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.touched import ConflictsRequest, keys_of
 
 _UPDATING: Final = (columns.ADD, columns.DELETE, columns.MAKE, columns.CLAIM, columns.APPEND, columns.SCORE)
+"""The operations of a batch that are read-modify-writes, such as INCR (ADD) or SETNX (CLAIM)."""
 
 
 class EarlierUpdates:
-    """Tracks the pending batches whose updates began under earlier terms, until each is decided.
+    """Tracks the pending batches whose updates began under an earlier routing state.
+
+    A batch (``PendingBatch``) is *decided* once each operation has reached or missed its quorum. Its
+    ``routes`` are those under which it began, or None if it has no updates or is no longer tracked. Its
+    ``held_runs`` collect the replies that are held back, and are None unless it must be validated.
 
     Args:
         on_checked: Called when a batch has been validated and its client replies are released.
@@ -45,6 +50,7 @@ class EarlierUpdates:
         self._batches = batches
         self._peers = peers
         self._on_checked = on_checked
+        # The tracked batches that are not decided yet, as an ordered set.
         self._waiting: dict[PendingBatch, None] = {}
         # By batch under validation, the number of outstanding replies to CONFLICTS.
         self._awaited_replies: dict[PendingBatch, int] = {}
@@ -100,13 +106,16 @@ class EarlierUpdates:
         view, current, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
         for i in _updates_of(pending.batch):
             bucket, partition = pending.bucket(i), view.partition_of(pending.batch.digest(i))
+            # A bucket with `w=local` uses the routes of this site's scope, and any other the cluster's.
             scope = routes.for_bucket(bucket)
             epochs = (current if scope is routes else current.site or current).epochs
             for node in () if bucket.is_strong else view.owners(partition, bucket.properties.n, bucket.name):
+                # Site number 0 is this node's own site.
                 if scope is not routes and view.sites[view.nodes.index(node)]:
                     continue
                 epoch = scope.epochs.get(node, 0)
                 is_running = self._peers.is_up(node) or node in current.indirect
+                # An odd epoch that has not changed means that the node was demoted all the time.
                 is_idle = epoch % 2 and epoch == epochs.get(node) and not is_running
                 if node != self._batches.node and not is_idle:
                     rivals.setdefault(node, []).append(i)
@@ -115,6 +124,7 @@ class EarlierUpdates:
     def _on_answer(
         self, pending: PendingBatch, node: NodeId, index: list[int], outcome: bytes | Exception
     ) -> None:
+        """Fail the operations at ``index`` whose keys a primary reports as used, or all after an error."""
         text = f"node {node} may have taken the key over meanwhile; may have been applied"
         for i in index:
             if not isinstance(outcome, bytes) or pending.batch.digest(i)[:8] in outcome:

@@ -13,11 +13,11 @@ from sadik.node.takeover.backoff import OVERLOADED, SLOW
 
 
 class LostData(Enum):
-    """The data that this node has lost, and is copying from the other replicas."""
+    """The data that this node has lost, and is copying back from the other replicas (a *refill*)."""
 
     NONE = 0
     CACHES = 1
-    """Only caches without ``w=local``. The node keeps serving its site, whose writes other sites may lack."""
+    """Only cache buckets without ``w=local``. The node still coordinates its site's ``w=local`` buckets."""
     ALL = 2
 
 
@@ -26,6 +26,7 @@ class Fitness:
 
     Attributes:
         is_slow: This node is starved of CPU time while most of its peers keep up.
+        lost_data: Set by ``service.py``, which reports it in this node's view.
     """
 
     def __init__(self, batches: BatchCoordinator, load: LoadMonitor) -> None:
@@ -37,10 +38,18 @@ class Fitness:
     def reason(self) -> str:
         """The reason why this node should demote itself, or ``""``."""
         batches = self._batches
-        return batches.health.reason or (OVERLOADED if batches.overload() else SLOW * self.is_slow)
+        if reason := batches.health.reason:
+            return reason
+        if batches.overload():
+            return OVERLOADED
+        return SLOW if self.is_slow else ""
 
     def compare_speed(self, peer_count: int) -> None:
-        """Update ``is_slow``. A cluster in which most nodes are busy demotes none of them."""
+        """Update ``is_slow`` from this node's load and that of its ``peer_count`` linked peers.
+
+        A starved node becomes slow only if fewer than half of its peers are busy, because a demotion cannot
+        help a cluster that is busy everywhere. It stays slow until it is no longer starved.
+        """
         load = self._load
         self.is_slow = load.is_starved and (self.is_slow or 2 * len(load.busy_peers) < peer_count)
         if self.is_slow:

@@ -35,10 +35,11 @@ from sadik.node.takeover.service import Takeover
 _TIMEOUT_MS: Final = 500
 """The longest wait of each step on fast links."""
 _STEP_ROUND_TRIPS: Final = 2
+"""The round trips that one step takes. On slow links they extend its timeout."""
 
 
 class GracefulShutdown:
-    """Hands this node's work over, and answers other nodes that stop."""
+    """Runs the steps of this node's shutdown, and answers the STOPPING calls of other nodes."""
 
     def __init__(
         self,
@@ -52,10 +53,11 @@ class GracefulShutdown:
         self._batches, self._takeover, self._features = batches, takeover, features
         self._members = members
         self._peers = peers
-        self._asked = batches.quorums.requests
+        self._replica_requests = batches.quorums.requests
         self._request_ms = config.limits.request_timeout_ms
         self._finish_ms = min(config.drain_timeout_ms, self._request_ms)
-        # Requests wait during all three steps, and must have time left for the next coordinator.
+        # Client requests may wait during steps 1 to 3. Together these take at most half of the request
+        # timeout, which leaves the requests time for their next coordinator.
         self._fast_step_ms = min(self._request_ms // 6, _TIMEOUT_MS)
         self._drain_ms = config.drain_timeout_ms
         peers.serve(Kind.STOPPING, self._on_stopping)
@@ -76,21 +78,26 @@ class GracefulShutdown:
     async def finish(self) -> None:
         """Wait until no request of another node needs this one."""
         await self._batches.protocol.resign(self._finish_ms + self._peers.limits.extra_ms(), self._step_ms)
-        await asyncio.gather(*map(self._sign_off, self._members.linked()))
+        await asyncio.gather(*map(self._send_stopping, self._members.linked()))
 
-    async def _sign_off(self, node: NodeId) -> None:
+    async def _send_stopping(self, node: NodeId) -> None:
         with suppress(SadikError):
             await self._peers.call(node, Kind.STOPPING, b"", timeout_ms=self._finish_ms)
 
     async def _on_stopping(self, node: NodeId, payload: bytes) -> bytes:
+        """Stop using a node, and reply once the calls and replica requests already sent to it have ended."""
         self._members.note_stop(node)
         # Two nodes that stop at the same time must not wait for each other's answer.
         calls = {number for number, kind in self._peers.calls_to(node).items() if kind != Kind.STOPPING}
         requests = {
-            number for number, request in self._asked.items() if node in (request.node, request.relay)
+            number
+            for number, request in self._replica_requests.items()
+            if node in (request.node, request.relay)
         }
         await until(
-            lambda: requests.isdisjoint(self._asked) and calls.isdisjoint(self._peers.calls_to(node)),
+            lambda: (
+                requests.isdisjoint(self._replica_requests) and calls.isdisjoint(self._peers.calls_to(node))
+            ),
             self._request_ms,
         )
         return b""

@@ -1,6 +1,8 @@
 """The buckets' routing modes, and the digest by which nodes check that they agree on them.
 
-A ``RoutingMode`` holds the properties of a bucket that affect the choice of its coordinators.
+A ``RoutingMode`` holds the properties of a bucket that affect the choice of its coordinators: ``updates``,
+``home`` and ``w=local``. Nodes that disagree on them could pick different coordinators for one key, so
+``service.py`` puts the digest into the routing state that all nodes must confirm (``agreement.py``).
 """
 
 from __future__ import annotations
@@ -16,14 +18,16 @@ class BucketModes:
     """Tracks the buckets that do not choose their coordinators in the default way.
 
     Attributes:
-        by_name: Copied on each change, because earlier routing inputs still refer to the old dict.
-        digest: ``RoutingState.buckets``.
+        by_name: The mode of each such bucket. It is copied on each change, because earlier routing inputs
+            still refer to the old dict.
+        digest: The XOR of one hash per bucket in ``by_name``, sent as ``RoutingState.buckets``.
     """
 
     def __init__(self, buckets: BucketRegistry) -> None:
         self.by_name: dict[bytes, RoutingMode] = {}
         self.digest = 0
         self._buckets = buckets
+        # By bucket, the timestamp of the last change of its properties.
         self._timestamps: dict[bytes, int] = {}
         for name in buckets.by_name:
             self.update(name)

@@ -3,6 +3,9 @@
 Takeover counts a node as running while any path leads to it. Hop counts spread as in distance-vector routing,
 with the number of nodes as infinity. A node reports a distance only if one of its peers needs it, so a crash
 or a clean network partition causes no extra messages.
+
+These are pure functions of the views (``messages.py``). A node is ``down`` if this node has no link to it,
+and *indirect* if it is down but some peer has a path to it.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ def distances(
     hops_by_node, reached = {}, reached_by(views if down else ())
     reports = [view.distances for view in views if view.distances]
     for node in down:
+        # The distances from the peers to the node: 1 if one has a link to it, or else as they report.
         paths = [1] if node in reached else [report.get(node, node_count) for report in reports]
         if (hops := 1 + min(paths, default=node_count)) < node_count:
             hops_by_node[node] = hops
@@ -35,17 +39,25 @@ def distances(
 def distances_to_report(
     down: Collection[NodeId], peers: Mapping[NodeId, ReportedView], node_count: int
 ) -> dict[NodeId, int]:
-    """Return the distances to ``down`` nodes via those peers that some other peer has no link to."""
+    """Return the distances that this node puts into its view.
+
+    A path through a peer that all other peers reach is omitted, because they learn of it from that peer.
+    """
     if not down:
         return {}
-    common = set(peers).intersection(*[(peer, *view.reached) for peer, view in peers.items()])
-    return distances(down, [view for peer, view in peers.items() if peer not in common], node_count)
+    reached_by_all = set(peers).intersection(*[(peer, *view.reached) for peer, view in peers.items()])
+    return distances(down, [view for peer, view in peers.items() if peer not in reached_by_all], node_count)
 
 
 def topology_of(
     reached: Mapping[NodeId, Collection[NodeId]], indirect: Collection[NodeId], state: RoutingState
 ) -> Topology:
-    """Combine the nodes that this node and each of its peers reach. Either end can declare a link broken."""
+    """Return the broken links between running nodes. A link is broken if either end lacks it.
+
+    Args:
+        reached: For this node and each of its peers, the nodes that it reaches directly.
+        indirect: The nodes that this node reaches only through others.
+    """
     live = {*reached, *indirect}
     broken = [
         frozenset((node, other))
@@ -53,3 +65,14 @@ def topology_of(
         for other in live.difference(others, [node])
     ]
     return Topology(frozenset(indirect), frozenset(filter(state.is_demoted, indirect)), frozenset(broken))
+
+
+def suspected_of(
+    demoted: frozenset[NodeId], peers: Mapping[NodeId, ReportedView], overdue: Collection[NodeId]
+) -> frozenset[NodeId]:
+    """Return the ``demoted`` nodes that are overdue here, or that some responsive peer does not reach."""
+    trusted = demoted
+    for node, view in peers.items():
+        if trusted and node not in overdue:
+            trusted = trusted.intersection((node, *view.reached))
+    return demoted - trusted.difference(overdue)

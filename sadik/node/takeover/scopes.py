@@ -40,10 +40,10 @@ class NodeSituation(NamedTuple):
     """A snapshot of what this node knows about itself and its links, as input to ``Scope.step``.
 
     Attributes:
-        up, down: The other nodes of the layout.
+        up, down: The other nodes of the layout that this node has a link to, and those that it has none to.
         reached: The nodes of ``up`` that are not overdue.
         is_last_primary: Returns whether some key of this node has no other primaries than the given nodes.
-        modes_digest: ``RoutingState.buckets``.
+        modes_digest: The digest of ``modes``, the buckets' routing modes (``modes.py``).
         linking_ns: The time within which a link to a healthy node comes up.
         grace_ns: The time for which gained keys also wait for a demoted node.
         is_linking: This node's first link is so new that others may still come up.
@@ -91,9 +91,9 @@ class Scope:
         updates: The updates that this node must drain before it demotes itself.
 
     Attributes:
-        merged_epochs: The greatest known epoch of each node. ``step`` makes these the current terms.
+        merged_epochs: The greatest known epoch of each node. ``step`` copies them into the routing state.
         is_leaving: This node begins no updates, because it is about to demote itself.
-        changed_ns: When the terms last changed.
+        changed_ns: When the routing state last changed.
     """
 
     def __init__(
@@ -129,8 +129,9 @@ class Scope:
         self.agreement.reported[node] = view
         self.merged_epochs = merged(self.merged_epochs, view.state.epochs)
         is_demoted = self.merged_epochs.get(self._me, 0) > self.agreement.state.epochs.get(self._me, 0)
-        # A greater even epoch of this node dates from before its restart. Make that odd too.
-        self.merged_epochs = demoting(self.merged_epochs, [self._me] * is_demoted)
+        if is_demoted:
+            # A greater even epoch of this node dates from before its restart. Make that odd too.
+            self.merged_epochs = demoting(self.merged_epochs, [self._me])
         return is_demoted
 
     def step(self, situation: NodeSituation) -> UpdateAction:
@@ -170,6 +171,7 @@ class Scope:
         return RoutingState(self.merged_epochs, situation.view.layout.mark, situation.modes_digest)
 
     def _members(self, view: View) -> Collection[NodeId]:
+        """Return the nodes of this scope."""
         return frozenset(view.nodes)
 
     # Other nodes.
@@ -185,6 +187,7 @@ class Scope:
         it, or if this node has waited for its link or its agreement for ``linking_ns``.
         """
         agreement, up = self.agreement, [node for node in situation.up if node in members]
+        # A node that is outside the layout (`view.me` < 0), or on the minority side, demotes no other node.
         if situation.view.me < 0 or not self._may_demote(
             [node for node in up if not situation.is_silent(node)], members
         ):
@@ -231,6 +234,7 @@ class Scope:
     # This node.
 
     def _demote_self_or_return(self, situation: NodeSituation, members: Collection[NodeId]) -> None:
+        """Make this node's own transitions: to leaving or demoted if it is unfit, and back to undemoted."""
         is_unfit, epoch = bool(situation.own_reason), self.merged_epochs.get(self._me, 0)
         if epoch % 2 == 0:
             wants_demotion = is_unfit and not situation.view.alone
@@ -248,6 +252,7 @@ class Scope:
             self._is_needed(situation, members)
             or self.backoff.is_over(situation.now_ns, is_behind=situation.is_behind)
         ):
+            # Return, by making the epoch even.
             self.merged_epochs = merged(self.merged_epochs, {self._me: epoch + 1})
             self.backoff.end(situation.now_ns)
 
@@ -269,6 +274,8 @@ class Scope:
         """Whether some key may have no undemoted primary, so that this node should return at once."""
         others = [node for node in members if node_of(node) != node_of(self._me)]
         demoted = list(filter(self.agreement.state.is_demoted, others))
+        # A key normally has at least three primaries, so it takes two other demoted nodes, or the only other
+        # one. `node_of` counts the processes of one node once.
         are_many = len({*map(node_of, demoted)}) >= min(2, len({*map(node_of, others)}))
         return are_many and situation.is_last_primary(demoted)
 
@@ -281,7 +288,7 @@ class SiteScope(Scope):
 
     Attributes:
         order: The sites by distance. It determines the witnesses, so the site's nodes must agree on it.
-        lags: The buckets with stale replicas (``RoutingInputs.lags``), for the next step.
+        lags: The failback state of each bucket with stale replicas (``site_failover.py``), for the next step.
     """
 
     order: SiteOrder = 0, ()
@@ -293,6 +300,7 @@ class SiteScope(Scope):
         return self.is_demoted and self.backoff.reason == STARTS
 
     def merge_view(self, node: NodeId, view: ReportedView) -> bool:
+        """Merge a view, using its site epochs in place of the cluster's."""
         state = msgspec.structs.replace(view.state, epochs=view.site_epochs or {})
         return super().merge_view(node, msgspec.structs.replace(view, state=state))
 
@@ -302,6 +310,7 @@ class SiteScope(Scope):
     def _members(self, view: View) -> Collection[NodeId]:
         """Return this site's nodes, except those of version 0.4.0, which run such updates anywhere."""
         reported = self.agreement.reported
+        # Site number 0 is this node's own site.
         here = [node for node, site in zip(view.nodes, view.sites, strict=True) if not site]
         return [node for node in here if node not in reported or reported[node].site_epochs is not None]
 
@@ -322,13 +331,15 @@ class SiteScope(Scope):
     def _routing_inputs(
         self, situation: NodeSituation, state: RoutingState, members: Collection[NodeId]
     ) -> RoutingInputs:
+        """Add the site order, the unfit nodes and the failback states to the routing inputs."""
         inputs, reported = super()._routing_inputs(situation, state, members), self.agreement.reported
         site_views = [reported[node] for node in members if node in reported]
         self.order = max([self.order, *(view.site_order for view in site_views)])
         are_all_healthy = inputs.demoted.isdisjoint(members) and {*situation.reached, self._me}.issuperset(
             members
         )
-        # A new witness lacks the writes that a member has missed, so all members must have caught up.
+        # The member with the lowest name publishes a new site order, under the next version number. A new
+        # witness lacks the writes that a member has missed, so all members must have caught up.
         if (
             are_all_healthy
             and self._me == min(members, default="")

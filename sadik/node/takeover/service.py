@@ -1,9 +1,15 @@
 """The takeover service: exchanges views with the peers, and publishes the routes of the data path.
 
-Every event (a peer's view, a tick, a change of links, layout, buckets or health) leads to ``_step``. It
-advances the scopes, reports this node's view, publishes the new ``Routes`` (each key's coordinator), and
-validates updates in flight if necessary. ``agreement.py`` has the protocol and defines *terms*, *view* and
-*drained*. ``scopes.py`` decides who is demoted, and ``site_failover.py`` handles failover between sites.
+Every event (a peer's view, a tick, a change of links, layout, buckets or health) leads to ``_step``, which:
+
+1. advances each *scope* (the cluster, and this node's site), which decides who is demoted (``scopes.py``);
+2. sends this node's takeover view (``ReportedView``) to its peers, if that has changed;
+3. gives the batch coordinator new ``Routes``, which name each key's coordinator;
+4. validates the updates in flight, if this node was demoted (``conflicts.py``).
+
+Read ``agreement.py`` first: it defines *routing state*, *drained* and the numbered rules.
+``site_failover.py`` defines *stale marks*. ``View`` is not a takeover view, but the layout and the live
+nodes.
 """
 
 from __future__ import annotations
@@ -41,7 +47,7 @@ from sadik.node.takeover.fitness import Fitness, LostData
 from sadik.node.takeover.held_commands import HeldCommands
 from sadik.node.takeover.messages import ReportedView, RoutingState
 from sadik.node.takeover.modes import BucketModes
-from sadik.node.takeover.reachability import distances_to_report
+from sadik.node.takeover.reachability import distances_to_report, suspected_of
 from sadik.node.takeover.scopes import NodeSituation, Scope, SiteScope, is_last_primary
 from sadik.node.takeover.site_failover import SiteFailover
 
@@ -54,11 +60,11 @@ MARKS: Final = "stale_replicas"
 
 _MS: Final = 1_000_000
 _POLL_S: Final = 0.004
-"""The polling interval while commands are held, or updates from earlier terms are in flight."""
+"""The polling interval while commands are held, or updates from an earlier routing state are in flight."""
 _LINK_ROUND_TRIPS: Final = 6
 """The round trips in which a new link comes up and gossips."""
 _TICK_COST_MAX: Final = 256
-"""Views are coalesced until the next tick once this tick's steps, times the nodes, exceed this number."""
+"""Once a tick's steps times the number of nodes exceed this, views are coalesced to save messages."""
 
 _Scope = TypeVar("_Scope", bound=Scope)
 
@@ -70,11 +76,12 @@ class Takeover:
         stored: The last values given to ``store``, by name.
 
     Attributes:
-        is_silent: ``Links.is_silent``.
+        is_silent: Returns whether a node's reply is slightly late. It is *overdue* after ``--takeover-ms``.
         is_complete: Returns whether this node has all data that the running nodes can give it.
         is_warm: Returns whether this node has loaded what requests need. Until then it stays demoted.
         on_health: Called with the nodes that should not coordinate, and those that are newly suspected.
         on_stale: Called while some node marks this one as stale.
+        on_demoted: Called with each change of the routes while this node is demoted in some scope.
     """
 
     def __init__(
@@ -135,7 +142,8 @@ class Takeover:
         with reading("epochs"):
             epochs = {} if stored is None else decoded(stored, RoutingState).epochs
         view = self._view
-        epochs = demoting(epochs, [self._me] * (view.me >= 0 and is_shared))
+        if view.me >= 0 and is_shared:
+            epochs = demoting(epochs, [self._me])
         state = RoutingState(epochs, view.layout.mark, self._modes.digest)
         inputs = RoutingInputs(view, modes=self._modes.by_name)
         return kind(self._me, state, inputs, self._earlier_updates, self._takeover_ns, self._now_ns())
@@ -190,6 +198,7 @@ class Takeover:
         self._update()
 
     def _on_failover_write(self, name: bytes) -> None:
+        """Mark the skipped primaries of a bucket as stale, just before a write bypasses them."""
         self.site_failover.mark(name, self.site_failover.unmarked.pop(name))
         # The routes must not change while a batch is being sent.
         self._loop.call_soon(self._update)
@@ -235,7 +244,7 @@ class Takeover:
             self._update()
 
     def on_refill(self, *, is_in_flight: bool) -> None:
-        """This node has lost its data, or has all of it again."""
+        """Note that this node has lost its data and is copying it back, or that it has finished."""
         if not is_in_flight:
             self._fitness.lost_data = LostData.NONE
         elif self._fitness.lost_data is LostData.NONE:
@@ -244,13 +253,14 @@ class Takeover:
         self._update()
 
     def before_cache_drop(self, caches: Collection[bytes]) -> None:
-        """Keep serving this site while only caches are refilled, because other sites may lack its writes."""
+        """Note that only some caches will be refilled, so that this node can keep serving its site."""
         is_local = any(self._modes.by_name.get(name, RoutingMode()).is_local for name in caches)
         if self._fitness.lost_data is not LostData.ALL:
             self._fitness.lost_data = LostData.ALL if is_local else LostData.CACHES
         self._update()
 
     def on_tick(self, now_ns: int) -> None:
+        """Find the overdue peers, and recompute the view unless the cluster is healthy and unchanged."""
         self._note_stall(now_ns)
         self._ticked_ns, self._tick_cost = now_ns, 0
         overdue = self._links.find_overdue(now_ns)
@@ -269,6 +279,7 @@ class Takeover:
             self._update()
         self._links.flush_view()
         if self._overdue:
+            # Stop waiting for overdue replicas in requests that do not need them for their quorum.
             self._batches.quorums.unanswered.abandon_unneeded(self._overdue, now_ns - self._timeout_ns // 5)
 
     def _note_stall(self, now_ns: int) -> None:
@@ -307,15 +318,18 @@ class Takeover:
         is_demoted = self._cluster.merge_view(node, view)
         is_demoted |= self._site.merge_view(node, view) and self._site in self._scopes
         if is_demoted:
+            # The peers may have taken over during a pause of this node, so check for stale requests.
             self._resume_guard.probe()
         has_new_metadata = before is not None and not view.state.has_same_metadata(before.state)
         if has_new_metadata and not view.state.has_same_metadata(self._agreement.state):
+            # The peer has changed to a layout or buckets that this node does not know. Gossip with it.
             self._members.catch_up(node)
         if is_demoted or self._tick_cost <= _TICK_COST_MAX:
             # Replies in the inbox may have arrived after a deferred view, and must not be delivered first.
             self._update(is_from_peer=not self._needs_update)
         else:
             self._needs_update = True
+            # Defer the step, but run it before any further message is handled (rule 1).
             self._peers.before_next_messages(self._update)
 
     # Computing the next view.
@@ -336,6 +350,7 @@ class Takeover:
             self._is_updating = False
 
     def _step(self, is_from_peer: bool) -> None:
+        """Run the four stages in the module docstring. ``is_from_peer``: a peer's view is the cause."""
         self._earlier_updates.advance()
         situation, routes, changes = self._situation(), self._batches.routes, []
         has_sites = len(situation.view.site_names) > 1
@@ -359,21 +374,23 @@ class Takeover:
             scope.confirm_if_agreed(situation)
         views = self._agreement.reported
         self._load.busy_peers = [node for node, view in views.items() if view.is_busy]
+        # Log the keys used here while a peer disagrees, to answer its CONFLICTS call later.
         self._batches.touched.follow(
             [node for node in views if all(scope.agrees(node) for scope in self._scopes)], views
         )
         self._report_view(situation)
         self._publish(situation)
-        is_ahead = bool(self._batches.routes.disagreeing - routes.disagreeing)
+        # A peer with another layout or other buckets may pick other coordinators without waiting.
+        has_new_disagreement = bool(self._batches.routes.disagreeing - routes.disagreeing)
         for scope, change in zip(self._scopes, changes, strict=True):
-            if change is UpdateAction.VALIDATE or is_ahead or scope.agreement.awaits_layout:
+            if change is UpdateAction.VALIDATE or has_new_disagreement or scope.agreement.awaits_layout:
                 self._validate_updates(scope, is_from_peer)
         self._is_settled = self._earlier_updates.is_empty and all(scope.is_settled for scope in self._scopes)
         if not self._earlier_updates.is_empty:
             self._poll_soon()
 
     def _apply_marks(self, situation: NodeSituation) -> None:
-        """Apply the stale marks. A change of the bypassed nodes changes coordinators, like new terms."""
+        """Apply the stale marks. A change of the bypassed nodes is a change of coordinators."""
         site, before = self._site, self.site_failover.bypassed
         site.lags = self.site_failover.step(situation, self._agreement.inputs, is_starting=site.is_starting)
         if self.site_failover.bypassed != before:
@@ -410,6 +427,7 @@ class Takeover:
         )
 
     def _on_state_change(self, scope: Scope, before: RoutingState, situation: NodeSituation) -> None:
+        """Raise the fence (``node/data/fence.py``), store and log new epochs, and start a backoff."""
         state, is_site = scope.agreement.state, scope is self._site
         # Both scopes have the same layout and buckets.
         if not is_site or state.epochs != before.epochs:
@@ -419,7 +437,7 @@ class Takeover:
         # The failure is safe to ignore, because a node whose disk accepts no writes acknowledges no update.
         with suppress(InvalidRequest, StorageError):
             self._store(SITE_EPOCHS if is_site else EPOCHS, encode(RoutingState(state.epochs, 0, 0)))
-        where = " in its site" * is_site
+        where = " in its site" if is_site else ""
         for node in state.epochs:
             if state.is_demoted(node) != before.is_demoted(node):
                 text = "is demoted" if state.is_demoted(node) else "coordinates its keys again"
@@ -448,7 +466,7 @@ class Takeover:
     def _degraded(self) -> frozenset[NodeId]:
         """Return the linked nodes, and this one, that accept no writes or are stopping."""
         others = [node for node, view in self._agreement.reported.items() if view.is_degraded]
-        return frozenset(others + [self._me] * self._is_degraded)
+        return frozenset([*others, self._me] if self._is_degraded else others)
 
     @property
     def _is_degraded(self) -> bool:
@@ -458,6 +476,7 @@ class Takeover:
     # Reporting the view and publishing the routes.
 
     def _report_view(self, situation: NodeSituation) -> None:
+        """Build this node's takeover view, and send it to all peers if it has changed."""
         cluster, site, views = self._cluster, self._site, self._agreement.reported
         reason = (situation.own_reason or cluster.backoff.reason) if cluster.is_demoted else ""
         if (
@@ -520,9 +539,11 @@ class Takeover:
     def _routes_of(
         self, scope: Scope, situation: NodeSituation, degraded: frozenset[NodeId], site: Routes | None
     ) -> Routes:
+        """Build the routes of one scope. Those of the cluster contain those of the ``site``."""
         agreement, views = scope.agreement, self._agreement.reported
         refilling = [node for node in situation.reached if node in views and views[node].lacks_data]
-        refilling += [self._me] * (self._fitness.lost_data is not LostData.NONE)
+        if self._fitness.lost_data is not LostData.NONE:
+            refilling.append(self._me)
         unreached = {*situation.view.nodes} - {*situation.reached, self._me} if refilling else ()
         # The shift keeps equal tags of the two scopes from cancelling out.
         tag = agreement.tag ^ (0 if site is None else site.tag >> 1)
@@ -550,11 +571,6 @@ class Takeover:
             self._loop.call_soon(self._batches.on_tick, self._now_ns())
 
     def _report_health(self) -> None:
-        agreement = self._agreement
-        demoted = trusted = agreement.inputs.demoted
-        for node, view in agreement.reported.items():
-            if trusted and node not in self._overdue:
-                trusted = trusted.intersection((node, *view.reached))
-        suspected = demoted - trusted.difference(self._overdue)
+        suspected = suspected_of(self._agreement.inputs.demoted, self._agreement.reported, self._overdue)
         newly, self._suspected = suspected - self._suspected, suspected
         self.on_health(self._health.demoted_nodes | self._health.degraded_nodes, newly)

@@ -1,11 +1,11 @@
 """Failover between sites: keeps a ``w=local`` bucket at a fallback site until its usual site catches up.
 
-A *fallback site* (``stand_in`` in the code) serves keys while their usual site, such as the bucket's *home*,
-is unavailable. Local quorums of different sites do not intersect, so the usual site must not simply resume.
-``service.py`` applies these rules:
+A *fallback site* serves keys while their usual site is unavailable. The usual site is the bucket's *home* if
+it has one, and otherwise the client's site. Local quorums of different sites do not intersect, so the usual
+site must not simply resume. ``service.py`` applies these rules:
 
 * A node that writes while its routes skip a site *marks* the skipped primaries as stale. It stores its marks,
-  and reports them in its view.
+  and reports them in its view. It is the *holder* of these marks.
 * Routes *bypass* marked nodes. A marked node *yields* by leaving its keys to the fallback site.
 * Only a failback in which this node takes part removes its marks (``node/keyspace/failback.py``). No timer or
   restored link does.
@@ -47,7 +47,8 @@ class SiteFailover:
         marks: This node's own marks.
         unmarked: By bucket, the primaries that the next write will mark.
         bypassed: By bucket, the stale nodes that this node's routes avoid.
-        has_run_anti_entropy: ``Routes.has_run_anti_entropy``.
+        has_run_anti_entropy: This node has run anti-entropy with all live replicas since ``on_change`` was
+            last called.
         on_change: Called when the available nodes, the layout or the buckets' modes have changed.
     """
 
@@ -65,6 +66,7 @@ class SiteFailover:
         self.unmarked: dict[bytes, frozenset[NodeId]] = {}
         self.bypassed: dict[bytes, frozenset[NodeId]] = {}
         self._me, self._buckets, self._peer_views, self._store = me, buckets, peer_views, store
+        # The inputs of the last ``note_routes``, kept to detect changes.
         self._routed_by: tuple[RoutingInputs, Marks, bool] | None = None
         self._availability: object = None
         self.has_run_anti_entropy = False
@@ -87,6 +89,7 @@ class SiteFailover:
         return by_bucket
 
     def all_marked(self) -> set[NodeId]:
+        """Return the nodes that this node or a peer has marked as stale in any bucket."""
         return {node for holders in self.by_bucket().values() for nodes in holders.values() for node in nodes}
 
     def mark(self, name: bytes, nodes: Collection[NodeId]) -> None:
@@ -137,21 +140,27 @@ class SiteFailover:
         for name, holders in self.by_bucket().items():
             mode = situation.modes.get(name)
             if mode is None or not mode.is_local or len(situation.view.site_names) < 2 or self._has_old_peer:
+                # The marks no longer apply to this bucket, so drop them.
                 self.unmark(name, holders.get(self._me, ()))
                 continue
+            # Drop the marks on nodes that have left the layout.
             self.unmark(name, {*holders.get(self._me, ())}.difference(situation.view.nodes))
             stale = self._stale(situation, holders, has_home=bool(mode.home))
             # Copy the peers' marks, so that they survive the failure of the node that has written.
             self.mark(name, stale.intersection(self.unmarked.get(name, ())))
-            # The stale side may have served clients too. It yields once the fallback site can read those
-            # writes, that is, once all running nodes are linked.
+            # Bypass all stale nodes, even this one, if it has just started or was paused. Otherwise the stale
+            # side may have served clients too, so it yields only once the fallback site can read those
+            # writes, that is, once all running nodes are linked (`is_meshed`).
             if is_starting or not situation.trusts_link_failures or (mode.home and is_meshed):
                 bypassed = stale
             else:
+                # Keep bypassing the nodes that were bypassed before, or that this node has marked itself.
+                # Without a home, bypass all other stale nodes too.
                 kept = {*before.get(name, ()), *self.marks.get(name, ())}
                 bypassed = stale & (kept if mode.home else kept | (stale - {self._me}))
             self.bypassed[name] = bypassed
             if is_starting or situation.is_linking or not running.isdisjoint(stale):
+                # Updates wait until the bypassed nodes have yielded, and drained their own updates.
                 rivals = [
                     self._peer_views[node]
                     for node in situation.reached

@@ -81,7 +81,7 @@ def step_of(sender: str, kind: int, payload: bytes) -> str:
     """The step that a message belongs to, or an empty string."""
     match kind:
         case Kind.PING if payload:
-            terms = decoded(payload, ReportedView).terms
+            terms = decoded(payload, ReportedView).state
             if terms.is_demoted(NodeId(sender)):
                 return "takeover demoted"
             return "takeover demote" if any(map(terms.is_demoted, terms.epochs)) else "takeover return"

@@ -15,11 +15,12 @@ the same layout and buckets, these steps run for each N of which either node has
     Keys      fingerprints in those leaves    digests that differ (the *candidates*)
     Sets      the candidates, after a pause   the peer's version sets, which are merged locally
 
-The initiator then pushes the version sets that the peer lacks.
+The initiator then pushes the version sets that the peer lacks. A *fingerprint* is a 64-bit hash of a key's
+version set. A partition is *unbuilt* while its tree is still being computed, as after a restart.
 
 Comparisons are repeated after a pause because most differences are writes in flight. A key is repaired if it
 differs both times and at least one side has not changed. If both sides have changed, clients are writing the
-key. Such a key is called *busy*, and is skipped.
+key. Such a key is called *busy* (``keys_moving`` in the statistics), and is skipped.
 
 With ``merge_busy_keys``, busy keys are merged too. A node that is to become a replica needs that, because it
 must end up with everything that the peer has, however busy a key is. So does a round that a tombstone purge
@@ -175,6 +176,7 @@ class MerkleComparison:
             self._progress.unbuilt += self._progress.partitions_total - total_before
 
     async def _compare(self, n: Copies) -> None:
+        """Run all steps in the module docstring for the trees of one N."""
         await wait_for_flushes(self._trees)
         shared = self._shared(n)
         self._progress.partitions_total += len(shared)
@@ -274,15 +276,17 @@ class MerkleComparison:
         changes are counted, because keys also differ by garbage that only one side has collected.
         """
         bits, trees = self._trees.leaf_bits, self._trees
-        shares = {
+        # By partition, the fraction of its non-empty leaves that differ.
+        fractions = {
             partition: count / max(count, (1 << bits) - trees.sums(n, partition).tolist().count(0))
             for partition, count in Counter([leaf >> bits for leaf in leaves]).items()
         }
-        dense = {partition: share for partition, share in shares.items() if share >= _BULK_COPY_FRACTION}
+        dense = {partition: part for partition, part in fractions.items() if part >= _BULK_COPY_FRACTION}
         if not (sampled := [leaf for leaf in leaves if leaf >> bits in dense][: messages.LEAVES_MAX]):
             return leaves
         sample = await self._list(n, sampled, b"")
         if not sample.last:
+            # The sample has listed all keys of its leaves, so they are too few for a bulk copy.
             await self._gather(sample)
             return sorted({*leaves}.difference(sampled))
         # The sample has only differing leaves, so scale its key count up to the whole partitions.
@@ -298,7 +302,7 @@ class MerkleComparison:
             await pages.fetch(n, [*dense])
         if self._sent >= threshold:
             await pages.send(n, [*dense])
-        return await self._descend(n, [*shares])
+        return await self._descend(n, [*fractions])
 
     async def _find_candidates(self, n: Copies, leaves: Sequence[int]) -> None:
         """Gather the keys that differ in some leaves."""
@@ -309,12 +313,14 @@ class MerkleComparison:
                 return
 
     async def _gather(self, listed: _ListedKeys) -> None:
+        """Add the differing keys of a page to the candidates, and repair them once there are enough."""
         self._progress.keys_compared += listed.total
         self._candidates += listed.differing
         if len(self._candidates) >= CANDIDATES_MAX:
             await self._repair_candidates()
 
     async def _list(self, n: Copies, leaves: Sequence[int], after: bytes) -> _ListedKeys:
+        """Fetch the peer's next page of keys in some leaves, and compare it with the local one."""
         request = messages.Keys(n, messages.pack(leaves, 4), after)
         reply = await messages.ask(self._call, request, messages.Listing)
         peer_keys = read_page(reply, leaves, after, self._local_replica.bits)
@@ -369,7 +375,13 @@ class MerkleComparison:
         local_keys: Sequence[KeyState],
         peer_keys: Sequence[KeyState | None],
     ) -> None:
-        """Merge the peer's version sets of some keys, and then push those that the peer lacks."""
+        """Merge the peer's version sets of some keys, and then push those that the peer lacks.
+
+        Args:
+            part: The candidates: digest, and the local and the peer's fingerprint when they were listed.
+            local_keys, peer_keys: Their current states. A peer's state is None if the key is equal by now.
+                ``peer_keys`` may cover only the first candidates.
+        """
         to_repair: dict[bytes, KeyState] = {}
         incoming: list[Item] = []
         busy: set[bytes] = set()

@@ -1,7 +1,8 @@
 """The local replica as anti-entropy sees it: Merkle trees, key listings, version sets and merging.
 
 Both sides of an exchange (``comparison.py``, ``responder.py``) access their data through
-``LocalReplica``. A leaf of a tree holds the sum of the fingerprints of its keys' version sets.
+``LocalReplica``. A leaf of a tree holds the sum of the *fingerprints* (64-bit hashes) of its keys'
+version sets. There is one tree for each partition and replication factor N (``Copies``).
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class KeyState(NamedTuple):
         whole: The whole version set, which is sent if the sides differ. Its garbage may cover an old value
             that the other side still has.
         listed: Fingerprint of all that is stored, as in trees and listings.
-        space: The space of an unreadable record if the engine knows it; else 0.
+        space: The engine's label for the bucket of an unreadable record, if it is known; otherwise 0.
         has_changed: The peer's key has changed since it was listed.
     """
 
@@ -56,10 +57,11 @@ class LocalReplica:
             each, or another status if the item was not stored.
         without_purgeable: Strips from a version set the tombstones that every node may purge. Otherwise one
             node's garbage collector would purge a tombstone, and anti-entropy would bring it back, forever.
-        hasher: ``BucketRegistry.hasher``.
+        hasher: The cluster's key hash function, which checks the names in a peer's replies; None for the
+            default.
 
     Attributes:
-        bits: Leading bits of a digest that are its leaf's number over all partitions.
+        bits: The number of leading bits of a digest that form its leaf's number over all partitions.
     """
 
     def __init__(
@@ -91,6 +93,7 @@ class LocalReplica:
                 listed = versions.fingerprint(digest, entry.value)
                 without_garbage = self.without_purgeable(entry.name, entry.value, False)
                 return KeyState(entry.name, without_garbage, listed, whole=bytes(entry.value))
+        # After the loss of a log region, an absent key may have been in it, and counts as unreadable.
         return KeyState(b"", None if self.engine.in_doubt else b"")
 
     def unreadable_partitions(self) -> Container[int]:
@@ -172,6 +175,7 @@ class LocalReplica:
     def _correct(self, n: Copies, after: bytes, last: bytes, totals: dict[int, int]) -> None:
         """Correct the leaves that lie wholly in the scanned range (``after``, ``last``] by their totals."""
         rest = 8 * DIGEST_BYTES - self.bits
+        # Round the start of the range up to a whole leaf, and its end down.
         first = -(-(int.from_bytes(after, "big") + bool(after)) >> rest)
         stop = (int.from_bytes(last, "big") + 1) >> rest
         if first < stop and self.trees.are_built:

@@ -32,6 +32,7 @@ from sadik.errors import ProtocolError, Unavailable
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import COPIES_MAX
 
+# Size limits. They bound the time for which one request can block the responder's event loop.
 PARTITIONS_MAX: Final = 128
 """The most roots in a request. Under load all roots are stale, and rehashing 128 trees takes 2 ms."""
 GROUP_PARTITIONS_MAX: Final = 32
@@ -56,8 +57,9 @@ UNREADABLE: Final = 3  # The key's record cannot be read.
 BucketCopies = (
     Annotated[int, msgspec.Meta(ge=1, le=COPIES_MAX)] | Annotated[str, msgspec.Meta(max_length=2048)]
 )
-"""The type of a bucket's ``Copies`` in messages, with its limits."""
+"""A bucket's N (``Copies``) in messages: a number, or the replicas per site, such as ``ams=2,fra=1``."""
 BUCKETS_DIFFER: Final = "the two nodes know different buckets at the moment"
+"""A refusal of ``Begin``. Peers compare this text to decide on a retry, so it must not change."""
 
 
 class Begin(Packed, tag=1, frozen=True):

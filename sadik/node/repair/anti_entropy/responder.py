@@ -62,6 +62,7 @@ class ExchangeResponder:
                 return encode(self._compare(request))
 
     def _compare_roots(self, request: messages.Roots) -> messages.Flags:
+        """Compare the peer's roots with the local ones, and list the partitions with unreadable records."""
         partitions = _numbers(request.partitions, 2, messages.PARTITIONS_MAX, self._trees.partitions)
         peer_roots = messages.split(request.roots, merkle.HASH_BYTES)
         if len(peer_roots) != len(partitions):
@@ -79,6 +80,7 @@ class ExchangeResponder:
         return messages.Flags("", bytes(flags), messages.pack([p for p in partitions if p in damaged], 2))
 
     def _children(self, request: messages.Nodes) -> messages.Children:
+        """Return the hashes of the children of some inner tree nodes, unless the trees are being built."""
         shape = self._trees.tree(request.n, 0)
         if not 0 <= request.level < shape.depth:
             raise ProtocolError(f"trees have no inner nodes on level {request.level}")

@@ -1,22 +1,32 @@
-"""The anti-entropy scheduler (Dynamo 4.7), which runs rounds on a timer and on request.
+"""Anti-entropy (Dynamo 4.7): schedules the Merkle tree comparisons of this node with its peers.
 
-An *exchange* is one Merkle tree comparison with one peer (``comparison.py``). A *round* is a
-sequence of exchanges, nearest site first, followed by the repair of this node's unreadable records. This
-module also receives the peers' exchange requests, and passes them to ``responder.py``.
+**Purpose.** Anti-entropy repairs the differences between replicas that hinted handoff and read repair have
+left. An *exchange* is one Merkle tree comparison with one peer. A *round* is a sequence of exchanges, nearest
+site first, followed by the repair of this node's unreadable records.
 
-* In a periodic round the node with the smaller id initiates, so each pair compares once. Between two sites
-  only one replica of each site compares a partition. The others get the differences from the replicas in
-  their own site.
-* A round includes all peers if an operator requests it, if the engine may have lost data, or if hints were
-  lost.
+**Messages** (``messages.py``). The initiator of an exchange (``comparison.py``) sends EXCHANGE calls, and
+pushes the version sets that the peer lacks. This module also receives the peers' calls, and passes them to
+``responder.py``. All messages use the bulk lane, and both sides are throttled in favour of clients.
 
-A node can lack data in three ways. Each ends only after an error-free round with all peers:
+**States.** A node runs one round at a time. There are two kinds:
+
+* In a *periodic* round the node with the smaller id initiates, so each pair compares once. Between two sites
+  only one replica of each site compares a partition. The others get the differences within their site.
+* A *full* round compares all shared partitions with all peers. It runs on request, after hints were lost, and
+  while this node is incomplete.
+
+A node is *incomplete* in three cases:
 
 * It is *empty*: it started without the data that the layout assigns to it.
 * It has a *gap*: it has removed records of a bucket that it should hold.
-* Its engine is ``in_doubt``: a region of the log is unreadable, so any key may be missing or stale.
+* A region of its log is unreadable, so any key may be missing or stale (``Engine.in_doubt``).
 
-All messages use the bulk lane. Both sides are throttled before each message, so that clients come first.
+**Invariants.**
+
+* A node becomes complete only after a full round without errors.
+* Repairs only merge version sets, so an exchange may stop at any point, and never undoes a newer write.
+* Two nodes are compared only while they have the same layout and bucket metadata.
+* A periodic round skips a live peer for which hints wait, because these bring the same writes.
 """
 
 from __future__ import annotations
@@ -60,11 +70,11 @@ from sadik.node.throttle import Throttle
 log = logging.getLogger("sadik.exchange")
 
 PAUSE_MS: Final = 500
-"""The pause before a difference is checked again. A write in flight arrives within milliseconds.
-"""
+"""The pause before a difference is checked again. A write in flight arrives within milliseconds."""
 CALL_TIMEOUT_MS: Final = 10_000
 ERRORS_KEPT: Final = 8
 _BEGINS_MAX: Final = 3
+"""The most attempts to open an exchange while the two nodes have different bucket metadata."""
 _REPEAT_S: Final = 15
 """``compare_with_live`` starts no further round after this time, so that its caller gets a result."""
 _LOSSES_CHECK_MS: Final = 60_000
@@ -98,19 +108,20 @@ class AntiEntropy(BackgroundWorker):
             if it is durable there.
         interval_ms: The mean wait between two rounds. With 0, rounds run only on request and after losses.
         sync_data: Returns once all current data is on disk.
-        copies: As in ``UnreadableRecords``.
+        copies: Given a space (the engine's label of a bucket), returns that bucket's N. For space 0 it
+            returns the N of all buckets.
         buckets_digest: Returns the digest of the bucket metadata. Nodes whose digests differ are not
             compared.
         hints: Periodic rounds skip the nodes for which hints are waiting.
         pause_ms: The pause before a difference is checked again.
     Attributes:
-        full_rounds: The count of rounds that have compared everything with every other node.
+        full_rounds: The count of full rounds without errors. Purging by age needs one if rounds are manual.
         rounds_begun: The number of the last round that has begun.
         last_complete_round: The number of the last round that has skipped no key, and no live peer with which
             this node has to initiate. Tombstone purging waits for it.
         last_round_with_live_peers: The number of the last round that has compared all shared partitions with
             every live node.
-        merges_busy_keys: Rounds also merge the keys that clients are writing to.
+        merges_busy_keys: Rounds also merge the keys that clients are writing to. Tombstone purging sets this.
         accept_lost_regions: Makes the engine accept the loss of the log regions that it cannot read.
         refill: Returns the bulk copier for one exchange (``rebalancing/refills.py``), or None if bulk copying
             is not allowed.
@@ -152,6 +163,7 @@ class AntiEntropy(BackgroundWorker):
         self._unreadable = UnreadableRecords(local_replica, self._call, copies)
         self._responder = ExchangeResponder(local_replica, self.begin)
         self._view: View | None = None
+        # The requested rounds: a partition each, or None for all partitions.
         self._requests: list[int | None] = []
         self._wake = asyncio.Event()
         self._running = False
@@ -166,9 +178,13 @@ class AntiEntropy(BackgroundWorker):
         self._is_empty = self.merges_busy_keys = False
         self.on_empty: Listeners[[bool]] = Listeners()
         self.refill, self.accept_lost_regions = refill, accept_lost_regions
+        # `HintStore.losses` as of the last full round; the number of `note_gap` calls; and that number as of
+        # the last full round.
         self._losses_repaired = self._gaps = self._gaps_filled = 0
         self._gap_buckets: set[bytes] = set()
+        # When the round last resumed after a wait. The time since then counts as work for the throttle.
         self._resumed_ns = 0
+        # When the current round began, if it is a requested round of all partitions.
         self._requested_ns: int | None = None
         self._copies = copies
         peers.serve(Kind.EXCHANGE, self._answer)
@@ -236,7 +252,7 @@ class AntiEntropy(BackgroundWorker):
         self._wake.set()
 
     async def compare_with_live(self, timeout_ms: int) -> bool:
-        """Run a whole round now. Returns whether it has compared everything with every node that is up.
+        """Run a full round now. Returns whether it has compared everything with every node that is up.
 
         A round is repeated for some seconds if Merkle trees were still being built, or if a step of a
         rebalancing interrupted it. Both happen just after a bucket's N has changed.
@@ -336,7 +352,7 @@ class AntiEntropy(BackgroundWorker):
         losses, gaps, failures = self._hints.losses, self._gaps, self._failures
         view = self._view
         self.rounds_begun += 1
-        has_all = partition is None and view is not None
+        has_all_peers = partition is None and view is not None
         down = () if view is None else view.down
         try:
             for node in _nearest_first(view) if view is not None and view.me >= 0 else ():
@@ -345,45 +361,56 @@ class AntiEntropy(BackgroundWorker):
                 if requested or node not in self._hints.waiting or node in down:
                     await self._exchange(node, partition, all_peers=all_peers)
                     continue
-                has_all = False
+                has_all_peers = False
                 if all_peers:
                     self._note_error(node, "is being sent its hints")
             await self._record_failure_of(
-                self._me, self._repair_unreadable(whole=all_peers and partition is None)
+                self._me, self._repair_unreadable(is_full_round=all_peers and partition is None)
             )
             self._rounds += 1
+            # Publish the result at the three strengths that callers need. First: every node was compared, so
+            # all losses from before this round are repaired.
             if all_peers and partition is None and not self._errors and not self._round.unbuilt:
                 self.full_rounds += 1
+                # An empty node stays empty if a new gap has appeared during the round.
                 self.is_empty &= gaps != self._gaps
                 self._losses_repaired, self._gaps_filled = losses, gaps
                 if gaps == self._gaps:
                     self._gap_buckets.clear()
+            # Second: every live node was compared.
             if requested and partition is None and failures == self._failures and not self._round.unbuilt:
                 self.last_round_with_live_peers = self.rounds_begun
-            if has_all and view is self._view and failures == self._failures and not self._has_skipped_keys():
+            # Third: no key was skipped either, and the layout and the live nodes have not changed.
+            if (
+                has_all_peers
+                and view is self._view
+                and failures == self._failures
+                and not self._has_skipped_keys()
+            ):
                 self.last_complete_round = self.rounds_begun
         finally:
             self._running = False
             self._peer = ""
 
     def _has_skipped_keys(self) -> bool:
+        """Whether this round has left out some keys, or this node has data that it must still repair."""
         progress = self._round
-        is_whole = self.is_complete and all(self._local_replica.trees.unreadable.values())
-        return bool(progress.unbuilt or progress.keys_moving or progress.keys_refused or not is_whole)
+        is_repaired = self.is_complete and all(self._local_replica.trees.unreadable.values())
+        return bool(progress.unbuilt or progress.keys_moving or progress.keys_refused or not is_repaired)
 
-    async def _repair_unreadable(self, *, whole: bool) -> None:
+    async def _repair_unreadable(self, *, is_full_round: bool) -> None:
         """Repair this node's unreadable records, or accept their loss.
 
         An engine that is ``in_doubt`` has lost a region of its log, and does not know which keys were in it.
-        That state ends after a round with all other nodes (``whole``) that has found nothing to repair. It
-        never ends while some bucket has N=1.
+        That state ends after a full round that has found nothing to repair. It never ends while some bucket
+        has N=1.
         """
         view, progress, engine = self._view, self._round, self._local_replica.engine
         if view is None:
             return
         if not engine.in_doubt:
             await self._unreadable.repair_all(view, progress)
-        elif whole and view.me >= 0 and not view.has_one_node and self._unreadable.may_give_up():
+        elif is_full_round and view.me >= 0 and not view.has_one_node and self._unreadable.may_give_up():
             left = (
                 progress.unbuilt + progress.keys_repaired + progress.keys_unreadable + progress.keys_refused
             )
@@ -392,6 +419,7 @@ class AntiEntropy(BackgroundWorker):
                 log.warning("what could not be read is given up: all other nodes have been compared with")
 
     async def _exchange(self, node: NodeId, partition: int | None, *, all_peers: bool) -> None:
+        """Compare one partition, or all shared ones, with a node, unless that node is down."""
         view = self._view
         if view is None or node not in view.nodes:  # The layout has changed since the round began.
             return
@@ -437,6 +465,7 @@ class AntiEntropy(BackgroundWorker):
             await self._pause()
 
     def _check_layout(self, mark: int) -> None:
+        """Abort the exchange unless the layout is still the one with this ``Layout.mark``."""
         if self._view is None or self._view.layout.mark != mark:
             raise Unavailable("the layout has changed")
 

@@ -1,10 +1,12 @@
 """Hinted handoff (Dynamo 4.6): delivers the stored hints (``store.py``) to the replicas that missed writes.
 
-A hint's *owner* is its target node. If the owner has left the layout, or is no longer a replica of the key,
-the key's current primaries get the hint instead.
+**Purpose.** A replica that was down should catch up without waiting for anti-entropy. A hint's *owner* is its
+target node. If the owner has left the layout, or is no longer a replica of the key, the key's current
+primaries get the hint instead. A hint either holds a version set, or is *key-only*: it names a key of which
+this node is itself a replica.
 
-**Messages.** This node pushes packets of version sets (REPAIRS calls, ``pushes.py``). The receiver merges
-them, and returns a status for each once they are on disk.
+**Messages.** This node pushes packets of version sets (REPAIRS calls, ``../pushes.py``). The receiver
+merges them, and returns a status for each once they are on disk.
 
 **States.** A delivery to an owner is idle, running a *round* (one scan of the owner's hints), or backing off
 after a round. A round begins as soon as the owner is up or has left the layout, and waits for no other
@@ -49,8 +51,7 @@ log = logging.getLogger("sadik.replay")
 Push = Callable[[NodeId, Sequence[Item]], Awaitable[bytes]]
 """Merges items at a node, which may be this one. Returns a status for each: 0 if it is durable there."""
 LocalSets = Callable[[Sequence[bytes], int], list[bytes | None]]
-"""Takes digests and a limit of bytes, and returns this node's version sets (``Store.sets``).
-"""
+"""Takes digests and a limit of bytes, and returns this node's version sets (``Store.sets``)."""
 Primaries = Callable[[bytes, bytes], Sequence[NodeId]]
 """Takes the digest and the name of a key, and returns its primaries."""
 
@@ -65,6 +66,7 @@ PUSH_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.25
 """The interval between two checks for owners with hints. A node that returns is served at once."""
 _PAUSES: Final = Backoff(100, 30_000)
+"""The pause between two rounds for one owner, in milliseconds."""
 
 
 @dataclass(slots=True)
@@ -86,17 +88,17 @@ class _HintDelivery:
 
     owner: NodeId
     running: bool = False
-    begun: int = 0  # Rounds so far, counted from 1.
-    clean: int = 0  # The last round that has delivered all of its hints.
+    rounds_begun: int = 0
+    last_clean_round: int = 0  # The number of the last round that has delivered all of its hints.
     failures: int = 0  # Rounds since the last progress, which determine the backoff.
     due_ns: int = 0  # Earliest begin of the next round, monotonic.
     # The state of the current or last round.
-    is_gone: bool = False  # The owner is not in the layout, so the primaries get its hints.
+    owner_has_left: bool = False  # The owner is not in the layout, so the primaries get its hints.
     after: bytes | None = None  # The scan's cursor; None once all hints were read.
-    begins_late: bool = False  # The round began in the middle of the hints, and will wrap around.
+    wraps_around: bool = False  # The round began in the middle of the hints, and will wrap around.
     delivered: int = 0
     kept: int = 0  # Hints that were read, but not delivered.
-    failed: str = ""  # Why the round ends early.
+    error: str = ""  # Why the round ends early.
 
 
 def sets_to_send(hints: Sequence[Hint], local_sets: LocalSets, bytes_max: int) -> list[bytes | None]:
@@ -109,6 +111,7 @@ def sets_to_send(hints: Sequence[Hint], local_sets: LocalSets, bytes_max: int) -
     stored_sets = iter(local_sets(wanted, bytes_max) if wanted else ())
     sets: list[bytes | None] = []
     for hint in hints:
+        # `...` marks the end of the local sets that fitted into the byte limit.
         local_set = next(stored_sets, ...) if hint.local else b""
         if local_set is ... or bytes_max <= 0:
             break
@@ -122,7 +125,10 @@ def sets_to_send(hints: Sequence[Hint], local_sets: LocalSets, bytes_max: int) -
 
 
 class HintedHandoff(BackgroundWorker):
-    """Delivers this node's hints in the background, from ``start`` to ``stop``."""
+    """Delivers this node's hints in the background, from ``start`` to ``stop``.
+
+    ``node/repair/delivery.py`` provides ``push``, ``local_sets`` and ``primaries_of``.
+    """
 
     def __init__(
         self,
@@ -145,6 +151,7 @@ class HintedHandoff(BackgroundWorker):
         self._throttle = throttle
         self._layout: frozenset[NodeId] = frozenset()
         self._up: frozenset[NodeId] = frozenset()
+        # Each node's site number. 0 is this node's site, and greater numbers are remote sites.
         self._sites: dict[NodeId, int] = {}
         self._deliveries: dict[NodeId, _HintDelivery] = {}
         self._counts = HandoffStatistics()
@@ -173,12 +180,13 @@ class HintedHandoff(BackgroundWorker):
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         # The next round to begin will see every current hint.
-        wanted = {owner: self._delivery_to(owner).begun + 1 for owner in self._store.waiting}
+        wanted = {owner: self._delivery_to(owner).rounds_begun + 1 for owner in self._store.waiting}
         while True:
             left = [
                 delivery
                 for owner, number in wanted.items()
-                if owner in self._store.waiting and (delivery := self._delivery_to(owner)).clean < number
+                if owner in self._store.waiting
+                and (delivery := self._delivery_to(owner)).last_clean_round < number
             ]
             left_s = deadline - loop.time()
             if not left or left_s <= 0:
@@ -191,7 +199,7 @@ class HintedHandoff(BackgroundWorker):
         running = tuple(owner for owner, delivery in self._deliveries.items() if delivery.running)
         return replace(self._counts, delivering=running)
 
-    # Choice of owners, and the time of their rounds
+    # Scheduling of rounds
 
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -212,6 +220,7 @@ class HintedHandoff(BackgroundWorker):
             if owner not in self._store.waiting and not delivery.running:
                 del self._deliveries[owner]
         idle = [delivery for delivery in map(self._delivery_to, self._store.waiting) if not delivery.running]
+        # At most one delivery per local node (by its id), and one per remote site (by its number).
         due: dict[NodeId | int, _HintDelivery] = {}
         for candidate in idle:
             # Serve one node of a remote site at a time. It forwards the hints within its site.
@@ -231,12 +240,12 @@ class HintedHandoff(BackgroundWorker):
 
     async def _run_round(self, delivery: _HintDelivery) -> None:
         """Run one round of delivery for an owner, and schedule the next one."""
-        delivery.begun += 1
+        delivery.rounds_begun += 1
         self._counts.rounds += 1
-        number, delivery.is_gone = delivery.begun, delivery.owner not in self._layout
-        delivery.after, delivery.delivered, delivery.kept, delivery.failed = b"", 0, 0, ""
-        delivery.begins_late = self._sites.get(delivery.owner, 0) > 0
-        if delivery.begins_late:
+        number, delivery.owner_has_left = delivery.rounds_begun, delivery.owner not in self._layout
+        delivery.after, delivery.delivered, delivery.kept, delivery.error = b"", 0, 0, ""
+        delivery.wraps_around = self._sites.get(delivery.owner, 0) > 0
+        if delivery.wraps_around:
             # Start at a different digest for each owner in a remote site, so that each key crosses the WAN
             # only once.
             delivery.after = digest.digest(delivery.owner.encode())
@@ -246,21 +255,21 @@ class HintedHandoff(BackgroundWorker):
                     group.create_task(self._deliver_pages(delivery))
         except Exception as error:
             # Catch everything, because an error here would cancel the deliveries to all other owners.
-            delivery.failed = f"{type(error).__name__}: {error}"
+            delivery.error = f"{type(error).__name__}: {error}"
             log.exception("a bug ended the delivery of hints for %s", delivery.owner)
         finally:
             delivery.running = False
-        is_clean = not delivery.failed and not delivery.kept and delivery.after is None
+        is_clean = not delivery.error and not delivery.kept and delivery.after is None
         if delivery.delivered or is_clean:
             delivery.failures = 0
         delivery.failures += 1
         pause_ms = _PAUSES.after(delivery.failures)
         if is_clean:
-            delivery.clean = number
+            delivery.last_clean_round = number
             if delivery.delivered:
                 log.info("%d hints for node %s are delivered", delivery.delivered, delivery.owner)
         else:
-            why = delivery.failed or (
+            why = delivery.error or (
                 f"{delivery.kept} were not taken" if delivery.kept else "the view has changed"
             )
             log.info("hints for %s wait for %.1f s: %s", delivery.owner, pause_ms / 1000, why)
@@ -277,25 +286,25 @@ class HintedHandoff(BackgroundWorker):
                 hints, delivery.after = self._store.take(
                     delivery.owner, delivery.after, PAGE_HINTS, PACKET_BYTES_MAX
                 )
-                if delivery.after is None and delivery.begins_late:
-                    delivery.after, delivery.begins_late = b"", False
+                if delivery.after is None and delivery.wraps_around:
+                    delivery.after, delivery.wraps_around = b"", False
                 await self._throttle.rest(self._clock.monotonic_ns() - began_ns)
                 await self._deliver(delivery, hints)
             except StorageError as error:
-                delivery.failed = str(error)
+                delivery.error = str(error)
             finally:
                 self._store.release(hints)
 
     def _may_continue(self, delivery: _HintDelivery) -> bool:
         return (
-            not delivery.failed
+            not delivery.error
             and not self._has_left_or_rejoined(delivery)
             and self._is_reachable(delivery.owner)
         )
 
     def _has_left_or_rejoined(self, delivery: _HintDelivery) -> bool:
         """Whether the owner has left or rejoined the layout since the round began."""
-        return delivery.is_gone != (delivery.owner not in self._layout)
+        return delivery.owner_has_left != (delivery.owner not in self._layout)
 
     async def _deliver(self, delivery: _HintDelivery, hints: list[Hint]) -> None:
         """Send some hints, and remove those that their recipients have stored."""
@@ -303,6 +312,7 @@ class HintedHandoff(BackgroundWorker):
             began_ns = self._clock.monotonic_ns()
             sets = sets_to_send(hints, self._local_sets, PACKET_BYTES_MAX)
             part, hints = hints[: len(sets)], hints[len(sets) :]
+            # If the merge with the local set exceeds a message, send only the hinted set.
             sets = [
                 hint.set
                 if version_set and not self._oversized.fits((hint.digest, hint.name, version_set))
@@ -310,6 +320,7 @@ class HintedHandoff(BackgroundWorker):
                 for hint, version_set in zip(part, sets, strict=True)
             ]
             await self._throttle.rest(self._clock.monotonic_ns() - began_ns)
+            # A void hint could resurrect an evicted key. It becomes b"", which removes it unsent.
             is_void = self._store.is_void
             sets = [
                 b"" if hint.set and is_void(hint.owner, hint.name) else version_set
@@ -346,14 +357,14 @@ class HintedHandoff(BackgroundWorker):
         for nodes, left in groups.items():
             for node in nodes:
                 if left:
-                    status = await self._ask(
+                    status = await self._push_to(
                         delivery, node, [(hint.digest, hint.name, version_set) for hint, version_set in left]
                     )
                     left = [pair for pair, refused in zip(left, status, strict=True) if not refused]
             delivered += [hint for hint, _ in left if nodes]
         return delivered
 
-    async def _ask(self, delivery: _HintDelivery, node: NodeId, items: list[Item]) -> bytes:
+    async def _push_to(self, delivery: _HintDelivery, node: NodeId, items: list[Item]) -> bytes:
         """Push items to a node, and return their statuses. Without an answer all count as refused."""
         try:
             async with asyncio.timeout(PUSH_TIMEOUT_S):
@@ -361,8 +372,8 @@ class HintedHandoff(BackgroundWorker):
         except (SadikError, TimeoutError) as error:
             self._counts.failures += 1
             # The failure of another node must not stop the delivery to the owner.
-            if node == delivery.owner or delivery.is_gone:
-                delivery.failed = f"{node}: {str(error) or 'no answer'}"
+            if node == delivery.owner or delivery.owner_has_left:
+                delivery.error = f"{node}: {str(error) or 'no answer'}"
             return b"\xff" * len(items)
         self._counts.items += len(items)
         self._counts.bytes += sum(len(item[2]) for item in items)

@@ -2,6 +2,7 @@
 
 A hint may normally expire, because anti-entropy brings the write from another primary. But fallbacks also
 acknowledge writes for a partition whose primaries are all down, and then no primary has these writes.
+``HintLifetime`` therefore replaces ``HintStore.age_ms`` by a function that returns a greater age meanwhile.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class HintLifetime:
     Args:
         horizon_ms: The maximum age of tombstones. The extension goes to half of it, so that no hint outlives
             a tombstone.
-        copies: Returns the N of all buckets.
+        copies: Returns the replication factors (N) that the buckets use.
     """
 
     def __init__(
@@ -39,6 +40,7 @@ class HintLifetime:
         hints.age_ms = self._current_age_ms
 
     def on_view(self, view: View) -> None:
+        """Adopt a new view. The old one is checked first, so an extension counts from the outage's end."""
         self._note_outage()
         self._view = view
 
@@ -47,6 +49,7 @@ class HintLifetime:
         return self._extended_age_ms if self._clock.wall_ms() < self._extended_until_ms else self._age_ms
 
     def _note_outage(self) -> None:
+        """Renew the extension if hints hold version sets, and some partition has no live primary."""
         if self._hints.has_sets and not all(
             self._view.targets(n).live_primaries.all() for n in self._copies()
         ):

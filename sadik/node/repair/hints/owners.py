@@ -26,8 +26,9 @@ class HintOwner(OwnerRange):
     """A node that hints are kept for.
 
     Attributes:
-        taken: By hint digest, whether a hint that is being delivered was written again meanwhile.
-        oldest_ms: As in ``OwnerStatistics``.
+        taken: The hints that are checked out for delivery, by hint digest. The value is True if the hint was
+            written again meanwhile, so that it must not be removed.
+        oldest_ms: A Unix time that no hint of this owner is older than, once the first scan has ended.
         scan_after: The cursor of the scan for expired hints; None while no scan is running.
         scan_oldest_ms: The oldest time that this scan has seen, or the time of its start.
     """
@@ -54,9 +55,10 @@ def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
     an unknown owner can never be delivered, and are removed.
     """
     owners: dict[NodeId, HintOwner] = {}
+    # An owner's two spaces differ in the low bit, so `space & ~1` identifies the owner.
     unknown = {space & ~1 for space in engine.spaces() if engine.count(space)}
     ranges = dict(digest_range(first, 8) for first in range(256))
-    strays: list[tuple[int, bytes]] = []
+    corrupt: list[tuple[int, bytes]] = []
     count = 1
     while unknown and ranges:
         for after, last in list(ranges.items()):
@@ -66,14 +68,14 @@ def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
                     continue
                 hint = try_decode(entry.value, entry.name, entry.digest)
                 if hint is None:
-                    strays.append((entry.space & ~1, entry.digest))
+                    corrupt.append((entry.space & ~1, entry.digest))
                 else:
                     owners[hint.owner] = HintOwner(hint.owner, hint.stored_ms, now_ms, scan_after=b"")
                     unknown.discard(entry.space & ~1)
             if page:
                 ranges[page[-1].digest] = last
         count = PAGE_HINTS
-    for space, hint_digest in strays:
+    for space, hint_digest in corrupt:
         if space in unknown:
             log.warning("a hint is unreadable and removed; nobody can tell whose it was")
             engine.remove(hint_digest)

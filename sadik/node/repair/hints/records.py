@@ -26,6 +26,10 @@ from sadik.node.ranges import digest_range
 
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct("<BBBBQ16s")
+"""Version, flags, length of the owner's id, padding, ``stored_ms`` and the key's digest.
+
+The owner's id and the version set follow. These bytes are on disk, so a change needs a new version.
+"""
 
 
 class Hint(NamedTuple):

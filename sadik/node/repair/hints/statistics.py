@@ -7,10 +7,14 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class OwnerStatistics:
-    """The counts of the hints for one target node (their owner). ``sets`` of them have a version set.
+    """The counts of the hints for one target node (their owner).
 
-    ``bytes`` is estimated from the number of hints. No hint is older than the Unix time ``oldest_ms``, once
-    ``HintStore.expire`` has scanned all hints from before the last restart.
+    Attributes:
+        hints: All of its hints.
+        sets: Those that hold a version set. The others are key-only hints (``store.py``).
+        bytes: Its share of the store's size, estimated from the number of hints.
+        oldest_ms: A Unix time that no hint is older than, once ``HintStore.expire`` has scanned all hints
+            from before the last restart.
     """
 
     hints: int

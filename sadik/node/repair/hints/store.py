@@ -1,9 +1,16 @@
 """The hint store (Dynamo 4.6): keeps writes for a node that is down, the hint's *owner*.
 
-Coordinators and fallbacks add hints, and ``handoff.py`` delivers them. A fallback stores the whole
-version set, apart from its own data. Without a fallback, as with three nodes and N=3, a primary stores a
-*key-only* hint, and later sends its own version set. So a million writes to one key are one small hint. The
-engine stores a hint under its *hint digest* (``hint_digest``, ``hint_digest``; see ``records.py``).
+Coordinators and fallbacks add hints, and ``handoff.py`` delivers them. There are two kinds:
+
+* A fallback stores the key's whole version set, separately from its own data.
+* Without a fallback, as with three nodes and N=3, a primary stores a *key-only* hint, and later sends its own
+  version set. So a million writes to one key are one small hint.
+
+Hints have a storage engine of their own. It stores a hint under its *hint digest*, which is derived from the
+owner and the key's digest, and counts hints by a label called a *space* (``records.py``). A *ticket* is the
+engine's sequence number of a write, which the caller can wait to become durable.
+
+Invariants:
 
 * Nothing is evicted. A full store refuses hints, but writes continue, and anti-entropy delivers them.
 * Every hint ends once: delivered, expired, or dropped because it is unreadable. The hint of a purged record
@@ -52,6 +59,7 @@ class HintPage(NamedTuple):
 
 
 def _prefixes_of(digests: Buffer) -> memoryview:
+    """Return the first two bytes of each packed digest, as uint16."""
     return memoryview(bytes(digests)).cast("H")[:: DIGEST_BYTES // 2]
 
 
@@ -59,7 +67,7 @@ class HintStore:
     """Stores this node's hints in an engine of their own. The caller opens, syncs and maintains it.
 
     Args:
-        engine: With many partitions (65536): an owner has a 256th of them.
+        engine: It should have 65,536 partitions, because one owner's hints fall into only a 256th of them.
         bytes_max: Hints are refused beyond it.
         age_ms: A hint is not delivered any more when it is that old, unless ``lifetime.py`` extends it.
     Raises:
@@ -67,7 +75,8 @@ class HintStore:
     Attributes:
         on_sets_lost: Called after hints with version sets were removed or found unreadable. This node may
             then lack writes that it has coordinated as a fallback.
-        is_void: Given a hint's owner and name, returns True if its version set must not be used.
+        is_void: Given a hint's owner and its key's name, returns True if the hinted version set must not be
+            used, because its tombstone may be gone. That happens in cache buckets.
         has_sets: Some hint has a version set, so reads must consult the hints, too.
         given_up: The number of refused hints that no other node keeps. The callers count them.
     """
@@ -99,7 +108,8 @@ class HintStore:
         self.has_sets = self._any_owner_has_sets()
         # The statistics take milliseconds, which the first hint of an outage should not cost.
         self._free_bytes = bytes_max - engine.statistics().live_bytes
-        # A filter: by the first two bytes of a digest, whether a hint may have a set. Partitions share none.
+        # A filter for `may_have_sets`, indexed by the first two bytes of a key's digest: 1 if a hint may hold
+        # a set of such a key. No two partitions share an entry. After a restart all entries are set.
         self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
         self._stored = sum(map(self._count, self._owners.values()))
         self._outcomes: dict[Outcome, int] = {"delivered": 0, "expired": 0, "dropped": 0}
@@ -120,8 +130,9 @@ class HintStore:
         A key that has a hint already costs a read, and no write.
 
         Args:
-            digests: 16 bytes each.
-            names, name_starts, name_lengths: Slices; int64 each.
+            digests: The keys' digests, packed, 16 bytes each.
+            names, name_starts, name_lengths: The keys' names in one buffer, and an int64 offset and length
+                for each.
         Returns:
             The ticket with which all these hints are durable, including those that existed before.
         Raises:
@@ -136,6 +147,8 @@ class HintStore:
         hint_digests = memoryview(kernel.places(count, keys, target.hash))
         target.touch(hint_digests)
         value = target.key_value(self._clock.wall_ms())
+        # Each pass handles the keys whose stored hints fit into one read. The kernel builds the records of
+        # the keys that have no hint yet, and returns in `others` the keys whose hint needs a merge.
         while True:
             stored = self._engine.read_batch(count, hint_digests, READ_BYTES_MAX)
             taken = stored.taken
@@ -238,6 +251,7 @@ class HintStore:
             self.on_sets_lost()
 
     def _reserve_bytes(self, size: int, *, forced: bool = False) -> None:
+        """Account for ``size`` more bytes. Raises ``LimitReached`` if they do not fit, unless ``forced``."""
         if size > self._free_bytes and not forced:
             # Ask the engine only when the estimate runs out, because that costs as much as a small batch.
             self._free_bytes = self._bytes_max - self._engine.statistics().live_bytes
@@ -415,7 +429,9 @@ class HintStore:
         """Check out the next page of hints for delivery. They stay stored until ``delivered``.
 
         Args:
-            count: Most hints to look at.
+            count: The most hints to read.
+            after: The cursor from the previous page; ``b""`` for the first.
+            only_sets: Skip key-only hints.
             bytes_max: The page ends with the hint that reaches this size.
         Raises:
             StorageError: The engine could not remove expired or unreadable hints.
@@ -443,11 +459,12 @@ class HintStore:
 
         Raises:
             StorageError: The engine did not remove them all; the rest stays, and may be taken again.
-        Cost: some 6 us a hint, as the log removes one at a time: give a few hundred.
+        Cost: about 6 us per hint, so pass at most a few hundred at a time.
         """
         target = self._owners.get(hints[0].owner) if hints else None
         if target is None:
             return 0
+        # `taken` is False for a checked-out hint that has not been written again since.
         hint_digests = [
             hint.hint_digest for hint in hints if target.taken.pop(hint.hint_digest, True) is False
         ]
@@ -469,6 +486,7 @@ class HintStore:
     def discard_sets(self, buckets: Collection[bytes]) -> None:
         """Remove the hints with version sets of some buckets. Raises ``StorageError``."""
         for owner, page in self._set_pages():
+            # A name begins with the length of its bucket's name, followed by that name.
             hint_digests = [
                 entry.digest for entry in page if entry.name and entry.name[1 : 1 + entry.name[0]] in buckets
             ]
@@ -502,6 +520,7 @@ class HintStore:
         page = HintPage([], entries[-1].digest if entries else None)
         old, unreadable = [], []
         for entry in entries:
+            # Skip the hints of other owners in this range. An owner's two spaces differ in the low bit.
             if entry.space & ~1 != owner.key_space:
                 continue
             hint = try_decode(entry.value, entry.name, entry.digest)
