@@ -10,7 +10,7 @@ from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.node.coordinator.resume_guard import ResumeGuard
 from sadik.node.coordinator.routing_inputs import Topology
 from sadik.node.data.fence import FencedBackdating
-from sadik.node.quorums import selection
+from sadik.node.quorums import site_quorums
 from sadik.node.takeover import scopes
 from tests.mutants.mutant import replaced
 
@@ -61,5 +61,5 @@ def a_paused_node_runs_old_input() -> Iterator[None]:
 @contextmanager
 def a_stand_in_reads_only_its_own_site() -> Iterator[None]:
     """The successor of a lost home ignores a site that has more of the home's writes."""
-    with replaced(selection, "is_fallback_quorum", lambda targets, local, sites, ranks: sites != sites):
+    with replaced(site_quorums, "is_fallback_quorum", lambda targets, local, sites, ranks: sites != sites):
         yield

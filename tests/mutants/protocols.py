@@ -25,7 +25,7 @@ class Protocol(NamedTuple):
 
 PROTOCOLS = {
     "witness": Protocol(
-        "node/quorums/selection.py::LocalQuorums,local_quorums,nearest_quorums,sites_with_quorum,"
+        "node/quorums/site_quorums.py::LocalQuorums,local_quorums,nearest_quorums,sites_with_quorum,"
         "read_quorum,comparison_quorum node/coordinator/routing.py::_serving_by "
         "node/coordinator/routing_inputs.py::ranks "
         "node/takeover/scopes.py::SiteScope",
@@ -38,7 +38,7 @@ PROTOCOLS = {
         "finish_failback,_apply_marks "
         "node/keyspace/pauses.py::pause_and_replicate,_hold_or_release "
         "node/coordinator/routing_inputs.py::skipped "
-        "node/quorums/selection.py::joint_quorums,serving_primaries",
+        "node/quorums/site_quorums.py::joint_quorums node/quorums/selection.py::serving_primaries",
         "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "
         "node/coordinator/test_routes.py",
         "node/keyspace/test_pauses.py slow_links/test_failback*.py",
@@ -46,7 +46,7 @@ PROTOCOLS = {
     "stand-in": Protocol(
         "node/keyspace/fallback_site_repair.py node/takeover/site_failover.py::note_routes "
         "node/takeover/service.py::needs_anti_entropy,note_anti_entropy,_routes_of "
-        "node/quorums/selection.py::is_fallback_quorum,all_voters",
+        "node/quorums/site_quorums.py::is_fallback_quorum,all_voters",
         "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py slow_links/test_stand_ins.py",
         "slow_links/test_failback*.py node/takeover/test_decisions.py",
     ),
@@ -118,7 +118,7 @@ PROTOCOLS = {
     "sites": Protocol(
         "node/coordinator/routing_inputs.py "
         "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
-        "features/transactions/write_back.py node/keyspace/pauses.py",
+        "node/quorums/site_quorums.py features/transactions/write_back.py node/keyspace/pauses.py",
         "node/quorums/test_*.py node/coordinator/test_routes.py node/replica/test_*.py members/test_view.py "
         "node/coordinator/test_policy_selector.py node/takeover/test_decisions.py",
         "commands/test_routing.py node/takeover/test_broken_links.py "

@@ -13,7 +13,7 @@ import numpy.typing as npt
 
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.quorums import selection
+from sadik.node.quorums import site_quorums
 from sadik.node.quorums.sizes import quorum_sizes_of
 
 _Flags = npt.NDArray[np.bool_]
@@ -58,8 +58,8 @@ def health_of(view: View, buckets: Iterable[tuple[BucketProperties, bytes]]) -> 
             refused.append([])
             for need, primaries in ((needs.r, needs.pr), (needs.w, needs.pw)):
                 too_few = side.live_primaries < primaries
-                is_short |= selection.lacks_quorum(side, need, with_fallbacks=False) | too_few
-                refused[-1].append(selection.lacks_quorum(side, need) | too_few)
+                is_short |= site_quorums.lacks_quorum(side, need, with_fallbacks=False) | too_few
+                refused[-1].append(site_quorums.lacks_quorum(side, need) | too_few)
         # During rebalancing, reads need a quorum of one replica set, and writes of both the old and the new.
         reads.append(refused[0][0].mean())
         writes.append(np.logical_or.reduce([side_refusals[1] for side_refusals in refused]).mean())

@@ -31,7 +31,7 @@ from sadik.node.coordinator.routing_inputs import RoutingRule
 from sadik.node.data.items import CollectionKind, Digest, Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
-from sadik.node.quorums import selection
+from sadik.node.quorums import site_quorums
 from sadik.node.quorums.sizes import QuorumSizes
 from sadik.storage.cold_reads import ColdRead
 
@@ -97,7 +97,7 @@ class OtherReplicas:
         view = routes.view
         targets, local = view.targets(bucket.n, bucket.name), routes.local_quorums(bucket)
         self._quorum_of = partial(
-            selection.comparison_quorum,
+            site_quorums.comparison_quorum,
             targets,
             quorum_sizes.r,
             quorum_sizes.pr,

@@ -20,7 +20,7 @@ from sadik.node.coordinator.updates import NewerSets
 from sadik.node.data.items import HashedKey
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.quorums.selection import sites_with_quorum
+from sadik.node.quorums.site_quorums import sites_with_quorum
 from sadik.storage.engine import Entry
 
 Confirmed = Callable[[list[bytes], list[bytes]], None]

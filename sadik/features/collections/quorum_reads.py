@@ -51,7 +51,7 @@ from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, 
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
-from sadik.node.quorums import selection
+from sadik.node.quorums import selection, site_quorums
 from sadik.node.quorums.sizes import QuorumSizes
 from sadik.node.repair.hints.store import HintStore
 
@@ -301,7 +301,7 @@ class CollectionReader(Feature):
             self._batches.routes.local_quorums(hashed_key.bucket),
         )
         local = await self._local_copy(hashed_key, kind, cleared_at)
-        need, live = selection.read_quorum(targets, partition, quorum_sizes.r, by_site)
+        need, live = site_quorums.read_quorum(targets, partition, quorum_sizes.r, by_site)
         received = int(view.me in live and local.visible.is_whole)
         reachable = selection.live_primaries(targets, partition)
         if reachable and view.me not in reachable:

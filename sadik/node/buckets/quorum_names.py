@@ -1,6 +1,6 @@
 """The names of quorums: a number of replies, ``local`` or ``each``.
 
-``local`` is a majority of the replicas in the site that serves the key (``selection.local_quorums``).
+``local`` is a majority of the replicas in the site that serves the key (``site_quorums.local_quorums``).
 ``each`` is a majority in every site that has replicas.
 """
 

@@ -24,32 +24,28 @@ import msgspec
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
-from sadik.kernels import digest
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies
 from sadik.members.metadata import FieldTimestamps, timestamps_or_whole
 from sadik.members.persistence import reading
-from sadik.members.summary import TableSummary
 from sadik.node.buckets import merging
 from sadik.node.buckets.bucket import ELEMENTS as ELEMENTS
 from sadik.node.buckets.bucket import (
     NO_COPY,
-    SPARE_PREFIX,
     Conversion,
     ConversionPhase,
     GossipedBucket,
     StagedCopy,
     StoredBucket,
     check_gossiped,
-    compared_metadata,
     gossiped_metadata,
     stored_metadata,
     with_updates,
 )
 from sadik.node.buckets.bucket import Bucket as Bucket
+from sadik.node.buckets.catalog import BucketCatalog
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.lost_flushes import recover_lost_flushes
-from sadik.node.buckets.properties import DEFAULTS
 from sadik.node.buckets.properties import BucketProperties as BucketProperties
 from sadik.node.buckets.properties import check_properties as check_properties
 from sadik.node.buckets.resolving import Resolvers
@@ -61,15 +57,13 @@ _PREFIX = b"bucket:"
 BUCKETS_MAX = 1 << 16
 """The most buckets that clients may create. All are kept in memory."""
 
-_WITH_SLOTS: Final = BucketProperties(slots=True)
 _DECODER: Final = msgspec.msgpack.Decoder(list[GossipedBucket])
 
 
-class BucketRegistry:
-    """All buckets of one node, persisted in its engine and shared by gossip.
+class BucketRegistry(BucketCatalog):
+    """Changes the buckets of one node, persists them in its engine, and shares them by gossip.
 
     Attributes:
-        by_name: The buckets that this node knows.
         on_change: Called with a bucket's name after its metadata has changed, locally or through gossip.
         on_resize: Called after a bucket's N has changed.
         before_switch: Called with a bucket before and after a change of generation, before that is stored. An
@@ -77,15 +71,6 @@ class BucketRegistry:
         on_switch: Called with the old and the new state of a bucket, after its generation has changed.
         retire: Retires the former space of a flushed bucket with the given N, immediately or soon.
         retiring: The former spaces that the engine has not retired yet.
-        placement_rules: The encoded rules by which buckets place their keys (``KeyPlacement.rules``).
-        hasher: The cluster's hash function; None for BLAKE3.
-        paused, together, with_one_coordinator: By name, the buckets that are paused, have ``together``, or
-            have ``updates=one``.
-        converting: By name, the buckets with a conversion in progress.
-        slow_path_only: By name, the buckets that the fast path must not serve: paused ones, and those with a
-            resolver.
-        caches: By name, the buckets with ``evict``.
-        on_caches: Called after the metadata of a cache has changed.
         on_use: Reports accesses to a cache. It is called with the bucket, the digests of the keys, whether
             some are written, and whether they come from another replica.
         resolvers: Reduces siblings to one value.
@@ -105,33 +90,23 @@ class BucketRegistry:
         retiring: Collection[int] = (),
         newest: Callable[[], int] = lambda: 1 << 64,
     ) -> None:
+        super().__init__(placement or KeyPlacement())
         self.on_change: Listeners[[bytes]] = Listeners()
         self.on_resize: Listeners[[]] = Listeners()
         self.before_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.on_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.retire = retire or (lambda space, n: engine.retire(space))
         self.retiring, self.newest = retiring, newest
-        self.summary = TableSummary()
-        self._placement = placement or KeyPlacement()
-        self.hasher = self._placement.hasher
-        self.placement_rules = self._placement.rules()
-        self._export = b""
-        # The cache of `distinct_properties`; None when it must be computed again.
-        self._distinct_properties: set[BucketProperties] | None = set()
-        self._by_space: dict[int, Bucket] = {}
         self._engine = engine
-        self.by_name: dict[bytes, Bucket] = {}
-        self.paused: dict[bytes, Bucket] = {}
-        self.converting: dict[bytes, Bucket] = {}
-        self.together: dict[bytes, Bucket] = {}
-        self.with_one_coordinator: dict[bytes, Bucket] = {}
-        self.slow_path_only: dict[bytes, Bucket] = {}
-        self.caches: dict[bytes, Bucket] = {}
-        self.on_caches: Listeners[[]] = Listeners()
         self.on_use: Listeners[[Bucket, Buffer, bool, bool]] = Listeners()
         self.resolvers = Resolvers(node)
         self._space_last = 0
-        for name, value in engine.system_items():
+        self._load()
+        self._recover_spaces()
+
+    def _load(self) -> None:
+        """Read all buckets from the system table."""
+        for name, value in self._engine.system_items():
             if not name.startswith(_PREFIX):
                 continue
             with reading(self.name):
@@ -153,7 +128,10 @@ class BucketRegistry:
             self.by_name[bucket.name] = bucket
             self._update_indexes(bucket)
             self._space_last = max(self._space_last, space, staged.space)
-        orphans = self._orphan_spaces()
+
+    def _recover_spaces(self) -> None:
+        """Redo the flushes that a power failure has lost, and tell the engine which spaces are live."""
+        engine, orphans = self._engine, self._orphan_spaces()
         try:
             for bucket in recover_lost_flushes(engine, orphans, self.get):
                 self.store(bucket)
@@ -165,11 +143,6 @@ class BucketRegistry:
         live = [*(bucket.space for bucket in self.by_name.values()), *orphans, *self.staged_spaces()]
         engine.declare_spaces([*live, *(space | ELEMENTS for space in live)])
 
-    def _make(
-        self, name: bytes, space: int, flushed_at: int, properties: BucketProperties, *, stored: bool
-    ) -> Bucket:
-        return Bucket(name, space, flushed_at, properties, stored, self.hasher)
-
     def _orphan_spaces(self) -> set[int]:
         """Return the spaces that have records but no bucket, perhaps because the bucket's entry was lost."""
         live = {bucket.space for bucket in self.by_name.values()}
@@ -177,41 +150,6 @@ class BucketRegistry:
         self._space_last = max([self._space_last, *known])
         oldest = min(live, default=0)
         return {space for space in known if space > oldest and space not in live}
-
-    def get(self, name: bytes) -> Bucket:
-        """Return a bucket by its name. An unknown one has the default properties, and is not stored.
-
-        Raises:
-            InvalidRequest: A name that is not 1 to 255 bytes.
-        """
-        bucket = self.by_name.get(name)
-        if bucket is None:
-            if not 1 <= len(name) <= 255:
-                raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(name)}")
-            # Do not cache it: reading many buckets that do not exist must not grow the memory.
-            bucket = self._make(name, 0, 0, self.initial_properties(name), stored=False)
-            if bucket.properties is not DEFAULTS:
-                bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
-        return bucket
-
-    def properties(self, name: bytes) -> BucketProperties:
-        return self.get(name).properties
-
-    def is_strong(self, name: bytes) -> bool:
-        return name in self.by_name and self.by_name[name].is_strong
-
-    def key_order(self, name: bytes) -> bytes:
-        """Return a tag for the current order of a bucket's keys. A cursor is valid for only one order."""
-        bucket = self.get(name)
-        return digest.digest(bucket.prefix + bucket.rule)
-
-    def initial_properties(self, name: bytes) -> BucketProperties:
-        """The properties of a bucket that has never been stored."""
-        return _WITH_SLOTS if name in self._placement.slots_by_default else DEFAULTS
-
-    def of(self, name: bytes) -> Bucket:
-        """Return the bucket of a record, given the record's full name."""
-        return self.get(name[1 : 1 + name[0]])
 
     def for_write(self, name: bytes) -> Bucket:
         """Return a bucket for a client's write. A new bucket is persisted first.
@@ -354,21 +292,6 @@ class BucketRegistry:
         self.check_bucket_limit(name)
         return self.update(self.for_merge(name), conversion=conversion)
 
-    def staged_form(self, name: bytes) -> Bucket:
-        """Return a bucket as it will be after the switch to its conversion's staged copy."""
-        bucket = self.by_name[name]
-        target = bucket.conversion.properties if bucket.conversion else None
-        assert target is not None
-        staged = self._make(name, bucket.staged.space, 0, target, stored=True)
-        staged.rule = self._placement.rule(bucket.prefix, target, bucket.generation + 1)
-        staged.is_strong = bool(target.consistent)
-        return staged
-
-    def staged_spaces(self) -> list[int]:
-        """The spaces of staged copies. Their records belong to no bucket yet."""
-        copies = [bucket.staged for bucket in self.converting.values() if bucket.staged.stamp]
-        return [staged.space | part for staged in copies for part in (0, ELEMENTS)]
-
     def resize(self, name: bytes, n: Copies, mark: int) -> None:
         """Set a bucket's N, as of the layout with this mark. Quorums and a home that no longer fit are reset.
 
@@ -490,30 +413,6 @@ class BucketRegistry:
             changed = True
         return changed or bool(attributes)
 
-    def names(self) -> list[bytes]:
-        """Stored buckets, sorted."""
-        return sorted(self.by_name)
-
-    def listed(self) -> list[bytes]:
-        """``names`` without removed buckets and spare ones."""
-        return [
-            name
-            for name in self.names()
-            if not (self.by_name[name].is_removed or name.startswith(SPARE_PREFIX))
-        ]
-
-    def distinct_properties(self) -> set[BucketProperties]:
-        """The distinct sets of properties of all buckets. The result is cached."""
-        if self._distinct_properties is None:
-            self._distinct_properties = {bucket.properties for bucket in self.by_name.values()}
-        return self._distinct_properties
-
-    def copies(self, space: int = 0) -> set[Copies]:
-        """Return the N of the bucket in a space, or without such a bucket every N in use and the default."""
-        if (owner := self._by_space.get(space & ~ELEMENTS)) is not None:
-            return {owner.properties.n}
-        return {properties.n for properties in self.distinct_properties()} | {DEFAULTS.n}
-
     def next_space(self) -> int:
         """Allocate an unused space."""
         self._space_last += 1
@@ -526,46 +425,8 @@ class BucketRegistry:
         self._update_indexes(bucket)
         return ticket
 
-    def _update_indexes(self, bucket: Bucket) -> None:
-        """Update the gossip summary, the flags and the indexes that are derived from a bucket's metadata."""
-        self.summary.put(bucket.name, compared_metadata(bucket))
-        self._export = b""
-        self._by_space[bucket.space] = bucket
-        properties = bucket.properties
-        bucket.is_strong = bool(properties.consistent)
-        bucket.is_undecided = not (properties.updates or properties.together or properties.w == "local")
-        bucket.rule = self._placement.rule(bucket.prefix, properties, bucket.generation)
-        bucket.is_sealed = bucket.staged.is_prepared or (bucket.is_sealed and bool(bucket.staged.stamp))
-        if self._placement.note(bucket.prefix, properties, bucket.generation):
-            self.placement_rules = self._placement.rules()
-        if self._distinct_properties is not None:
-            self._distinct_properties.add(bucket.properties)
-        _set_indexed(self.converting, bucket, belongs=bucket.is_converting)
-        _set_indexed(self.together, bucket, belongs=bool(properties.together))
-        _set_indexed(self.with_one_coordinator, bucket, belongs=properties.updates == "one")
-        was_cache = bucket.name in self.caches
-        _set_indexed(self.caches, bucket, belongs=bool(properties.evict))
-        if was_cache or properties.evict:
-            self.on_caches()
-        self.update_pause(bucket)
-
-    def update_pause(self, bucket: Bucket) -> None:
-        """Pause or resume the writes of clients, after ``is_held`` or ``is_write_throttled`` has changed."""
-        bucket.is_paused = bucket.is_held or bucket.is_write_throttled or bucket.stops_writes
-        _set_indexed(self.paused, bucket, belongs=bucket.is_paused)
-        _set_indexed(
-            self.slow_path_only, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver)
-        )
-
 
 def _set_attributes(bucket: Bucket, attributes: dict[str, Any]) -> Bucket:
     for name, value in attributes.items():
         setattr(bucket, name, value)
     return bucket
-
-
-def _set_indexed(index: dict[bytes, Bucket], bucket: Bucket, *, belongs: bool) -> None:
-    if belongs:
-        index[bucket.name] = bucket
-    else:
-        index.pop(bucket.name, None)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.coordinator.batches import BatchCoordinator
-from sadik.node.quorums import selection
+from sadik.node.quorums import site_quorums
 from sadik.node.quorums.sizes import quorum_sizes_of
 
 
@@ -53,7 +53,7 @@ class Readiness:
         """Return True if enough replicas or fallbacks are up for every key, given a bucket's properties."""
         targets = self._batches.view.targets(properties.n)
         return targets.n > 0 and not any(
-            selection.lacks_quorum(replicas, need).any()
+            site_quorums.lacks_quorum(replicas, need).any()
             for replicas in filter(None, (targets, targets.also))
             for need in {*quorum_sizes_of(properties, None, replicas.n)[:2]}
         )

@@ -38,7 +38,7 @@ from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.health import NodeHealth, is_refusal
-from sadik.node.quorums import selection
+from sadik.node.quorums import selection, site_quorums
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 
@@ -240,7 +240,7 @@ def _quorum_shortage(
     targets: Targets,
     reachable: selection.Numbers,
     quorum_sizes: QuorumSizes,
-    local: selection.LocalQuorums | None,
+    local: site_quorums.LocalQuorums | None,
     partition: int,
     view: View,
     *,

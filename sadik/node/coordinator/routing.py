@@ -46,9 +46,10 @@ from sadik.node.coordinator.routing_inputs import (
     RoutingRule,
 )
 from sadik.node.data.items import HashedKey
-from sadik.node.quorums import selection
+from sadik.node.quorums import selection, site_quorums
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.quorums.selection import Integers, LocalQuorums, Mask, Numbers, mask_of
+from sadik.node.quorums.selection import Integers, Mask, Numbers, mask_of
+from sadik.node.quorums.site_quorums import LocalQuorums
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 
 _TABLES_MAX: Final = 128
@@ -190,9 +191,9 @@ class Routes:
             else:
                 chosen = selection.coordinators(side, self.avoided)
             sites.append(selection.sites_of(side, chosen))
-            local = selection.local_quorums(side, sites[-1], ranks, self.refilling)
+            local = site_quorums.local_quorums(side, sites[-1], ranks, self.refilling)
             if rule.failback.stale and side.n:
-                local = selection.joint_quorums(
+                local = site_quorums.joint_quorums(
                     side, local, rule.ranks, rule.failback.stale, rule.failback.voters
                 )
             quorums.append(local)
@@ -208,8 +209,8 @@ class Routes:
         # Anti-entropy makes only this node's own replicas current, and all of its reads include them.
         is_own = (targets.primaries == targets.me).any(axis=1) & (sites[0] == 0)
         is_current = is_own & self.has_run_anti_entropy
-        rows = selection.is_fallback_quorum(targets, quorums[0], sites[0], rule.ranks) & ~is_current
-        reads = selection.all_voters(targets, quorums[0], self.responsive, rows)
+        rows = site_quorums.is_fallback_quorum(targets, quorums[0], sites[0], rule.ranks) & ~is_current
+        reads = site_quorums.all_voters(targets, quorums[0], self.responsive, rows)
         return ServingSites(sites[0], quorums, is_relayed, reads, bool((rows & is_own).any()))
 
     def local_quorums(self, bucket: Bucket) -> LocalQuorums | None:

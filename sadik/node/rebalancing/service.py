@@ -48,7 +48,7 @@ from sadik.members.rebalancing_reports import CopiesChange, changes_of, incoming
 from sadik.members.view import View
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.quorums import selection
+from sadik.node.quorums import selection, site_quorums
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copying import PartitionFetcher
@@ -501,5 +501,5 @@ def _may_hold_write_quorum(
     # A negative `w` stands for a quorum that is counted by site, such as `w=local`.
     if sizes.w >= 0:
         return len(unsynced) >= sizes.write
-    sites = selection.sites_with_quorum(unsynced, old)
+    sites = site_quorums.sites_with_quorum(unsynced, old)
     return any(site == own or own not in old or new.count(site) < old.count(site) for site in sites)

@@ -9,7 +9,7 @@ import pytest
 
 from sadik.kernels import quorum
 from sadik.members.view import NO_NODE, View
-from sadik.node.quorums import selection
+from sadik.node.quorums import selection, site_quorums
 from tests.members.layouts import layout_of, nodes_of
 
 SIX, NINE = (layout_of(nodes_of(count, zones=3), 16) for count in (6, 9))
@@ -23,7 +23,7 @@ def targets_of(layout=SIX, n=TWO_EACH, down=(), me=0):
 
 
 def local_of(targets, site=0, **options):
-    return selection.local_quorums(targets, np.full(16, site), **options)
+    return site_quorums.local_quorums(targets, np.full(16, site), **options)
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def local_of(targets, site=0, **options):
 def test_a_site_of_two_has_one_witness_in_the_nearest_site(down, site, voting_sites, is_sloppy):
     targets = targets_of(down=down)
     local = local_of(targets, site)
-    need, voters = selection.read_quorum(targets, 0, quorum.LOCAL, local)
+    need, voters = site_quorums.read_quorum(targets, 0, quorum.LOCAL, local)
     assert (need, sorted(number % 3 for number in voters), local.is_sloppy[0]) == (2, voting_sites, is_sloppy)
 
 
@@ -46,7 +46,7 @@ def test_a_site_of_two_has_one_witness_in_the_nearest_site(down, site, voting_si
 def test_a_refilling_replica_votes_only_if_its_site_needs_it(down, voters):
     targets = targets_of(NINE, THREE_EACH, down)
     local = local_of(targets, refilling=["n003"])
-    assert {*selection.read_quorum(targets, 0, quorum.LOCAL, local)[1]} == voters
+    assert {*site_quorums.read_quorum(targets, 0, quorum.LOCAL, local)[1]} == voters
     assert not local.is_sloppy.any()
 
 
@@ -54,11 +54,11 @@ def test_each_needs_a_majority_in_every_site_that_has_replicas():
     for down in combinations(range(1, 9), 2):
         targets = targets_of(NINE, "z0=3,z1=3", down)
         is_lacking = down[0] % 3 == down[1] % 3 != 2
-        assert {*selection.lacks_quorum(targets, quorum.EACH)} == {is_lacking}
-        assert not selection.lacks_quorum(targets, 6).any()
+        assert {*site_quorums.lacks_quorum(targets, quorum.EACH)} == {is_lacking}
+        assert not site_quorums.lacks_quorum(targets, 6).any()
     targets = targets_of(NINE, "z0=3,z1=3", [1])
-    assert selection.lacks_quorum(targets, 6, with_fallbacks=False).all()
-    assert [selection.read_quorum(targets, 0, r, None)[0] for r in (quorum.EACH, 2)] == [5, 2]
+    assert site_quorums.lacks_quorum(targets, 6, with_fallbacks=False).all()
+    assert [site_quorums.read_quorum(targets, 0, r, None)[0] for r in (quorum.EACH, 2)] == [5, 2]
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_a_fallback_is_in_the_site_of_its_primary_or_else_in_this_one(down, site
     ("some", "expected"), [("a", ""), ("aa", "a"), ("ab", "a"), ("bb", "b"), ("bc", "c"), ("abbc", "abc")]
 )
 def test_a_witness_completes_the_quorum_of_an_even_site(some, expected):
-    assert selection.sites_with_quorum(some, "aabbbc") == {*expected}
+    assert site_quorums.sites_with_quorum(some, "aabbbc") == {*expected}
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_a_witness_completes_the_quorum_of_an_even_site(some, expected):
 )
 def test_a_collection_is_compared_within_the_site_while_that_is_enough(r, pr, avoided, need, sites):
     targets = targets_of()
-    needed, nodes = selection.comparison_quorum(targets, r, pr, local_of(targets), avoided, 0)
+    needed, nodes = site_quorums.comparison_quorum(targets, r, pr, local_of(targets), avoided, 0)
     assert (needed, sorted(SIX.names.index(node) % 3 for node in nodes)) == (need, sites)
 
 
@@ -153,5 +153,5 @@ def test_one_node_brings_a_partition_to_a_site_that_lacks_it():
 )
 def test_all_voters_count_while_the_first_site_has_only_stale_replicas(stale, voters, need, count):
     targets, names = targets_of(), ([SIX.names[number] for number in numbers] for numbers in (stale, voters))
-    joint = selection.joint_quorums(targets, local_of(targets), targets.sites, *names)
+    joint = site_quorums.joint_quorums(targets, local_of(targets), targets.sites, *names)
     assert (joint.needs[0], joint.voters[0].sum()) == (need, count)

@@ -7,7 +7,7 @@ import pytest
 from sadik.kernels import quorum
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.quorums import selection
+from sadik.node.quorums import site_quorums
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from tests.members.layouts import layout_of, nodes_of
@@ -56,9 +56,9 @@ def test_a_whole_collection_needs_a_majority_of_its_own_site_or_of_each() -> Non
     layout = layout_of(nodes_of(6, zones=2), replicas=6)
     view = View(1, layout, layout.names[0], layout.names, ("z0", "z1"))
     targets = view.targets(6)
-    need, nodes = selection.read_quorum(targets, 0, quorum.LOCAL, selection.nearest_quorums(targets))
+    need, nodes = site_quorums.read_quorum(targets, 0, quorum.LOCAL, site_quorums.nearest_quorums(targets))
     assert (need, sorted(nodes)) == (2, [0, 2, 4])
-    need, nodes = selection.read_quorum(targets, 0, quorum.EACH, None)
+    need, nodes = site_quorums.read_quorum(targets, 0, quorum.EACH, None)
     assert (need, sorted(nodes)) == (5, [0, 1, 2, 3, 4, 5])
 
 
@@ -81,7 +81,7 @@ def test_a_witness_then_local_fallbacks_and_then_other_sites_complete_a_local_qu
     layout = layout_of(nodes_of(6, zones=2))
     up = [name for number, name in enumerate(layout.names) if str(number) not in down]
     targets = View(1, layout, layout.names[4], up, ("z0", "z1")).targets(copies)
-    local = selection.nearest_quorums(targets)
+    local = site_quorums.nearest_quorums(targets)
     for partition in range(layout.partitions):
-        found, nodes = selection.read_quorum(targets, partition, quorum.LOCAL, local)
+        found, nodes = site_quorums.read_quorum(targets, partition, quorum.LOCAL, local)
         assert (found, "".join(sorted("ab"[number % 2] for number in nodes))) == (need, voters)

@@ -17,7 +17,7 @@ from sadik.node.buckets.bucket import Bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.routing_inputs import RoutingInputs, mode_of
-from sadik.node.quorums import selection
+from sadik.node.quorums import selection, site_quorums
 from tests.members.layouts import layout_of
 
 SIZES = {"a": 5, "b": 2, "c": 3, "d": 1}
@@ -85,7 +85,7 @@ def test_a_quorum_is_a_majority_of_the_group_or_else_has_the_nearest_substitutes
         targets, distance = view.targets(copies), view.site_names.index
         sites = [rng.choice([site for site in [*SIZES, *me[0] * 4] if site in copies]) for _ in range(8)]
         ranks = [agreed.index(name[0]) for name in NAMES]
-        local = selection.local_quorums(targets, np.array([*map(distance, sites)]), ranks, refilling)
+        local = site_quorums.local_quorums(targets, np.array([*map(distance, sites)]), ranks, refilling)
         for partition, (site, asked) in enumerate(zip(sites, selection.reachable(targets), strict=True)):
             primaries = [NAMES[number] for number in targets.primaries[partition]]
             group, own = group_of(primaries, site, agreed), {name for name in primaries if name[0] == site}
@@ -102,7 +102,7 @@ def test_a_quorum_is_a_majority_of_the_group_or_else_has_the_nearest_substitutes
                 voters |= tiers.pop(0)
             assert names_in(targets.primaries[partition], local.group[partition]) == {*group}
             assert local.is_sloppy[partition] == (len(live) < need)
-            needed, numbers = selection.read_quorum(targets, partition, quorum.LOCAL, local)
+            needed, numbers = site_quorums.read_quorum(targets, partition, quorum.LOCAL, local)
             assert (needed, {NAMES[number] for number in numbers}) == (need, voters)
             bits = sum(1 << at for at, n in enumerate(asked) if n != NO_NODE and NAMES[n] in voters)
             assert np.frombuffer(local.packed(), np.uint16)[2 * partition :][:2].tolist() == [bits, need]
@@ -150,16 +150,16 @@ def test_a_collection_is_compared_with_enough_primaries_to_complete_the_quorum(s
         me, avoided = rng.choice(NAMES), rng.sample(NAMES, rng.randint(0, 3))
         view = View(1, LAYOUT, me, rng.sample(NAMES, rng.randint(8, len(NAMES))), draw_order(rng, me[0]))
         targets, r, pr = view.targets(draw_copies(rng)), rng.choice([quorum.LOCAL, 2]), rng.choice([0, 0, 3])
-        local = selection.local_quorums(targets, selection.sites_of(targets, targets.primaries[:, 0]))
+        local = site_quorums.local_quorums(targets, selection.sites_of(targets, targets.primaries[:, 0]))
         for partition in range(8):
-            need, voters = selection.read_quorum(targets, partition, r, local)
+            need, voters = site_quorums.read_quorum(targets, partition, r, local)
             live = [NAMES[number] for number in targets.primaries[partition] if view.up[number]]
             need = max(need - (me not in live or view.me in voters), pr - 1)
             others = [name for name in live if me in live and name != me and NAMES.index(name) in voters]
             near = [name for name in others if name[0] == me[0]]
             stays = r == quorum.LOCAL and len({*near} - {*avoided}) >= need
             expected = need, tuple(near if stays else others)
-            assert selection.comparison_quorum(targets, r, pr, local, avoided, partition) == expected
+            assert site_quorums.comparison_quorum(targets, r, pr, local, avoided, partition) == expected
 
 
 @pytest.mark.parametrize("primaries", ["aaaabbc", "aaabbcc", "aab", "ab"])
@@ -170,10 +170,10 @@ def test_some_primaries_may_be_a_quorum_if_any_of_the_others_can_be_the_witness(
             for site, count in Counter(some).items()
             if 2 * count > primaries.count(site) or (2 * count == primaries.count(site) and {*some} != {site})
         }
-        assert selection.sites_with_quorum(some, primaries) == expected
+        assert site_quorums.sites_with_quorum(some, primaries) == expected
 
 
 @pytest.mark.parametrize(("copies", "need"), [("a=4,b=2", 6), ("a=3,c=3", 5), ("a=5,c=3", 7)])
 def test_a_read_of_each_site_may_miss_fewer_replies_than_would_cost_any_site_its_majority(copies, need):
     targets = View(1, LAYOUT, NAMES[0], NAMES).targets(copies)
-    assert selection.read_quorum(targets, 0, quorum.EACH, selection.nearest_quorums(targets))[0] == need
+    assert site_quorums.read_quorum(targets, 0, quorum.EACH, site_quorums.nearest_quorums(targets))[0] == need

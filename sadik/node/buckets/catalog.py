@@ -1,0 +1,180 @@
+"""The in-memory catalog of a node's buckets: lookup by name, and indexes by property.
+
+This is the read side of ``BucketRegistry`` (``registry.py``), which extends this class with changes,
+persistence and gossip. The indexes let the request path and background work find, for example, the paused
+buckets without visiting all buckets.
+
+A *space* is the number under which the engine stores a bucket's records since its last flush. A *staged copy*
+holds a bucket's records under their new digests while a conversion (``features/conversions``) is in progress.
+
+Invariant: the registry calls ``_update_indexes`` whenever it has loaded or stored a bucket's metadata.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.env.listeners import Listeners
+from sadik.errors import InvalidRequest
+from sadik.kernels import digest
+from sadik.members.copies import Copies
+from sadik.members.summary import TableSummary
+from sadik.node.buckets.bucket import ELEMENTS, SPARE_PREFIX, Bucket, compared_metadata
+from sadik.node.buckets.key_placement import KeyPlacement
+from sadik.node.buckets.properties import DEFAULTS, BucketProperties
+
+_WITH_SLOTS: Final = BucketProperties(slots=True)
+
+
+class BucketCatalog:
+    """All buckets that one node knows.
+
+    Attributes:
+        by_name: The stored buckets. A bucket that was never written or changed has no entry.
+        summary: A hash of each bucket's metadata, by which gossip finds the buckets that differ.
+        placement_rules: The encoded rules by which buckets place their keys (``KeyPlacement.rules``).
+        hasher: The cluster's hash function; None for BLAKE3.
+        paused, together, with_one_coordinator: By name, the buckets that are paused, have ``together``, or
+            have ``updates=one``.
+        converting: By name, the buckets with a conversion in progress.
+        slow_path_only: By name, the buckets that the fast path must not serve: paused ones, and those with a
+            resolver.
+        caches: By name, the buckets with ``evict``.
+        on_caches: Called after the metadata of a cache has changed.
+    """
+
+    def __init__(self, placement: KeyPlacement) -> None:
+        self.summary = TableSummary()
+        self._placement = placement
+        self.hasher = self._placement.hasher
+        self.placement_rules = self._placement.rules()
+        # The cache of ``BucketRegistry.export``; empty when it must be encoded again.
+        self._export = b""
+        # The cache of `distinct_properties`; None when it must be computed again.
+        self._distinct_properties: set[BucketProperties] | None = set()
+        self._by_space: dict[int, Bucket] = {}
+        self.by_name: dict[bytes, Bucket] = {}
+        self.paused: dict[bytes, Bucket] = {}
+        self.converting: dict[bytes, Bucket] = {}
+        self.together: dict[bytes, Bucket] = {}
+        self.with_one_coordinator: dict[bytes, Bucket] = {}
+        self.slow_path_only: dict[bytes, Bucket] = {}
+        self.caches: dict[bytes, Bucket] = {}
+        self.on_caches: Listeners[[]] = Listeners()
+
+    def get(self, name: bytes) -> Bucket:
+        """Return a bucket by its name. An unknown one has the default properties, and is not stored.
+
+        Raises:
+            InvalidRequest: A name that is not 1 to 255 bytes.
+        """
+        bucket = self.by_name.get(name)
+        if bucket is None:
+            if not 1 <= len(name) <= 255:
+                raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(name)}")
+            # Do not cache it: reading many buckets that do not exist must not grow the memory.
+            bucket = self._make(name, 0, 0, self.initial_properties(name), stored=False)
+            if bucket.properties is not DEFAULTS:
+                bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
+        return bucket
+
+    def of(self, name: bytes) -> Bucket:
+        """Return the bucket of a record, given the record's full name."""
+        return self.get(name[1 : 1 + name[0]])
+
+    def properties(self, name: bytes) -> BucketProperties:
+        return self.get(name).properties
+
+    def initial_properties(self, name: bytes) -> BucketProperties:
+        """The properties of a bucket that has never been stored."""
+        return _WITH_SLOTS if name in self._placement.slots_by_default else DEFAULTS
+
+    def is_strong(self, name: bytes) -> bool:
+        return name in self.by_name and self.by_name[name].is_strong
+
+    def key_order(self, name: bytes) -> bytes:
+        """Return a tag for the current order of a bucket's keys. A cursor is valid for only one order."""
+        bucket = self.get(name)
+        return digest.digest(bucket.prefix + bucket.rule)
+
+    def names(self) -> list[bytes]:
+        """Stored buckets, sorted."""
+        return sorted(self.by_name)
+
+    def listed(self) -> list[bytes]:
+        """``names`` without removed buckets and spare ones."""
+        return [
+            name
+            for name in self.names()
+            if not (self.by_name[name].is_removed or name.startswith(SPARE_PREFIX))
+        ]
+
+    def distinct_properties(self) -> set[BucketProperties]:
+        """The distinct sets of properties of all buckets. The result is cached."""
+        if self._distinct_properties is None:
+            self._distinct_properties = {bucket.properties for bucket in self.by_name.values()}
+        return self._distinct_properties
+
+    def copies(self, space: int = 0) -> set[Copies]:
+        """Return the N of the bucket in a space, or without such a bucket every N in use and the default."""
+        if (owner := self._by_space.get(space & ~ELEMENTS)) is not None:
+            return {owner.properties.n}
+        return {properties.n for properties in self.distinct_properties()} | {DEFAULTS.n}
+
+    def staged_form(self, name: bytes) -> Bucket:
+        """Return a bucket as it will be after the switch to its conversion's staged copy."""
+        bucket = self.by_name[name]
+        target = bucket.conversion.properties if bucket.conversion else None
+        assert target is not None
+        staged = self._make(name, bucket.staged.space, 0, target, stored=True)
+        staged.rule = self._placement.rule(bucket.prefix, target, bucket.generation + 1)
+        staged.is_strong = bool(target.consistent)
+        return staged
+
+    def staged_spaces(self) -> list[int]:
+        """The spaces of staged copies. Their records belong to no bucket yet."""
+        copies = [bucket.staged for bucket in self.converting.values() if bucket.staged.stamp]
+        return [staged.space | part for staged in copies for part in (0, ELEMENTS)]
+
+    def update_pause(self, bucket: Bucket) -> None:
+        """Pause or resume the writes of clients, after ``is_held`` or ``is_write_throttled`` has changed."""
+        bucket.is_paused = bucket.is_held or bucket.is_write_throttled or bucket.stops_writes
+        _set_indexed(self.paused, bucket, belongs=bucket.is_paused)
+        _set_indexed(
+            self.slow_path_only, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver)
+        )
+
+    def _update_indexes(self, bucket: Bucket) -> None:
+        """Update the gossip summary, the flags and the indexes that are derived from a bucket's metadata."""
+        self.summary.put(bucket.name, compared_metadata(bucket))
+        self._export = b""
+        self._by_space[bucket.space] = bucket
+        properties = bucket.properties
+        bucket.is_strong = bool(properties.consistent)
+        bucket.is_undecided = not (properties.updates or properties.together or properties.w == "local")
+        bucket.rule = self._placement.rule(bucket.prefix, properties, bucket.generation)
+        bucket.is_sealed = bucket.staged.is_prepared or (bucket.is_sealed and bool(bucket.staged.stamp))
+        if self._placement.note(bucket.prefix, properties, bucket.generation):
+            self.placement_rules = self._placement.rules()
+        if self._distinct_properties is not None:
+            self._distinct_properties.add(bucket.properties)
+        _set_indexed(self.converting, bucket, belongs=bucket.is_converting)
+        _set_indexed(self.together, bucket, belongs=bool(properties.together))
+        _set_indexed(self.with_one_coordinator, bucket, belongs=properties.updates == "one")
+        was_cache = bucket.name in self.caches
+        _set_indexed(self.caches, bucket, belongs=bool(properties.evict))
+        if was_cache or properties.evict:
+            self.on_caches()
+        self.update_pause(bucket)
+
+    def _make(
+        self, name: bytes, space: int, flushed_at: int, properties: BucketProperties, *, stored: bool
+    ) -> Bucket:
+        return Bucket(name, space, flushed_at, properties, stored, self.hasher)
+
+
+def _set_indexed(index: dict[bytes, Bucket], bucket: Bucket, *, belongs: bool) -> None:
+    if belongs:
+        index[bucket.name] = bucket
+    else:
+        index.pop(bucket.name, None)
