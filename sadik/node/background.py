@@ -28,6 +28,7 @@ log = logging.getLogger("sadik.background")
 _Result = TypeVar("_Result")
 
 _PAUSES: Final = Backoff(1000, 60_000)
+"""The wait before a failed job is retried: one second at first, and at most a minute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +126,7 @@ class _JobWorker(BackgroundWorker):
         super().__init__(job.name)
         self._job, self._now_ns, self._cold_reads = job, clock.monotonic_ns, cold_reads
         self._failures = 0
+        # When the job last found work after being idle; None while it is idle.
         self._busy_since_ns: int | None = None
 
     def progress(self) -> list[WorkProgress]:
@@ -145,7 +147,8 @@ class _JobWorker(BackgroundWorker):
             took_ns = self._now_ns() - started_ns
             status.steps += 1
             status.seconds += took_ns / 1e9
-            self._failures, self._busy_since_ns = 0, (self._busy_since_ns or started_ns) if more else None
+            self._failures = 0
+            self._busy_since_ns = (self._busy_since_ns or started_ns) if more else None
             await (job.throttle.rest(took_ns, job.step_bytes) if more else asyncio.sleep(job.idle_s))
 
     def _on_error(self, error: Exception) -> float:

@@ -1,11 +1,15 @@
 """A drain barrier: it establishes that no earlier request, message or hinted value is still in flight.
 
-Tombstone purging, eviction, range removals and bucket pauses each need some of these guarantees:
+An old value that arrives after its tombstone was purged would bring deleted data back. So tombstone purging,
+eviction, range removals and bucket pauses each need some of these guarantees:
 
 - ``requests_ended`` waits until the requests that exist now have finished.
-- ``probe`` sends a ``Probe`` to other nodes on every lane. Each lane is FIFO, so the replies prove that all
-  earlier messages have arrived. The probe fails while either side holds hints with whole version sets.
+- ``probe`` sends a ``Probe`` to other nodes on every *lane* (one of the FIFO channels between two nodes), so
+  the replies prove that all earlier messages have arrived. The probe fails while either side holds hints that
+  contain values, because their delivery is still to come.
 - ``drain`` waits for the work that may send version sets, and then probes.
+
+The barrier blocks nothing: work that begins after the call is not covered.
 """
 
 from __future__ import annotations
@@ -40,6 +44,8 @@ class Probe(Packed, frozen=True, tag=2):
 
 
 class _ProbeRequest(Packed, frozen=True):
+    """The envelope of an EVICT message (``features/caches``), in which a probe travels."""
+
     order: Probe
 
 
@@ -53,46 +59,53 @@ class Barrier:
 
     def __init__(self, peers: Peers, hints: HintStore, batches: Work) -> None:
         self._peers, self._hints = peers, hints
-        self._held: set[object] = set()
-        self._senders = batches, lambda: self._held
-        self._commands: list[Work] = []
+        # One token for each open ``in_flight`` block.
+        self._open_blocks: set[object] = set()
+        self._senders = batches, lambda: self._open_blocks
+        self._tracked: list[Work] = []
         self._draining = asyncio.Lock()
-        self._drains_begun = self._drain_done = 0
-        self._drained: Collection[NodeId] = ()
+        # Drains are numbered. A caller can reuse the last successful one if that began after its own call,
+        # and covered the same nodes and hints.
+        self._drains_begun = self._last_successful_drain = 0
+        self._drained_nodes: Collection[NodeId] = ()
         self._drained_without = ""
 
     def track(self, work: Work) -> None:
         """Make ``requests_ended`` also wait for this client work, which sends no version sets by itself."""
-        self._commands.append(work)
+        self._tracked.append(work)
 
     @contextmanager
     def in_flight(self) -> Iterator[None]:
         """Make barriers wait for work that sends version sets without a batch, such as a restore."""
-        self._held.add(token := object())
+        self._open_blocks.add(token := object())
         try:
             yield
         finally:
-            self._held.remove(token)
+            self._open_blocks.remove(token)
 
     async def requests_ended(self, timeout_ms: int) -> bool:
         """Wait until all requests and ``in_flight`` blocks that exist now have ended; False on a timeout."""
-        return await _ended([*self._senders, *self._commands], timeout_ms)
+        return await _ended([*self._senders, *self._tracked], timeout_ms)
 
     async def drain(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:
         """Return once every value that this node has read so far has reached the node that it is meant for.
 
         Concurrent callers share one wait. Raises like ``probe``, and also if the requests do not end in time.
+
+        Args:
+            without: As in ``Probe``.
         """
         begun = self._drains_begun
         async with self._draining:
-            is_covered = {*others} <= {*self._drained} and self._drained_without in ("", without)
-            if self._drain_done > begun and is_covered:
+            is_covered = {*others} <= {*self._drained_nodes} and self._drained_without in ("", without)
+            if self._last_successful_drain > begun and is_covered:
                 return
             self._drains_begun += 1
             if not await _ended(self._senders, timeout_ms + self._peers.limits.request_extra_ms):
                 raise Unavailable(f"the requests of node {self._peers.node} do not end")
             await self.probe(others, timeout_ms, without)
-            self._drain_done, self._drained, self._drained_without = self._drains_begun, others, without
+            self._last_successful_drain = self._drains_begun
+            self._drained_nodes, self._drained_without = others, without
 
     async def probe(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:
         """Return once all of this node's earlier messages to ``others`` have arrived.
@@ -115,6 +128,7 @@ class Barrier:
             self._peers.serve(Kind.EVICT, self._answer)
 
     def _answer(self, sender: NodeId, payload: bytes) -> bytes:
+        """Answer a probe with an empty reply, or with an error if this node holds hinted values."""
         self.check_hints(decoded(payload, _ProbeRequest).order.without)
         return b""
 

@@ -27,9 +27,14 @@ class ClusterState:
         self.stored = stored_cluster_state(engine)
         self.is_started = False
         self._engine, self._sync, self._clock = engine, sync, clock
+        # The engine's number for the last write of a layout, by which its fsync can be awaited.
         self._layout_ticket = 0
 
     def store(self, name: str, data: bytes) -> None:
+        """Store a value. ``members/persistence.py`` has most names; ALIVE is when this node last ran.
+
+        A committed or staged layout also starts an fsync. Other values are synced along with the data.
+        """
         if name == ALIVE and self._clock.wall_ms() < _CLOCK_SET_MS:
             # If such a time were stored, the next start would reject the node as having been down too long.
             return
@@ -42,4 +47,5 @@ class ClusterState:
                 self._sync.sync_soon()
 
     async def sync_layout(self) -> None:
+        """Wait until the layout that was stored last is on disk."""
         await self._sync.on_disk(self._layout_ticket)

@@ -37,6 +37,7 @@ class DataDirectory:
         return None if self.lock is None else self.files.free_bytes(self.path)
 
     def is_from_backup(self) -> bool:
+        """Return True if the directory still has the mark of a restored backup (``backup_mark.py``)."""
         return self.lock is not None and self.files.exists(f"{self.path}/{FROM_BACKUP}")
 
     def remove_backup_mark(self) -> None:
@@ -59,6 +60,7 @@ def open_directory(
 
     Args:
         identity: For a node that joins a cluster, the record to write into an empty directory.
+        features: The names of this node's features, which must be those of its cluster.
     Raises:
         DirectoryLocked: Another process holds the lock.
         WrongFormat: The directory belongs to another node or program, has a newer format or other features,
@@ -87,6 +89,7 @@ def open_directory(
         undo.callback(hint_engine.close)
         copy_to_engine(files, config.data_directory, identity)
         if config.storage.accept_loss:
+            # The operator has accepted that corrupt parts of the log are given up.
             engine.accept_loss()
         check_stored_state(engine, identity, clock, config)
         undo.pop_all()

@@ -1,4 +1,9 @@
-"""The node that ``open_node`` yields: the core, and the calls with which a program operates it."""
+"""The node that ``open_node`` (``embedded.py``) yields, and the calls with which a program operates it.
+
+``EmbeddedNode`` is the Dynamo core (``node.py``) without features or client listeners. It inherits ``get``,
+``put`` and ``delete``, and adds what ``sadik-node`` offers over HTTP: layout changes, key listings, bucket
+properties and a graceful stop. To *refill* a node is to copy its data back after it has lost its disk.
+"""
 
 from __future__ import annotations
 
@@ -168,6 +173,7 @@ class EmbeddedNode(Node):
             await change()
         else:
             await self._node_changes.retry(change, timeout_ms)
+        # A new N needs a layout change, which moves data.
         if any(resize.bucket == bucket for resize in self.members.state.layout.resized):
             await self._node_changes.wait_for_rebalancing(timeout_ms)
         await self.members.gossip_with_all()
@@ -191,6 +197,7 @@ class EmbeddedNode(Node):
     async def _stop(self) -> None:
         self.readiness.is_open = False
         try:
+            # Other nodes take over this node's keys, while it finishes the requests that it has accepted.
             await self.hand_over.begin()
             await self.barrier.requests_ended(self.config.drain_timeout_ms)
             await self.hand_over.finish()
@@ -213,6 +220,7 @@ class EmbeddedNode(Node):
 
     def _on_view(self, view: View) -> None:
         super()._on_view(view)
+        # ``view.me`` is -1 while this node is not in the layout.
         self._was_in_layout |= view.me >= 0
 
     async def _watch(self) -> None:

@@ -26,6 +26,7 @@ EngineOpener = Callable[[NodeConfig, IdentityRecord, Files, Clock, Entropy], Eng
 _Links = TypeVar("_Links", bound=StreamLinks)
 
 _HINT_TABLES = 65_536
+"""The default number of index tables of the hint engine (``open_hint_engine``)."""
 _FRAME_MARGIN = 1 << 20
 """The space in a frame for names and headers, in addition to a version set of the maximum size."""
 _GOSSIP_BYTES_MAX = 64 << 20
@@ -98,6 +99,7 @@ class Environment:
     usage: Callable[[], tuple[int, int]] = field(default=lambda: (0, 0))
 
     def links(self, config: NodeConfig, identity: Identity) -> Links:
+        """Create the links of a running node to its peers."""
         if self.make_links is not None:
             return self.make_links(config, identity)
         return self.stream_links(StreamLinks, config, identity, 2 * config.limits.set_bytes_max)

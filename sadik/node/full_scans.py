@@ -1,7 +1,10 @@
 """The node's repeated full scan of all its records, shared by garbage collection and the Merkle trees.
 
-After a start, a single scan restores the expiry times and builds the trees, so the data is read only once.
-The jobs in ``maintenance.py`` drive the scan.
+Each page of records goes to the garbage collector, and also to the trees while those are incomplete. The
+expiry index and the trees exist only in memory, so the *first scan* after a start restores both, and reads
+the data only once. Three jobs in ``maintenance.py`` advance the same scan at different speeds: ``step``
+slowly and all the time, ``step_first`` until the first scan ends, and ``step_trees`` while the trees are
+incomplete.
 """
 
 from __future__ import annotations
@@ -26,7 +29,10 @@ class FullScans:
         self._scan: FullScan | None = None
 
     def step(self) -> bool:
-        """Process the next page; False at the end of a scan. After a ``StorageError`` its garbage stays."""
+        """Process the next page, and return False at the end of a scan.
+
+        If this raises ``StorageError``, the page's garbage stays until the next scan.
+        """
         store, collector = self._store, self._collector
         trees = None if store.trees is None or store.trees.is_complete else store.trees
         # First subtract flushed buckets from the trees. A write subtracts a flushed record that it can still

@@ -1,14 +1,17 @@
 """Detects that this node is degraded, so that it can leave coordination to other replicas.
 
-A node is degraded if its disk rejects writes, its memory is full, its clock is off, or it is about to stop
-(``node/takeover/graceful_shutdown.py``).
+- A node is *degraded* if its disk rejects writes, its memory is full, its clock is off, or it is about to
+  stop (``node/takeover/graceful_shutdown.py``). Only the node itself can tell, and it reports that to its
+  peers.
+- A node is *demoted* if the cluster has moved the coordination of its keys to other replicas
+  (``node/takeover``). Its peers demote it if it does not respond, and it demotes itself if it is degraded.
 
 A degraded node still serves as a replica as far as it can, and the other replicas make up the quorum. But the
-writes that it coordinates fail. So it demotes itself (``node/takeover``), and notifies the other nodes. It
-still coordinates keys that no other replica can.
+writes that it coordinates fail, so it coordinates only the keys that no other replica can.
 
-A failed write is retried at another replica only if it certainly had no effect (``is_refusal``), because a
-write with an unknown outcome might be applied twice.
+The node calls ``NodeHealth.check`` at every timer tick, and after a failed write. A failed write is retried
+at another replica only if it certainly had no effect (``is_refusal``), because a write with an unknown
+outcome might be applied twice.
 """
 
 from __future__ import annotations
@@ -47,8 +50,9 @@ class NodeHealth:
     """Tracks whether this node is degraded, and which other nodes are.
 
     Attributes:
-        demoted_nodes: The nodes that are up but demoted, for any reason. Each change creates a new set.
-        degraded_nodes: The nodes that report themselves as degraded.
+        demoted_nodes: The nodes that are demoted, for any reason. ``node/takeover`` assigns a new set at each
+            change, so callers may compare it by identity.
+        degraded_nodes: The nodes that report themselves as degraded. ``node/takeover`` sets this, too.
         write_error: The error with which this node rejects writes while it is degraded; otherwise None.
         is_stopping: This node is shutting down, and stays degraded.
         node: This node.
@@ -73,8 +77,9 @@ class NodeHealth:
         self.clock = store.clock
         self._store = store
         self._offset_max_ms = clock_offset_max_ms
+        # Whether there was a write error, and whether the node was stopping, at the last ``on_change``.
         self._last_state = False, False
-        self._checked_ns = 0
+        self._disk_checked_ns = 0
         self._last_disk_error: StorageError | None = None
 
     @property
@@ -116,9 +121,9 @@ class NodeHealth:
         if error is None:
             return None
         if error is not self._last_disk_error:
-            self._last_disk_error, self._checked_ns = error, now_ns
-        elif now_ns - self._checked_ns > _DISK_CHECK_NS:
-            self._checked_ns = now_ns
+            self._last_disk_error, self._disk_checked_ns = error, now_ns
+        elif now_ns - self._disk_checked_ns > _DISK_CHECK_NS:
+            self._disk_checked_ns = now_ns
             engine = self._store.engine
             if engine.has_room() and engine.statistics().writable:
                 self._store.write_error = None

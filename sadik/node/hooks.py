@@ -5,8 +5,8 @@ A feature receives the core's services in its constructor. The core calls it onl
 | hook | registered with | called |
 |---|---|---|
 | ``Feature`` | ``Node.add_features`` | on lifecycle and cluster events |
-| ``Retention`` | ``Node.add_retention`` | before old data is trusted |
-| ``BucketProtocol`` | ``BatchCoordinator.set_protocol`` | for buckets without quorums |
+| ``Retention`` | ``Node.add_retention`` | before a hint is used, and to tell purged from lost data |
+| ``BucketProtocol`` | ``BatchCoordinator.set_protocol`` | for strongly consistent buckets |
 | ``WriteObserver`` (``data/observer.py``) | ``Store.set_observer`` | once per stored batch |
 | a subclass of ``Collector`` | ``Node._make_collector`` | to collect the garbage of the feature's records |
 
@@ -51,10 +51,20 @@ class Feature:
 
 
 class Retention(Protocol):
-    """A feature that purges tombstones without the core's proof (``node/purging``)."""
+    """A feature that purges tombstones by itself, as caches do for evicted keys.
+
+    The core purges a tombstone only after proving that all replicas have it (``node/purging``). It must know
+    of any other purging, or it would deliver a hint that resurrects a key, or take a purged key for a lost
+    one.
+    """
 
     def purged(self) -> Mapping[bytes, int]:
         """Return, by bucket, the timestamp up to which tombstones may have been purged."""
 
     def is_void(self, owner: NodeId, name: bytes) -> bool:
-        """Return True if a hinted value must not be used, because its tombstone may be gone."""
+        """Return True if a hinted value must not be used, because its tombstone may be gone.
+
+        Args:
+            owner: The node for which the hint is stored.
+            name: The record's encoded bucket and key.
+        """

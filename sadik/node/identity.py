@@ -6,6 +6,9 @@ hash function. Records would be unreachable or, worse, the node would take forei
 
 The engine's directory has a copy of the record. If one of the two is lost, the next start restores it, or
 reports the loss.
+
+The record is the JSON file ``BIRTH``, so its field names must not change. Its ``hash`` field also encodes the
+cluster's slot default and features, because versions that do not know a label refuse to start on it.
 """
 
 from __future__ import annotations
@@ -124,6 +127,7 @@ class IdentityRecord(msgspec.Struct, frozen=True):
         return Identity(self.cluster, self.cluster_id, node, actor, self.directory_id, hash_name)
 
     def for_membership(self, config: NodeConfig, actor: int) -> NodeInfo:
+        """The description of this node for gossip. ``actor`` is the ID in the dots of this run."""
         return NodeInfo(
             cluster=self.cluster,
             cluster_id=self.cluster_id,
@@ -342,7 +346,7 @@ def new_record(
 def new_record_for(
     config: NodeConfig, clock: Clock, entropy: Entropy, features: Sequence[str] = ALL_FEATURES
 ) -> IdentityRecord:
-    """A new record of a node that founds its cluster with these options."""
+    """Call ``new_record`` with the options of a node."""
     return new_record(
         cluster=config.cluster,
         node_id=config.member,

@@ -16,7 +16,16 @@ REPLICA_SECONDS: Final = tuple(
 
 
 class CoordinatorInstruments:
-    """Instruments of one node's coordinator."""
+    """The Prometheus metrics of one node's request path. Their help texts say what each counts.
+
+    Most attributes are children with their labels already resolved, so the request path only adds to
+    ``value``.
+
+    Attributes:
+        replica_seconds: The children of ``replicas``, by the quorum kernel's kind of request.
+        received: Indexed by the reason for sending (``data/items.py``). Index 0 counts the writes of clients.
+        last_hour: Samples the counts from which ``quorums/staleness.py`` makes its predictions.
+    """
 
     def __init__(self, registry: Registry) -> None:
         outcomes = registry.counter(

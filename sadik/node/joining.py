@@ -35,6 +35,7 @@ log = logging.getLogger("sadik.process")
 _POLL_S: Final = 0.05
 
 Joined = tuple[IdentityRecord | None, Mapping[str, bytes]]
+"""The result of ``join_cluster``, which ``Node.open`` takes."""
 
 
 class _JoinLinks(SeedLinks, StreamLinks):
@@ -78,6 +79,7 @@ async def join_cluster(
     peers = Peers(transport)
     me, callers = NodeId(record.node_id), list[Identity]()
     peers.watch(callers.append, lambda node, reason: None)
+    # A set is the answer of ``join`` if no seed has a cluster: the other nodes that wait to join.
     answer: JoinAnswer | frozenset[NodeId] | None = None
     await transport.start()
     rejoin_until_s = asyncio.get_running_loop().time() + rejoin_ms / 1000
@@ -122,6 +124,7 @@ async def join_cluster(
 
 async def _rejoin(me: NodeId, peers: Peers, callers: list[Identity], until_s: float) -> JoinAnswer | None:
     """Ask the nodes that dial this one for their cluster. Returns None if none has it as a member."""
+    # The IDs of clusters that do not know this node. A caller with an empty ID has no cluster itself.
     unrelated = {""}
     while True:
         members = {peer.node: peer.cluster_id for peer in callers if peer.cluster_id not in unrelated}

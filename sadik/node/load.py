@@ -1,7 +1,15 @@
-"""Measures the load of this process, and remembers its recent bottlenecks for ``sadik doctor``.
+"""Measures the load of this process, for admission control and for ``sadik doctor``.
 
-A late timer tick reveals event loop lag. The CPU time since the previous tick shows the cause: either the
-node had too much work, or it was not running, because of a CPU quota or a wait for the disk.
+The node calls ``on_tick`` every 50 ms. A late tick reveals event loop lag, and the CPU time since the
+previous tick shows its cause:
+
+- The process is *busy* if it has lately lagged. Client requests then queue, and may be *shed* (dropped
+  unexecuted) by ``commands/execution/request_queue.py``.
+- It is *starved* if it lags while getting little CPU time, because of a CPU quota or waits for the disk.
+- It was *frozen* if it hardly ran at all during a stall, as with SIGSTOP or a paused virtual machine.
+
+Other modules report bottlenecks through the ``note`` methods, and ``sadik doctor`` shows those of the last
+minute.
 """
 
 from __future__ import annotations
@@ -25,11 +33,14 @@ REWRITE_BYTES: Final = 512 * 1024
 The fast path leaves such an APPEND to its handler, which records it.
 """
 _TARGET_NS: Final = 100_000_000
+"""The latency target of admission control, before the allowance for slow links."""
 _BUSY_LAG_NS: Final = 8_000_000
 """A node is busy if the moving average of its lag exceeds this."""
 _BUSY_NS: Final = 3_000_000_000
+"""A node stays busy for this long after the last sign of overload."""
 _STARVED_LAG_NS: Final = 20_000_000
 _STARVED_CPU_SHARE: Final = 0.35
+"""A tick counts as starved if it is ``_STARVED_LAG_NS`` late, and the process got at most this CPU share."""
 _FROZEN_CPU_SHARE: Final = 0.05
 """A stall with a greater share of CPU time was caused by the node's own work, even on a shared core."""
 _TICKS_KEPT: Final = 32
@@ -58,6 +69,7 @@ class LoadMonitor:
         self.is_busy = self.is_starved = False
         self.busy_peers: Collection[NodeId] = ()
         self.target_ns = _TARGET_NS
+        # The monotonic time, the CPU time and the major page faults at the latest tick.
         self._last: tuple[int, int, int] | None = None
         self._previous_tick_ns, self._was_frozen = 0, True
         self._lag_ns = self._busy_until_ns = self._shed_until_ns = 0
@@ -86,6 +98,12 @@ class LoadMonitor:
         ).child
 
     def on_tick(self, now_ns: int, link_allowance_ns: int, cold_reads: int = 0) -> None:
+        """Sample the lag and the CPU time, and update ``is_busy``, ``is_starved`` and ``target_ns``.
+
+        Args:
+            link_allowance_ns: The extra latency that slow links between nodes justify.
+            cold_reads: The number of records that were fetched from disk since the node's start.
+        """
         cpu_ns, faults = self._usage()
         then_ns, cpu_before_ns, faults_before = self._last or (now_ns, cpu_ns, faults)
         self._previous_tick_ns, self._was_frozen = then_ns, self.was_frozen()
@@ -124,6 +142,7 @@ class LoadMonitor:
         self.is_busy, self._busy_until_ns = True, self.clock.monotonic_ns() + _BUSY_NS
 
     def note_queueing(self, waited_ns: int) -> None:
+        """Record how long a request has waited for admission."""
         self._queue_seconds.observe(waited_ns / 1e9)
         if waited_ns > 5 * self.target_ns:
             self.note("overload")
@@ -140,6 +159,7 @@ class LoadMonitor:
         return self.is_busy and self.clock.monotonic_ns() < self._shed_until_ns
 
     def note(self, kind: Bottleneck, detail: str = "") -> None:
+        """Record a bottleneck for ``sadik doctor``."""
         self._bottlenecks[kind] = self.clock.monotonic_ns(), detail
 
     def note_rewrite(self, bucket: bytes, key: bytes, size: int) -> None:

@@ -1,4 +1,10 @@
-"""The local background jobs of a node: compaction, garbage collection and Merkle tree construction."""
+"""The local background jobs of a node: compaction, garbage collection and Merkle tree construction.
+
+The work itself is done by the engine, ``full_scans.py``, the garbage collector and the hint store. This
+module wraps each in a ``BackgroundJob``, and chooses its *share*: the fraction of the event loop's time that
+it may use (``throttle.py``). Each ``_IDLE_S`` constant is a job's sleep after it has found nothing to do.
+Operators see the job names in status documents and metrics.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +41,9 @@ After a mass delete the log is too large, but that is not urgent, because it doe
 _DEBT_SHARE_MAX = 0.9
 _DEBT_STEP_NS_MAX = 50_000_000
 _DEBT_STEPS_MAX = 256
+"""In debt, one call runs up to this many steps in a row, for at most ``_DEBT_STEP_NS_MAX``."""
 _DEBT_INTERVAL_NS = 100_000_000
+"""The interval at which the debt is measured."""
 _SYNC_POLL_NS = 2_000_000
 _GARBAGE_IDLE_S = 60.0
 _GARBAGE_SHARE = 0.02
@@ -117,14 +125,19 @@ def scan_jobs(
     admission: AdmissionController,
     update_horizon: Callable[[], None],
 ) -> Iterator[BackgroundJob]:
-    """Yield the jobs of expiry and of the full scan, which is slow unless the trees or expiry need it."""
+    """Yield the jobs of expiry and of the full scan, which is slow unless the trees or expiry need it.
+
+    Args:
+        update_horizon: Refreshes the timestamp below which tombstones may be purged. It runs before each
+            step.
+    """
 
     def with_horizon(step: Callable[[], bool]) -> bool:
         update_horizon()
         return step()
 
     def build_trees() -> bool:
-        # Flushed spaces must leave the disk even if no tree is needed.
+        # This also drops the records of flushed buckets, which must happen even if no tree is needed.
         return trees.subtract_step(store.engine, store.cold_reads) or with_horizon(scans.step_trees)
 
     slow_throttle = Throttle(admission, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)

@@ -7,6 +7,21 @@ timer (``_tick``), a change of the layout or the live nodes (``_on_view``), and 
 
 The clock, files and the network come from ``environment.py``. Features attach through ``hooks.py``.
 
+Some services have short names:
+
+| attribute | service |
+|---|---|
+| ``batches`` | the coordinator of all reads and writes |
+| ``sync``, ``hint_sync`` | fsync of the data log and of the hint log |
+| ``replay`` | hinted handoff |
+| ``exchange`` | anti-entropy. ``is_empty`` means that this node has lost its data, and is being *refilled* |
+| ``takeover``, ``hand_over`` | coordinator failover, after a failure and before a graceful stop |
+| ``moves``, ``copies`` | rebalancing, and its sending side |
+| ``proofs``, ``proof_leader`` | the protocol that proves tombstones safe to purge |
+| ``admission`` | the throttling of background work |
+
+Where two services need each other, the one that is built first gets a lambda that looks up the other later.
+
 Over 600 lines, as this is the one place that shows how all services are wired.
 """
 
@@ -432,6 +447,7 @@ class Node:
         self.add_workers(FallbackSiteRepair(self.takeover, self.exchange))
 
     def _subscribe(self) -> None:
+        """Connect the events of the services, once a subclass has built its features too."""
         self.buckets.on_change.subscribe(self._on_bucket)
         self.buckets.on_resize.subscribe(self.trees.rebuild)
         self.buckets.on_switch.subscribe(self._on_switch)
@@ -588,6 +604,7 @@ class Node:
         return self.config.limits.request_timeout_ms + self.peers.limits.request_extra_ms
 
     def _tick(self) -> None:
+        """Do the periodic work of all services."""
         self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
         self.resume_guard.on_tick()
         self.peers.limits.refresh()
@@ -604,7 +621,9 @@ class Node:
             feature.on_tick(now_ns)
 
     def _on_view(self, view: View) -> None:
+        """Pass a new view (the layout and the live nodes) to all services."""
         self.takeover.on_view(view)
+        # Traffic to other sites is compressed. This node's own site has the number 0.
         self.peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
         self.readiness.was_ready()
         # A single node has no replica to compare with, so its writes need not update Merkle trees.
@@ -663,13 +682,14 @@ class Node:
         self.store.horizon = _HORIZON_ALONE if is_alone else horizon
 
     def _retire(self, space: int, n: int | str) -> None:
-        """Retire the former space of a flushed bucket with ``n`` replicas."""
+        """Drop the records that a bucket with ``n`` replicas had before a flush (``buckets/registry.py``)."""
         if self.store.trees is None:
             self.engine.retire(space)
         else:
             self.trees.retire(self.engine, space, n)
 
     def _on_empty(self, is_empty: bool) -> None:
+        """Persist that a refill has begun or ended, and report it to the takeover service."""
         with contextlib.suppress(StorageError):
             self.cluster_state.store(_REFILL, b"%d" % is_empty)
         self.takeover.on_refill(is_in_flight=is_empty)

@@ -17,6 +17,7 @@ _BITS: Final = 8 * DIGEST_BYTES
 _HALF_BYTES: Final = DIGEST_BYTES // 2
 _LAST_HALF: Final = LAST_DIGEST[_HALF_BYTES:]
 _SUFFIXES: Final = [bytes((byte,)) + _LAST_HALF for byte in range(256)]
+"""For each byte value, that byte followed by the greatest second half of a digest."""
 
 
 def digest_range(number: int, bits: int, stop_number: int | None = None) -> tuple[bytes, bytes]:
@@ -58,6 +59,8 @@ def range_of(digest: bytes) -> tuple[bytes, bytes]:
 
     No element has the key's own digest.
     """
+    # The lower bound is the key's half minus one, followed by 0xFF bytes. Unless that subtraction borrows, a
+    # table lookup avoids the arithmetic on large integers.
     last, text = digest[_HALF_BYTES - 1], digest
     half = text[:_HALF_BYTES]
     if last:

@@ -32,6 +32,7 @@ _CREDIT_NS: Final = 100_000_000
 _TIMER_NS: Final = 1_000_000
 """The resolution of the event loop's timers. Shorter rests accumulate until they reach it."""
 _REPLY_S_MAX: Final = 30.0
+"""The longest rest before the reply to another node's request."""
 _POLL_NS: Final = 1_000_000_000
 """The interval at which a long rest checks whether the rate limit has changed."""
 
@@ -51,8 +52,10 @@ class AdmissionController:
         self.share = 1.0
         self.worked_ns = 0
         self._requests = requests
-        self._seen = 0.0
+        # The request count at the end of the last rest.
+        self._requests_at_rest = 0.0
         self._lag_ns = 0.0
+        # The request count and the time at which ``idle_share`` last computed its estimate.
         self._counted = self._idle_share = 0.0
         self._counted_ns = 0
 
@@ -73,9 +76,9 @@ class AdmissionController:
         # The loop reads its input in one turn, and handles it in the next.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        before, self._seen = self._seen, self._requests()
+        before, self._requests_at_rest = self._requests_at_rest, self._requests()
         lag_ns = self.clock.monotonic_ns() - due_ns - (self.worked_ns - worked_ns)
-        lag_ns = min(max(lag_ns, 0), _LAG_MAX_NS) if self._seen != before else 0
+        lag_ns = min(max(lag_ns, 0), _LAG_MAX_NS) if self._requests_at_rest != before else 0
         self._lag_ns += (lag_ns - self._lag_ns) * _SAMPLE_WEIGHT
         self.share = _HALF_SHARE_LAG_NS / (_HALF_SHARE_LAG_NS + self._lag_ns)
 
@@ -107,6 +110,7 @@ class Throttle:
         self._share_max = share_max
         self._busy_share_max = min(share_max, busy_share_max)
         self.bytes_per_second_max = bytes_per_second_max
+        # The monotonic time at which the next step may begin.
         self._due_ns = 0
 
     def limit(self, bytes_per_second_max: int) -> None:
@@ -122,11 +126,12 @@ class Throttle:
         """Record some work and the bytes that it has moved. Both lengthen the next rest."""
         self._controller.worked_ns += worked_ns
         share_max = min(self._share_max, max(self._busy_share_max, self._controller.idle_share()))
-        took_ns = worked_ns / min(share_max, max(share_min, self.share_min, self._controller.share))
+        # The work and its rest together must last this long, for the work to stay within its share.
+        period_ns = worked_ns / min(share_max, max(share_min, self.share_min, self._controller.share))
         if self.bytes_per_second_max:
-            took_ns = max(took_ns, bytes_moved * 1e9 / self.bytes_per_second_max)
-        rested_ns = self._controller.clock.monotonic_ns() - worked_ns - _CREDIT_NS
-        self._due_ns = max(self._due_ns, rested_ns) + int(took_ns)
+            period_ns = max(period_ns, bytes_moved * 1e9 / self.bytes_per_second_max)
+        earliest_start_ns = self._controller.clock.monotonic_ns() - worked_ns - _CREDIT_NS
+        self._due_ns = max(self._due_ns, earliest_start_ns) + int(period_ns)
 
     async def rest_before_reply(self) -> None:
         """Rest for the work so far, but not so long that the caller times out. The remainder is deferred."""

@@ -1,4 +1,8 @@
-"""Measures a node's memory, free disk space and data, which it reports to the other nodes."""
+"""Measures a node's memory, free disk space and data, which it reports to the other nodes.
+
+Before a layout change or a bucket conversion, ``features/capacity.py`` uses these reports to check that the
+data will fit. They are sent as tuples, so the order of their fields must not change.
+"""
 
 from __future__ import annotations
 
@@ -68,5 +72,6 @@ class UsageMeter:
 
     def amount(self, bucket: Bucket) -> Amount:
         """The data of one bucket in this process."""
+        # The engine counts a bucket's keys and its collection elements in separate spaces.
         spaces = bucket.space, bucket.space | ELEMENTS
         return Amount(sum(map(self._engine.count, spaces)), sum(map(self._engine.count_bytes, spaces)))

@@ -2,7 +2,10 @@
 
 ``Bucket`` is the form that the request path uses. ``registry.py`` persists it as a ``StoredBucket``, and
 gossips it as a ``GossipedBucket``. A *conversion* changes a bucket's key placement or consistency mode
-(``features/conversions``), and its state is part of this metadata.
+(``features/conversions``), and its state is part of this metadata. A *space* is the number under which the
+engine stores a bucket's records. Each flush gives the bucket a new one (``registry.py``).
+
+The structs of this module are stored and sent, so their field names and order must not change.
 
 Compatibility: older Sadik versions reject unknown properties, but ignore other unknown fields. So new
 metadata that an older version can do without is stored beside the properties, and not among them.
@@ -47,7 +50,9 @@ class ConversionPhase(IntEnum):
     FILLING = 3
     """A bucket without keys gets its new properties, or a bucket is removed. This cannot be cancelled."""
     SWITCHED = 4
+    """The bucket uses its new properties and its copy. Clients wait until all nodes know that."""
     OVER = 5
+    """The conversion has finished, or was cancelled."""
 
 
 class MissedConversions(NamedTuple):
@@ -109,6 +114,7 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
 
     @property
     def are_keys_in_spare(self) -> bool:
+        """Whether an older version's conversion has left the bucket's keys only in the spare bucket."""
         is_refilled = bool(self.generation) and self.phase < ConversionPhase.FILLING
         return self.has_spare and bool(self.target) and (is_refilled or self.phase == ConversionPhase.FILLING)
 
@@ -130,6 +136,7 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
         return self.is_switching or (self.phase == ConversionPhase.FILLING and node == self.driver)
 
     def cancelled(self) -> Conversion:
+        """Return the state after a cancellation. Keys in a spare bucket must still be copied back."""
         phase = ConversionPhase.FILLING if self.are_keys_in_spare else ConversionPhase.OVER
         return msgspec.structs.replace(self, phase=phase)
 

@@ -18,6 +18,7 @@ DATABASES: Final = tuple(b"%d" % number for number in range(16))
 """The buckets that are the numbered databases of Redis."""
 
 _BY_DIGESTS, _BY_TAGS, _BY_SLOTS, _TOGETHER, _SHUFFLED = range(5)
+"""The placement methods. ``_SHUFFLED`` mixes in the generation, and applies on top of any other method."""
 
 
 class KeyPlacement:
@@ -34,8 +35,10 @@ class KeyPlacement:
     def __init__(self, partitions: int = 1, *, has_slots: bool = False, hasher: Hasher | None = None) -> None:
         self.hasher: Final = hasher
         self.slots_by_default: Final = frozenset(DATABASES if has_slots else ())
+        # The separator after the section for tags: a zero byte, and log2 of the number of partitions.
         self._head = bytes((0, partitions.bit_length() - 1))
         prefixes = [bytes([len(name)]) + name for name in DATABASES if has_slots]
+        # By a bucket's prefix (its name after a length byte), its methods with their encoded entries.
         self._entries = {prefix: [(_BY_SLOTS, prefix)] for prefix in prefixes}
 
     def rule(self, prefix: bytes, properties: BucketProperties, generation: int = 0) -> bytes:
@@ -54,6 +57,7 @@ class KeyPlacement:
         return self._joined(chain.from_iterable(self._entries.values()))
 
     def _joined(self, entries: Iterable[tuple[int, bytes]]) -> bytes:
+        """Encode entries as ``tags, head, slots, 0, together, 0, generations``, less an empty tail."""
         lists: list[list[bytes]] = [[], [], [], [], []]
         for method, entry in entries:
             lists[method].append(entry)
@@ -64,6 +68,7 @@ class KeyPlacement:
 
 
 def _entries(prefix: bytes, properties: BucketProperties, generation: int) -> list[tuple[int, bytes]]:
+    """Return a bucket's entries for its placement and its generation, unless these are the defaults."""
     shuffled = (_SHUFFLED, prefix + (generation & 0xFFFF).to_bytes(2, "big") if generation else b"")
     return [candidate for candidate in (_entry(prefix, properties), shuffled) if candidate[1]]
 

@@ -5,7 +5,8 @@ timestamp. Two fields need more, because changing them moves data. They have an 
 precedence over the timestamp:
 
 - The placement properties form a single field, because a conversion changes them together. Its epoch is the
-  bucket's ``generation`` and ``life``.
+  bucket's ``generation`` (the conversions that copied its keys) and ``life`` (how often it has stopped being
+  strongly consistent).
 - The epoch of N is the layout that last changed it.
 """
 
@@ -112,6 +113,7 @@ def overlaid(
 def merged_attributes(local: GossipedBucket, remote: GossipedBucket) -> dict[str, Any]:
     """Merge another node's metadata of a bucket. Returns the attributes of ``Bucket`` to set, if any."""
     if remote.timestamps is None:
+        # An older version sends no timestamps per field, so one side wins as a whole.
         return _attributes_of(remote) if rank_of(remote) > rank_of(local) else {}
     timestamp, timestamps, values = merge_versions(_version_of(local), _version_of(remote), _resolve)
     attributes = {
@@ -135,6 +137,7 @@ def _attributes_of(entry: GossipedBucket) -> dict[str, Any]:
 
 
 def _version_of(entry: GossipedBucket) -> RecordVersion:
+    """Express gossiped metadata in the generic form that ``merge_versions`` takes."""
     assert entry.timestamps is not None
     properties = with_updates(entry.properties, entry.updates)
     epochs = {_PLACEMENT: (entry.generation, entry.life, bool(properties.consistent)), "n": (entry.resized,)}
@@ -153,6 +156,7 @@ def _properties_of(values: dict[str, Any]) -> BucketProperties:
 
 
 def _resolve(values: dict[str, Any]) -> list[str]:
+    """Reset, in place, the merged properties that conflict with each other, and return their names."""
     properties, overruled = without_conflicts(_properties_of(values))
     values |= _values_of(properties)
     return overruled

@@ -9,7 +9,12 @@ called *truncation*) changes two numbers:
   old space is *retired*, so that compaction drops its records.
 
 Gossip shares all metadata except the space. The greater of two flush timestamps wins, and properties are
-merged field by field (``merging.py``).
+merged field by field (``merging.py``). ``catalog.py`` has the lookups and indexes.
+
+A method that changes a bucket returns a *ticket*, with which its caller can wait for the fsync. If the engine
+rejects the write, the bucket is rolled back in memory. A *conversion* (``features/conversions``) builds a
+*staged copy* of a bucket in another space, and then *switches* the bucket to that copy by raising its
+``generation``.
 """
 
 from __future__ import annotations
@@ -331,6 +336,7 @@ class BucketRegistry(BucketCatalog):
         elif is_strong != before.is_strong or (is_strong and bucket.life != before.life):
             # A new space hides earlier writes, because all replicas must start the new mode without records.
             bucket.space, bucket.flushed_at = self.next_space(), 0
+        # A staged copy ends with the switch, or when its conversion is cancelled or replaced.
         if conversion and (
             conversion.phase > ConversionPhase.PREPARED or not bucket.has_staged(conversion.stamp)
         ):
@@ -393,6 +399,7 @@ class BucketRegistry(BucketCatalog):
         return changed
 
     def _merge_entry(self, entry: GossipedBucket) -> bool:
+        """Merge one bucket's properties, generation, conversion and flush timestamp; True if any was new."""
         changed = not self.get(entry.name).stored
         bucket = self.for_merge(entry.name)
         attributes = merging.merged_attributes(gossiped_metadata(bucket), entry)

@@ -1,16 +1,20 @@
 """Request coordination (Dynamo 4.5): route a batch, apply it locally, and send it to the replicas.
 
 Every batch takes this path, in a cluster of any size. Batches come from clients (``submit``) and from other
-nodes (``forwards.py``). Kernels do the work for each operation. ``__init__.py`` defines run, share and
-ticket.
+nodes (``forwards.py``). Kernels do the work for each operation. A *run* is the consecutive operations of one
+client or forwarding node, which are answered together. A *share* is the part of a batch that goes to one
+node. A *span* is a range of operations on one bucket. A *ticket* identifies an engine write, so that its
+fsync can be awaited. The status AGAIN returns an operation to its caller, which retries it in a command
+handler (the *slow path*).
 
 - *Route*: one of the key's primaries coordinates each operation. If that is another node, the operation is
   forwarded to it, except for ``direct_reads.py``. An operation that cannot reach its quorum with the live
   nodes is rejected immediately. The column ``Batch.routing`` records who coordinates each operation.
 - *Apply*: the local replica executes its operations before anything is sent.
-- *Ask*: ``quorum_tracker.py`` sends each node its share, counts the replies, and answers the clients.
+- *Ask*: ``quorum_tracker.py``, which describes the quorum protocol, sends each node its share, counts the
+  replies, and answers the clients.
 
-Some operations run separately, and their results are copied back into the original batch:
+Some operations run in a *sub-batch*, and their results are copied back into the original batch:
 
 - An update needs the old value, so its key is first read from R replicas (``updates.py``).
 - If no primary is reachable, this node coordinates as a fallback (``fallback.py``).
@@ -274,7 +278,13 @@ class BatchCoordinator:
         return pending.is_cross_site
 
     def run(self, pending: PendingBatch, source: int) -> None:
-        """Route, apply and send a batch. ``source`` is its origin, such as ``quorum.CLIENT``."""
+        """Route, apply and send a batch.
+
+        Args:
+            source: ``quorum.CLIENT``; ``quorum.PEER`` if it must not be forwarded again; or ``quorum.ASKED``
+                for updates whose keys were just read from a quorum.
+        """
+        # Buffer outgoing messages until ``flush``, so that those for one node share a frame.
         self._peers.hold()
         try:
             route_flags = ticket = 0
@@ -318,6 +328,7 @@ class BatchCoordinator:
             refusals.leave_to_slow_path(batch, 0)
             return False
         cold_reads = self._store.cold_reads
+        # While ``defers`` is set, a read of a cold record raises ``ColdRead`` instead of blocking.
         cold_reads.defers = source in (_CLIENT, _PEER) and not pending.is_sub_batch
         try:
             stored = self._store.read(batch)
@@ -355,6 +366,8 @@ class BatchCoordinator:
                 table, r, w, pr, pw, next_w, next_pw = last_plan[1]
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._plan_of(span.bucket, options)
+            # A replica selection policy, or a put that follows its get, needs its own table for some
+            # operations.
             follows_gets = span.writes and has_contexts and 0 < table.n < table.nodes
             if (selector is not None or follows_gets) and source == _CLIENT and not pending.are_updates:
                 ranges = (
@@ -370,6 +383,7 @@ class BatchCoordinator:
             routed = pending.tally.route(
                 span.first, span.stop, table, r, w, pr, pw, source, pending.are_updates, next_w, next_pw
             )
+            # Some reads that would be forwarded are cheaper to coordinate here (``direct_reads.py``).
             if (
                 source == _CLIENT
                 and not routed & _CROSS_SITE
@@ -414,6 +428,7 @@ class BatchCoordinator:
         if pending.stored is None or not pending.batch.has_place(_HERE):
             return 0
         try:
+            # With other replicas, an operation that depends on the old value runs only after its quorum read.
             has_asked = self._has_replicas and source == _ASKED
             ticket = self._store.apply(
                 pending.batch, pending.stored, self._has_replicas and not has_asked, has_asked

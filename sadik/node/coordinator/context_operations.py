@@ -2,7 +2,8 @@
 
 While the replica kernel applies a batch, it calls ``ContextOperations.run`` for each CONTEXT_GET and
 CONTEXT_PUT, so these keep their order among the other operations. ``kernels/reference/batch.py`` documents
-the formats of their payloads and results.
+the formats of their payloads and results. ``contexts.py`` encodes and checks the contexts themselves. A get
+is run again if other replicas had newer versions (``reads/merged_reads.py``).
 
 This module is compiled (``context_operations.pxd``).
 """
@@ -24,7 +25,9 @@ from sadik.node.data.records import DotSource, Record
 from sadik.node.data.store import Store
 
 _ANSWER: Final = struct.Struct("<HH")
+"""The header of a get's result: the length of the context, and the number of siblings."""
 _SIBLING: Final = struct.Struct("<QQqBHI")
+"""The header of one sibling: actor, timestamp, expiry, kind, metadata length and value length."""
 _TTL: Final = struct.Struct("=q")
 # Module-level copies, which the compiled module reads without an attribute lookup.
 _CONTEXT_GET: Final = columns.CONTEXT_GET
@@ -71,6 +74,7 @@ class ContextOperations:
     def _get(self, bucket: Bucket, name: bytes, digest: bytes, stored: bytes | None, now_ms: int) -> bytes:
         """Encode a key's live siblings, and the context that covers them."""
         if stored is None or typed.is_typed(stored):
+            # A counter is returned as one value, its sum. A collection or an unreadable record raises.
             kind, siblings = (
                 typed.TOTAL,
                 _record(bucket, name, digest, stored, now_ms, self._store).siblings(),
@@ -99,6 +103,7 @@ def _record(
     bucket: Bucket, name: bytes, digest: bytes, stored: bytes | None, now_ms: int, writer: DotSource
 ) -> Record:
     """Wrap a version set in a ``Record``. Raises ``WrongType`` if the key holds a collection."""
+    # A name is the bucket's length (1 byte), the bucket, the key's length (2 bytes) and the key.
     key, version_set = name[name[0] + 3 :], stored or b""
     record = Record(
         bucket.name,

@@ -1,4 +1,8 @@
-"""Two routing rules for gets and puts with a causal context, which ``batches.py`` applies."""
+"""Two routing rules for gets and puts with a causal context, which ``batches.py`` applies.
+
+Both work on a batch. A *span* is a range of its operations on one bucket, and ``pending.stops`` has the end
+of each client's operations. The status AGAIN makes the caller retry an operation outside the batch.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +33,7 @@ def route_puts_after_gets(pending: PendingBatch, span: BatchSpan, routes: Routes
     """
     batch, view, bucket = pending.batch, routes.view, span.bucket
     primaries = view.targets(bucket.properties.n, bucket.name).primaries
+    # By index of each put that is the only operation of its client, the node hash in its context.
     node_hints = {
         first: decode_hint(contexts.decode_put(batch.payload(first))[0])
         for first, stop in pairwise([0, *pending.stops])
@@ -36,11 +41,12 @@ def route_puts_after_gets(pending: PendingBatch, span: BatchSpan, routes: Routes
     }
     preferred: dict[int, NodeId] = {}
     for index, hint in node_hints.items():
-        if hint is not None and view.me not in (
-            row := primaries[view.partition_of(batch.digest(index))].tolist()
-        ):
+        if hint is None:
+            continue
+        replicas = primaries[view.partition_of(batch.digest(index))].tolist()
+        if view.me not in replicas:
             preferred.update(
-                (index, view.nodes[number]) for number in row if node_hint(view.nodes[number]) == hint
+                (index, view.nodes[number]) for number in replicas if node_hint(view.nodes[number]) == hint
             )
     tables = {node: routes.table(bucket, ranking=(node,)) for node in dict.fromkeys(preferred.values())}
     split: Ranges = []

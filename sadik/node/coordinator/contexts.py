@@ -77,6 +77,8 @@ class Contexts:
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
         if flushed_at > record.flushed_at and is_flush(flushed_at):
             record.flushed_at = flushed_at
+        # A context that is ahead of this replica may come from an unreachable member. The mark keeps the
+        # write's tombstone from being purged without that member (``data/census.py``).
         if not bucket.is_strong and entries != (local := versions.context(record.stored)):
             local_clock = dict(local)
             if [
@@ -94,6 +96,7 @@ class Contexts:
             The new context, or None if siblings remain. A context must not cover values that its client has
             never seen, because the client's next write would lose them.
         """
+        # The vector clock whose values the write replaces. None replaces all values.
         covers: versions.Entries | None = self.decode(context, record) if context else ()
         if not context and record.readable and typed.is_typed(record.stored):
             # Counters and collections have no siblings, so a later write replaces them entirely.

@@ -5,7 +5,9 @@
   node stores for the primaries, which are separate from the node's own data.
 
 A hint's *owner* is the primary to which it will be delivered. A hint holds either a whole version set, or
-only a key, whose version set is read from the local replica at delivery.
+only a key, whose version set is read from the local replica at delivery. A *ticket* identifies a write of the
+hint log, so that its fsync can be awaited. An operation with the status AGAIN is retried in a command
+handler.
 
 Invariant: an actor may issue (mint) a dot for a key only while its node holds all earlier writes of that
 actor to the key. Hints are removed once delivered, so the fallback writes under a separate actor ID, and
@@ -81,11 +83,13 @@ class FallbackCoordinator(DotSource):
         stored = pending.stored = read_batch_of(hinted_sets)
         if stored.taken < batch.count:
             leave_to_slow_path(batch, stored.taken)
+        # The writes get timestamps from ``first`` on. One above ``limit`` is too far ahead of the wall clock.
         first, limit, now_ms = self._store.hybrid.begin(batch.count)
         self.horizon, run = self._store.horizon, partial(self._store.run_context, self, batch, now_ms)
         timestamp_last = replica.apply(
             batch, stored, self.actor, first, limit, now_ms, asks=True, run_context=run
         )
+        # The kernel has marked the operations that need a quorum read first as ASKING.
         for i in range(batch.count) if columns.ASKING in batch.routing else ():
             if batch.routing[i] == columns.ASKING:
                 end(batch, i, None)
@@ -209,11 +213,11 @@ class FallbackCoordinator(DotSource):
     ) -> int:
         """Store a version set as a hint for each primary that this node replaces, or else for the first."""
         partition = view.partition_of(digest)
-        primaries, asked = (
+        primaries, contacted = (
             targets.primaries[partition].tolist(),
             selection.reachable(targets)[partition].tolist(),
         )
-        replaced = [owner for owner, number in zip(primaries, asked, strict=True) if number == view.me]
+        replaced = [owner for owner, number in zip(primaries, contacted, strict=True) if number == view.me]
         ticket: int = 0
         for owner in replaced or primaries[:1]:
             ticket = max(ticket, self._hints.add_sets(view.nodes[owner], [(digest, name, version_set)]))

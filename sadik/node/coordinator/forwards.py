@@ -3,9 +3,14 @@
 A node that is not the coordinator of some operations sends them in a FORWARD message, or in FORWARD_QUORUMS
 if the request specifies its own quorums. The reply contains their results.
 
-FORWARD messages are coalesced into one batch, in which each message is a run. While such a batch is
-unanswered, new messages queue up for the next one. Each of many nodes sends only a few operations at a time,
-and a batch costs much more than an operation. Messages never wait for a batch that needs another site.
+FORWARD messages are coalesced into one batch, in which each message is a *run*: a range of operations that is
+answered together. While such a batch is unanswered, new messages queue up for the next one. Each of many
+nodes sends only a few operations at a time, and a batch costs much more than an operation. Messages never
+wait for a batch that needs another site.
+
+Two kinds of messages are not executed. One whose sender has a newer layout fails as ``Misrouted``. One that
+may predate a pause of this process is *stale*, and returns with the status AGAIN (``resume_guard.py``). In
+both cases the sender retries.
 
 This module is compiled (``forwards.pxd``).
 """

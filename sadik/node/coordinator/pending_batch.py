@@ -2,7 +2,8 @@
 
 ``batches.py`` creates a ``PendingBatch``, and ``quorum_tracker.py`` updates it as replies arrive. A *run* is
 the consecutive operations that one client or one forwarding node has sent, and a *share* is the part of a
-batch that goes to one node.
+batch that goes to one node. An operation is *decided* once it has its quorum, or cannot reach it any more. In
+a *direct read*, this node coordinates a key of which it has no replica (``reads/direct_reads.py``).
 
 This module is compiled (``pending_batch.pxd``).
 """
@@ -133,6 +134,7 @@ class PendingBatch:
 
     def after(self, index: int) -> bytes:
         """Return the local version set at an operation's address, just after that operation."""
+        # ``Batch.previous`` links each operation to the preceding write of its address, or holds -1.
         previous_write = memoryview(self.batch.previous).cast("i")
         position = index
         while position >= 0:

@@ -3,6 +3,9 @@
 The policy's ranking of peers becomes a routing table for the quorum kernel (``BatchCoordinator.route``). Its
 hedge delays are scheduled on one shared timer (``QuorumTracker``). A *hedge* repeats a slow read at other
 replicas. Default delays need no timer, because the coordinator's tick checks them.
+
+A policy is user code (``quorums/selection_policy.py``), so all calls go through a ``PolicyGuard``, which
+contains its exceptions and invalid results. The node then falls back to its default behaviour.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from sadik.node.quorums.selection_policy import ReplicaSelection
 RANK_INTERVAL_NS: Final = 1_000_000
 _NEVER_NS: Final = 1 << 63
 _IS_WRITE: Final = bytes(kind & columns.WRITES > 0 for kind in range(256))
+"""A table for ``bytes.translate``, which maps each kind of operation to 1 if it writes."""
 
 
 class PolicySelector:
@@ -52,7 +56,7 @@ class PolicySelector:
         self.hedges: dict[int, int] = {}
         self._guard = PolicyGuard(policy)
         self._requests, self._routes = requests, routes
-        self._read_here, self._send_deferred_reads = hedge_forwarded_reads, send_deferred_reads
+        self._hedge_forwarded_reads, self._send_deferred_reads = hedge_forwarded_reads, send_deferred_reads
         self._clock = clock
         self._ranking: tuple[NodeId, ...] = ()
         self._rank_due_ns = -_NEVER_NS
@@ -80,6 +84,7 @@ class PolicySelector:
             return
         ranked = self._routes().table(span.bucket, ranking=ranking)
         is_write, first = pending.batch.kinds[: pending.batch.count].translate(_IS_WRITE), span.first
+        # A run is one client's operations. Adjacent runs share a range if both write, or both only read.
         for writes, runs in groupby(pairwise([0, *pending.stops]), lambda run: 1 in is_write[slice(*run)]):
             stop = min(max(end for _, end in runs), span.stop)
             if first < stop:
@@ -122,12 +127,14 @@ class PolicySelector:
             delay_ns = max(delay_ns, usual_ns)
         if delay_ns != usual_ns:
             requests = self._requests
+            # The batch's requests are the newest ones.
             for number in takewhile(lambda number: requests[number].pending is pending, reversed(requests)):
                 if requests[number].kind == quorum.READ:
                     self._schedule(number, pending.started_ns + delay_ns)
         return delay_ns
 
     def drop_answered(self) -> None:
+        """Cancel the hedges of requests that are no longer outstanding."""
         requests = self._requests
         self.hedges = {number: due_ns for number, due_ns in self.hedges.items() if number in requests}
 
@@ -165,7 +172,7 @@ class PolicySelector:
                 self._send_deferred_reads(request.pending)
             elif self._has_all_primaries(request):
                 # With a primary down, a fallback might count, so the tick hedges after the default delay.
-                self._read_here(request)
+                self._hedge_forwarded_reads(request)
         self._set_timer(min(self.hedges.values(), default=_NEVER_NS))
 
     def _has_all_primaries(self, request: ReplicaRequest) -> bool:

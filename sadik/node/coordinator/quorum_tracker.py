@@ -1,10 +1,12 @@
 """The quorum protocol: send a batch to its replicas, count their replies, and answer (Dynamo 4.5, 4.6).
 
-``batches.py`` passes each batch to ``ask`` after routing it and applying it locally. This file does the work
-per node. The kernel ``Tally`` counts the replies per operation, and compares them with R or W in
-``has_quorum`` (``kernels/reference/quorum_rule.py``).
+Purpose. A write is acknowledged once W replicas have stored it, and a read is answered once R replicas have
+replied. ``batches.py`` passes each batch to ``ask`` after routing it and applying it locally, and
+``replica/service.py`` is the other side. This file does the work per node. The kernel ``Tally`` counts the
+replies per operation, and compares them with R or W (``kernels/reference/quorum_rule.py``).
 
-Messages. The kernel splits a batch into *shares*, each with the operations of one kind for one node:
+Messages. The kernel splits a batch into *shares*, each with the operations of one kind for one node. A
+share's ``index`` lists them as packed int32, so ``len(index) // 4`` is their number.
 
 | share | message | the node | its reply |
 |---|---|---|---|
@@ -19,9 +21,16 @@ Messages. The kernel splits a batch into *shares*, each with the operations of o
 Spare replicas are queried only if the near primaries are too few, or do not reply in time. Writes to another
 site may travel through a relay (``relays.py``).
 
-States. An operation is *decided* once it has its quorum, or can no longer reach it. A *run*, the operations
-of one client, is answered once all of them are decided. The batch stays in flight until each request has a
-reply or is abandoned (``unanswered.py``). Read repair runs at that point.
+States. An operation is *decided* once it has its quorum, or can no longer reach it. A *run* is the
+consecutive operations of one client.
+
+| what | from | to | when | in |
+|---|---|---|---|---|
+| request | | outstanding | its share is sent | ``_send`` |
+| request | outstanding | counted | its reply arrives | ``settle``, ``take_answers`` |
+| request | outstanding | abandoned | its link breaks, or the deadline passes | ``unanswered.py`` |
+| run | waiting | answered | all its operations are decided | ``_answer`` |
+| batch | in flight | released | no request is outstanding; read repair starts | ``decide`` |
 
 Invariants:
 
@@ -30,6 +39,7 @@ Invariants:
 - A batch is not released while ``PendingBatch.outstanding`` is above 0. Code that may complete a request
   synchronously increments it temporarily, to keep the batch alive.
 - A primary that is down, or does not acknowledge a version set, gets a hint.
+- A write that misses its quorum is not rolled back. Its client learns that it may have been applied.
 
 This module is compiled (``quorum_tracker.pxd``).
 """
@@ -108,7 +118,7 @@ def encode_share(
     if share_kind == _FORWARD:
         remaining_ms = max(1, (pending.deadline_ns - now_ns) // 1_000_000)
         return packets.encode_operations(pending.batch, index, min(remaining_ms, 0xFFFFFFFF), layout)
-    assert owner is not None, "a hint is somebody's"
+    assert owner is not None, "a HINT share names the primary that it is for"
     return packets.encode_sets(pending.batch, index, items.HINT, owner.encode())
 
 
@@ -233,6 +243,7 @@ class QuorumTracker:
         if batch.writes == batch.count:
             pending.stored = None
         stored_bytes = 0 if pending.stored is None else len(pending.stored.data)
+        # A rough estimate, with 160 bytes per operation for the batch's columns.
         pending.size = batch.used + 2 * len(batch.sets) + len(batch.values) + stored_bytes + 160 * batch.count
         self.bytes_held += pending.size
         if pending.deadline_ns < self._due_ns:

@@ -1,4 +1,8 @@
-"""Tells load balancers and the APIs when a node can serve clients."""
+"""Tells load balancers and the APIs when a node can serve clients.
+
+A node is *ready* if it can reach its quorums, and is not degraded (``health.py``) while a peer is healthy. If
+all nodes are degraded, all stay ready, so that a load balancer still has somewhere to send reads.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +31,11 @@ class Readiness:
         ``local`` for R and W. A degraded node is not ready while a healthy one is up.
         """
         degraded, view = self._batches.health.degraded_nodes, self._batches.view
-        is_worse = bool(self.write_error) and any(
+        is_worse_than_a_peer = bool(self.write_error) and any(
             is_up and node != self._batches.node and node not in degraded
             for node, is_up in zip(view.nodes, view.up, strict=True)
         )
-        return not is_worse and self._has_quorums()
+        return not is_worse_than_a_peer and self._has_quorums()
 
     def _has_quorums(self) -> bool:
         if not self.is_open:
@@ -52,6 +56,7 @@ class Readiness:
     def serves(self, properties: BucketProperties) -> bool:
         """Return True if enough replicas or fallbacks are up for every key, given a bucket's properties."""
         targets = self._batches.view.targets(properties.n)
+        # Check both R and W, and during rebalancing also the next replicas (``targets.also``).
         return targets.n > 0 and not any(
             site_quorums.lacks_quorum(replicas, need).any()
             for replicas in filter(None, (targets, targets.also))

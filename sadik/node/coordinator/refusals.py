@@ -4,6 +4,14 @@ The coordinator's modules call these helpers. To *leave* an operation is to give
 executing it. Its caller then retries it on the slow path, normally in a command handler.
 
 The module also builds the errors for missed quorums, and encodes errors for replies to forwarded operations.
+
+All helpers change a batch's columns (``kernels/reference/batch.py``) in place. ``routing`` says kind
+coordinates an operation, and END there makes its ``status`` final. ``previous`` and ``latest`` link it to the
+preceding and the last write of its address. A *run* is the consecutive operations of one client or forwarding
+node.
+
+Clients and other nodes match the endings of these messages: "nothing was done", "nothing was read" and
+"may have been applied".
 """
 
 from __future__ import annotations
@@ -143,14 +151,15 @@ def leave_slow_path_buckets(batch: columns.Batch, is_from_clients: bool) -> None
 
     Only a handler calls a bucket's conflict resolver. Only a handler can wait for a pause to end, so all
     operations from the first paused bucket on are left. Forwarded operations are left only if the bucket is
-    sealed.
+    *sealed*: a conversion has copied its last changes.
     """
     for span in batch.spans:
         is_resolved = is_from_clients and span.bucket.properties.resolver
         if is_resolved and not min(batch.kinds[span.first : span.stop]) & columns.CONTEXTS:
             batch.routing[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
-        if span.bucket.is_paused if is_from_clients else span.bucket.is_sealed:
+        must_wait = span.bucket.is_paused if is_from_clients else span.bucket.is_sealed
+        if must_wait:
             leave_to_slow_path(batch, span.first)
             return
 
@@ -246,7 +255,11 @@ def _quorum_shortage(
     *,
     write: bool,
 ) -> QuorumMissed | None:
-    """Return the error for an operation that has too few reachable replicas, or None if it has enough."""
+    """Return the error for an operation that has too few reachable replicas, or None if it has enough.
+
+    Args:
+        reachable: For each primary, the node that is asked in its place: itself, a fallback or ``NO_NODE``.
+    """
     primaries, asked = targets.primaries[partition].tolist(), reachable[partition].tolist()
     need, need_primary = (quorum_sizes.w, quorum_sizes.pw) if write else (quorum_sizes.r, quorum_sizes.pr)
     if need == quorum.LOCAL:
@@ -265,10 +278,10 @@ def _quorum_shortage(
         for number, fallback in zip(primaries, asked, strict=True)
         if number not in (NO_NODE, fallback)
     )
-    who = "replicas"
+    kind = "replicas"
     if live >= need and live_primaries < need_primary:
-        live, need, who = live_primaries, need_primary, "primaries"
-    text = f"{live} of {need} {who} can be reached; nothing was done"
+        live, need, kind = live_primaries, need_primary, "primaries"
+    text = f"{live} of {need} {kind} can be reached; nothing was done"
     return QuorumMissed(text, required=need, received=0, reasons=reasons)
 
 

@@ -126,6 +126,7 @@ class Relays:
             return
         partitions = view.partitions_of(batch.count, batch.digests)
         for number, node in enumerate(view.nodes):
+            # This node's own site has the number 0.
             if view.sites[number] or number == view.me or not view.up[number]:
                 continue
             wanted = np.zeros(batch.count, np.bool_)
@@ -140,6 +141,7 @@ class Relays:
                 self._peers.send(node, Kind.SETS, self._peers.next_request(), (packet,), BULK)
 
     def _on_spread(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        """As the relay, forward each replica its version sets, and merge the whole packet locally."""
         local_sets: list[tuple[NodeId, Frame]] = []
         for node, frame in messages:
             try:
@@ -161,6 +163,7 @@ class Relays:
             self._merge_sets(local_sets)
 
     def _on_passed(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        """Merge relayed version sets as a SETS message from their coordinator, which so gets the reply."""
         unwrapped: list[tuple[NodeId, Frame]] = []
         for node, frame in messages:
             try:

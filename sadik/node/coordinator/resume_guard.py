@@ -44,14 +44,17 @@ class ResumeGuard:
     """Detects pauses of this process. Requests consult it only past ``BatchCoordinator.awake_until_ns``."""
 
     def __init__(self, config: ClusterConfig, batches: BatchCoordinator, peers: Peers) -> None:
+        # The monotonic time of the latest probe. Replies to earlier probes are ignored.
         self._probed_ns = 0
         self._batches, self._peers, self._now_ns = batches, peers, batches.now_ns
         self._timeout_ms = config.peer_timeout_ms
+        # For this long after a tick, requests skip all checks (``BatchCoordinator.awake_until_ns``).
         self._awake_ns = min(TICK_NS + config.takeover_ms * 1_000_000 // 4, STALL_NS)
         self._ticked_ns: int | None = None
         self._linked: set[NodeId] = set()
         # The peers that have neither answered the latest probe nor opened a new link since.
         self._unconfirmed: set[NodeId] = set()
+        # The callbacks of held client input, as an ordered set. Input is held while ``_poller`` is set.
         self._held: dict[Callable[[], object], None] = {}
         self._poller: asyncio.TimerHandle | None = None
         self._polls = 0
@@ -108,6 +111,7 @@ class ResumeGuard:
             asyncio.get_running_loop().call_later(TICK_NS / 1e9, done, error)
 
     def on_tick(self) -> None:
+        """Look for a pause, and let requests skip their checks again once all peers are confirmed."""
         self._detect_pause()
         self._ticked_ns = now_ns = self._now_ns()
         if now_ns - self._probed_ns > self._timeout_ms * 1_000_000:
@@ -116,6 +120,7 @@ class ResumeGuard:
             self._batches.awake_until_ns = now_ns + self._awake_ns
 
     def _detect_pause(self) -> None:
+        """Start holding client input, and probe the peers, if the last tick is too long ago."""
         now_ns = self._now_ns()
         if self._ticked_ns is not None and self.is_timeout(now_ns - self._ticked_ns):
             is_long = 2 * (now_ns - self._ticked_ns) > self._timeout_ms * 1_000_000
@@ -125,6 +130,7 @@ class ResumeGuard:
             self.probe()
 
     def _poll(self) -> None:
+        """Release the client input if enough peers have replied, or else poll again."""
         self._detect_pause()
         self._polls += 1
         view = self._batches.view

@@ -12,6 +12,7 @@ makes all other choices. Arrays have one row per partition, and hold node number
 
 Terms:
 
+- A *demoted* node is still a replica, but has lost the coordination of its keys (``health.py``).
 - An *indirect* node is running, but this node has no link to it. Its commands are *relayed* through a peer.
 - The *serving site* of a partition runs all its commands, for a bucket with ``w=local`` or a ``home``. It is
   a *fallback site* if it serves in place of a site that is down.
@@ -95,6 +96,7 @@ class Routes:
     """An immutable snapshot of this node's routing state, which caches the tables derived from it.
 
     Attributes:
+        inputs: The current cluster state.
         earlier: The inputs since the last ones that all nodes have confirmed. This node starts an update only
             if it coordinates the key under all of them, so that no key has two coordinators.
         avoided: The nodes that get reads and blind writes only if no other replica can take them.
@@ -168,6 +170,7 @@ class Routes:
         return sizes._replace(r=max(r, min(r + len({*map(node_of, self.refilling)}), n - self.unreached)))
 
     def _rules(self, bucket: Bucket) -> tuple[RoutingRule, ...]:
+        """Return a bucket's rule under the current inputs, followed by its rule under each earlier one."""
         return tuple([inputs.rule(bucket) for inputs in (self.inputs, *self.earlier)])
 
     def serving(self, bucket: Bucket) -> ServingSites | None:
@@ -182,6 +185,7 @@ class Routes:
         return self._serving[key]
 
     def _serving_by(self, rule: RoutingRule, reads_majority: bool) -> ServingSites:
+        """Compute ``serving``. ``reads_majority`` is True for a bucket with the default R."""
         inputs, targets, quorums, sites = self.inputs, rule.targets, [], []
         ranks = (self.site or self).inputs.ranks()
         is_relayed = self._lacks_majority(targets) & (reads_majority and not rule.is_local)
@@ -202,10 +206,13 @@ class Routes:
                 is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
                 is_relayed |= local.is_sloppy & (local.group & is_indirect).any(axis=1)
         if not rule.ranks:
+            # The bucket has neither ``w=local`` nor a home, so any site may serve it.
             return ServingSites(None, quorums, is_relayed, quorums[0])
+        # Relay the commands if this node has no link to any primary in the serving site.
         is_relayed |= selection.sites_of(targets, selection.coordinators(targets, sites=sites[0])) != sites[0]
         if not (rule.is_local and self.responsive and targets.n):
             return ServingSites(sites[0], quorums, is_relayed, quorums[0])
+        # During an outage, a quorum that may miss acknowledged writes is widened to all responsive primaries.
         # Anti-entropy makes only this node's own replicas current, and all of its reads include them.
         is_own = (targets.primaries == targets.me).any(axis=1) & (sites[0] == 0)
         is_current = is_own & self.has_run_anti_entropy
@@ -248,6 +255,7 @@ class Routes:
         if rules not in self._update_coordinators:
             view, rule = self.view, rules[0]
             chosen = self.inputs.coordinators(rule)
+            # This node's own partitions wait, unless it also coordinated them under all earlier inputs.
             is_stable = np.full(len(chosen), not (self.holds_updates or rule.failback.is_contested))
             for old_inputs, old_rule in zip(self.earlier, rules[1:], strict=True):
                 is_alike = old_rule.is_anywhere <= rule.is_anywhere and old_rule.is_local == rule.is_local
@@ -255,6 +263,7 @@ class Routes:
             waits = (chosen == view.me) & ~is_stable
             relays, missing, indirect = np.full_like(chosen, NO_NODE), self.inputs.missing, self.indirect
             if missing or indirect:
+                # Updates also wait if this node has no link to their coordinator, or to a quorum.
                 serving = self.serving(bucket) if rule.is_local else None
                 waits |= (chosen == view.me) & (
                     serving.is_relayed if serving else self._lacks_majority(rule.targets)
@@ -333,6 +342,7 @@ class Routes:
             elif not (rules[0].is_anywhere or view.alone):
                 chosen, waits, _ = self.update_coordinators(bucket)
                 updaters = np.where(waits, np.uint16(NO_NODE), chosen).tobytes()
+            # ``kernels/reference/quorum.py`` documents the arguments.
             self._tables[key] = quorum.Table(
                 targets.n,
                 view.me,

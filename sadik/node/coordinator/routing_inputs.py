@@ -183,6 +183,7 @@ class RoutingInputs(NamedTuple):
         return frozenset(nodes[number] for number in np.unique(primaries[is_skipped]).tolist())
 
     def _running(self) -> Mask:
+        """Return a mask of the nodes that may be running, even if this node has no link to them."""
         unlinked = self.missing | self.topology.indirect
         return np.array(self.view.up, dtype=np.bool_) | mask_of(self.view.nodes, unlinked)
 
@@ -191,6 +192,7 @@ class RoutingInputs(NamedTuple):
         return self._replace(missing=frozenset(), topology=Topology())
 
     def _best(self, candidates: Numbers, rule: RoutingRule, otherwise: Numbers) -> Numbers:
+        """Choose a coordinator from each row of ``candidates``, or ``otherwise`` if none is running."""
         if not candidates.size:
             return otherwise
         nodes, topology, ranks = self.view.nodes, self.topology, np.array(rule.ranks, dtype=np.int64)
@@ -198,9 +200,11 @@ class RoutingInputs(NamedTuple):
         is_demoted = mask_of(nodes, self.demoted | topology.demoted)
         is_eligible = np.ones(candidates.shape, dtype=np.bool_)
         if rule.is_local:
+            # A site with a healthy primary serves before one with stale (1) or unfit (2) ones.
             handicaps = np.where(mask_of(nodes, self.unfit), 2, mask_of(nodes, rule.failback.bypassed))
             is_eligible = selection.serving_primaries(candidates, ranks, is_running, handicaps)
         elif rule.ranks:
+            # The primaries in the home site come first.
             candidates = np.take_along_axis(candidates, ranks[candidates].argsort(kind="stable"), axis=1)
         links = topology.links(self.view) if topology.broken else None
         return selection.update_coordinators(

@@ -1,9 +1,10 @@
 """Conflict detection after a takeover: logs the keys that this node uses while a peer lags behind.
 
-A peer *lags* while it has not confirmed this node's takeover view. It may have been demoted without knowing
-it, and may still be coordinating updates. Once it learns of its demotion, it sends CONFLICTS with the keys of
-its updates in flight, and acknowledges only those that no other primary has read or updated meanwhile
-(``node/takeover/conflicts.py``). ``TouchedKeys`` provides the answer.
+Nodes exchange *takeover views*, which say who is demoted (``node/takeover``). A peer *lags* while it has not
+confirmed this node's current view. It may have been demoted without knowing it, and may still be coordinating
+updates. Once it learns of its demotion, it sends CONFLICTS with the keys of its updates in flight, and
+acknowledges only those that no other primary has read or updated meanwhile (``node/takeover/conflicts.py``).
+``TouchedKeys`` provides the answer.
 
 This module is compiled (``touched.pxd``).
 """
@@ -26,6 +27,7 @@ _BYTES_MAX: Final = 8 << 20
 _IS_COORDINATED: Final = bytes(
     coordination not in (columns.OTHER, columns.END) for coordination in range(256)
 )
+"""A table for ``bytes.translate``, which maps ``Batch.routing`` to 1 where this node coordinates."""
 
 
 def keys_of(batch: columns.Batch) -> np.ndarray[tuple[int], np.dtype[np.uint64]]:
@@ -87,6 +89,7 @@ class TouchedKeys:
     def among(self, node: NodeId, keys: bytes) -> bytes:
         """Return those of ``keys`` that this node may have used since a peer last confirmed its view."""
         if node not in self._since:
+            # Without a log for a peer that disagrees, any key may have been used.
             return b"" if node in self._agreeing else keys
         asked = set(np.frombuffer(keys, np.uint64, len(keys) // 8).tolist())
         touched = np.frombuffer(self._keys[self._since[node] :], np.uint64).tolist()

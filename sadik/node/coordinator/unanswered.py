@@ -6,6 +6,13 @@
 - A forwarded read that is slow, or whose link breaks, is hedged: it gets the status AGAIN, so that the slow
   path repeats it from this node.
 - A forwarded write fails with an unknown outcome. It is not resent, because it could be applied twice.
+
+A request carries some operations of one batch, whose indices are packed as int32 in ``index``. An operation
+is *decided* once it has its quorum or has failed. The *slow path* is the command handlers, to which the
+status AGAIN returns an operation.
+
+Invariant: a request is removed from ``QuorumTracker.requests`` before it is counted, so a late reply is
+ignored.
 """
 
 from __future__ import annotations
@@ -92,6 +99,7 @@ class UnansweredRequests:
         request.pending.reasons.append(("this node" if request.kind == quorum.DISK else request.node, reason))
         if request.kind in (quorum.WRITE, quorum.HINT):
             self._missed.store_hints(request.pending, request.owner or request.node, request.index)
+        # A zero for each operation means that the request counts for none of them.
         self._quorums.settle(request, bytes(len(request.index) // 4))
 
     # Operations that another node coordinates.

@@ -10,6 +10,8 @@ not be undone. So the key's coordinator runs every update in two steps:
 Other batches may write the same keys between the steps. Step 2 sees those writes, because it rereads the
 local replica. So the updates of one coordinator are serialized without locks.
 
+An operation that is *left* to the slow path gets the status AGAIN, and is retried in a command handler.
+
 There are two callers:
 
 - ``batches.py`` calls ``run`` for the updates that a kernel computes: SETNX, APPEND, ZINCRBY and the first
@@ -89,6 +91,7 @@ class PendingCommit:
         self.count()
 
     def count(self) -> None:
+        """Count one batch as answered, or all as sent."""
         self.outstanding -= 1
         if not self.outstanding:
             self._done(self.failures)
@@ -218,6 +221,7 @@ class Updates:
         blocked, store = self._merge_answers(quorum_read.batch, newer_sets), self._store
         backdating, now_ms = store.backdating, store.clock.wall_ms()
         earliest = max(backdating.earliest(now_ms, store.horizon, False), backdating.timestamp_min)
+        # Once the fence is older than any timestamp that an update can get, it no longer matters.
         for i in range(batch.count if earliest <= backdating.fence else 0):
             digest, bucket = batch.digest(i), quorum_read.bucket(i)
             if batch.kinds[i] not in (columns.CLAIM, columns.APPEND):
@@ -225,6 +229,7 @@ class Updates:
             # The kernel leaves an unreadable record to the handler anyway.
             with suppress(CorruptRecord):
                 stored = store.engine.get(digest) or b""
+                # The greatest timestamp that the update must supersede.
                 known = max(versions.timestamp_max(stored), bucket.flushed_at)
                 if any(value.kind for value in versions.decode(stored)[1]):
                     known = max(known, typed.look(stored, bucket.flushed_at, now_ms).cleared_at)

@@ -20,11 +20,13 @@ LIMIT: Final = (1 << 63) * UNIT
 """The exclusive upper bound of a sum."""
 
 _SCORE: Final = struct.Struct("<d")
+"""The payload of a sorted set's member, a double."""
 _NUMBER: Final = re.compile(rb"(-?)(0|[1-9][0-9]{0,18})(?:\.([0-9]{1,17}))?")
 
 
 def units_of(text: bytes) -> int | None:
     """Parse a decimal number into units; None if the text is no such number, or out of range."""
+    # A shortcut for small whole numbers, which cannot be out of range.
     if len(text) <= 18 and text.isdigit() and (len(text) == 1 or not text.startswith(b"0")):
         return int(text) * UNIT
     match = _NUMBER.fullmatch(text)

@@ -7,6 +7,11 @@ A coordinator calls ``lay_out``, ``read`` and ``apply`` for the operations of it
 All these writes end in ``_store``, which keeps the hybrid clock, the change feed, the expiry index and the
 Merkle trees consistent with the engine. It returns a *ticket*, with which the caller can wait for the fsync.
 
+A batch (``kernels/reference/batch.py``) stores its operations in columns of packed bytes, so item ``i`` of a
+64-bit column is the slice ``8 * i : 8 * i + 8``. A *space* is the number under which the engine stores a
+bucket's records since its last flush. An update is *backdated* to just above the version that it has read, so
+that a concurrent SET wins (``timestamps.py``).
+
 This module is compiled (``batch_store.pxd``).
 """
 
@@ -47,6 +52,7 @@ NO_MEMORY: Final = 6
 _NEVER_MS: Final = (1 << 63) - 1
 
 RunContext = Callable[[DotSource | None, columns.Batch, int, int, bytes | None], tuple[bytes, bytes] | None]
+"""The signature of ``ContextOperations.run``, which executes a get or put with a causal context."""
 
 
 class BatchSpan:
@@ -303,11 +309,13 @@ class BatchStore(RecordOwner):
         Raises:
             StorageError: Nothing was stored.
         """
+        # With other replicas, leave some timestamps unused, so that their backdated updates fit below.
         gap = GAP if batch.writes and (asks or has_asked) else 0
         timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
         self.applied_at = now_ms << TIMESTAMP_LOGIC_BITS
         timestamp_first, earliest, series_earliest = timestamp_first + gap, 0, 0
         if has_asked or (gap and columns.ADD in batch.kinds):
+            # Compute how far back an update, and a new series of increments, may be dated. 0 is not at all.
             backdating, is_cache = self.backdating, True in [span.bucket.evicts for span in batch.spans]
             series_earliest = backdating.series_earliest(timestamp_first, is_cache)
             earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.timestamp_min)
@@ -371,6 +379,7 @@ class BatchStore(RecordOwner):
                     batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
 
     def _merge(self, batch: columns.Batch) -> int:
+        """Do the work of ``merge`` on a batch whose buckets are resolved."""
         may_be_misplaced = False
         for span in batch.spans:
             if span.bucket.generation or span.bucket.is_sealed:
@@ -469,6 +478,7 @@ class BatchStore(RecordOwner):
         return ticket
 
     def _update_trees(self, batch: columns.Batch, trees: Trees) -> None:
+        """Replace the written records' old fingerprints by their new ones in the Merkle trees."""
         digests: Buffer
         before: Buffer
         after: Buffer

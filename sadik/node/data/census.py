@@ -1,8 +1,14 @@
 """Tombstone purging during an outage: the records that existed when some members became unreachable.
 
-The *census* is a compact set of these records. The absent members cannot hold a value that the others write
-later. So the tombstone of a record outside the census may be purged without them. ``purging/partial.py``
-takes the census, and runs such *partial proofs*.
+A tombstone is normally purged after a *proof* that all members have it (``node/purging``), so a member that
+is down would block all purging. But an absent member cannot hold a value that the others first write after it
+left.
+
+The *census* is a compact set of the records that existed at that time. The tombstone of a record outside the
+census may be purged after a *partial proof* among the connected members. ``purging/partial.py`` takes the
+census by scanning the store, and runs these proofs.
+
+Invariant: the set may have false positives, but never false negatives, which could resurrect deleted data.
 """
 
 from __future__ import annotations
@@ -35,6 +41,7 @@ class Census:
     def __init__(self) -> None:
         self.last = b""
         self.proven = self.purged_before = 0
+        # For each page of the scan, its last digest and its concatenated fingerprints.
         self._page_ends: list[bytes] = []
         self._pages: list[bytes] = []
         self._pinned: set[bytes] = set()
@@ -51,10 +58,11 @@ class Census:
         self._pages.append(b"".join(map(_fingerprint, [*keys, *elements])))
 
     def pin(self, digest: bytes) -> None:
-        """Add a single record."""
+        """Add a single record, wherever the scan is."""
         self._pinned.add(digest)
 
     def has(self, digest: bytes, name: bytes) -> bool:
+        """Return True if a record may be in the census. Keys are looked up by half their digest."""
         lookup = digest if key_bytes(name) < len(name) else digest[:KEY_DIGEST_BYTES]
         page = bisect_left(self._page_ends, lookup)
         is_scanned = page < len(self._pages) and _fingerprint(lookup) in self._pages[page]

@@ -6,9 +6,9 @@ batch. A record *ends* when it expires, is evicted or is removed.
 
 | listener | listens to |
 |---|---|
-| waiting clients (``features/collections/wakeups.py``), WATCH (``watch_marks.py``) | single keys |
-| client caches (``notices.py``) | buckets |
-| the events ``expired`` and ``evicted`` (``events.py``) | records that are replaced or removed |
+| waiting clients and WATCH (``wakeups.py``, ``watch_marks.py`` in ``features/collections``) | single keys |
+| client caches (``features/events/notices.py``) | buckets |
+| the events ``expired`` and ``evicted`` (``features/events/events.py``) | records that end |
 | conversions (``features/conversions/sender.py``) | the names of a bucket's changed records |
 
 This module is compiled (``change_feed.pxd``).
@@ -195,6 +195,7 @@ def _with_listeners(batch: columns.Batch, key_filter: bytearray, tokens: dict[in
     """Return the indices of the operations whose keys have a listener."""
     digests, indices = batch.digests, []
     for i in range(batch.count):
+        # This is ``token_of`` without creating objects. The filter uses the top two bytes of the token.
         low, high = digests[16 * i + 6], digests[16 * i + 7]
         if key_filter[high << 8 | low]:
             token = 0

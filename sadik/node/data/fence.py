@@ -1,17 +1,21 @@
 """Orders a new coordinator's updates after the failed updates of earlier coordinators.
 
-An update is backdated to just above the version that it read (``timestamps.py``). A failed update that only
-the old coordinator stored has read the same version, so either of the two could win. Each change of
-coordinators
-therefore raises a *fence*: a timestamp that nodes exchange in their takeover views, and merge by its maximum.
-It has three effects:
+An update (read-modify-write) is *backdated*: its timestamp lies just above the version that it read, so that
+a concurrent blind write such as SET wins (``timestamps.py``). Suppose that an old coordinator stored an
+update but failed to replicate it, and the new coordinator then updates the same version. Both get the same
+timestamp, so the failed update could later replace the acknowledged one.
 
-- The first update of a version below the fence skips ``STEP`` timestamps for each recent change. That puts it
-  above the failed updates. The skip is far smaller than clock skew, so a blind write that the update missed
-  still wins.
-- An update of a much older version is backdated by a fixed maximum time instead. Right after a change, that
-  time is halved.
+Each change of coordinators therefore raises a *fence*: a timestamp above all existing versions. Nodes
+exchange it in their takeover views (``node/takeover``), and keep the maximum. The fence has three effects:
+
+- The first update of a version below the fence *skips* ``STEP`` timestamps for each recent change. That puts
+  it above the failed updates. The skip is far smaller than clock skew, so a blind write that the update
+  missed still wins.
+- An update of a much older version is backdated by at most ``reach_ms``. Right after a change, that limit is
+  halved (``timestamp_min``), which also puts it above the failed updates.
 - The hybrid clock advances past the fence, which orders the writes that are not backdated.
+
+A *series* is one actor's sequence of increments of a counter, whose start is backdated too.
 """
 
 from __future__ import annotations
@@ -33,6 +37,7 @@ An expired value hides the series that start before its expiry, and one replica 
 the others have removed. So this is the garbage collector's ``GRACE_MS`` minus the default clock skew.
 """
 _SKIPPED_MAX: Final = 16_384
+"""The number of records whose skip is remembered. Beyond that, a record may skip a second time."""
 
 
 class FencedBackdating(Backdating):

@@ -8,7 +8,9 @@ The TTL is stored in a *head*: a value of the kind HEAD in the field's own versi
   the newest series of increments instead.
 - whether the head has a value, which is False for a counter.
 
-``kernels/reference/typed.py`` has the rules by which such version sets are read.
+A field's *clear timestamp* hides all its older values. A field that is a counter stores *totals*, each the
+sum of one actor's *series* of increments. ``kernels/reference/typed.py`` has the rules by which such version
+sets are read.
 
 This module is compiled (``field_heads.pxd``).
 """
@@ -53,6 +55,7 @@ def with_expiry(
         reach = max(reach, view.cleared_at, min(purged_before, timestamp))
         metadata, payload = _METADATA.pack(written, reach, True), view.value.payload
     if 0 <= versions.all_gone_at(stored) <= expires_at_ms:
+        # All that the head replaces expires no later than the head, so its expiry needs no tombstone.
         actor = versions.ephemeral(actor)
     with_head = versions.replace(stored, actor, timestamp, 0, typed.HEAD, expires_at_ms, metadata, payload)
     if not totals:

@@ -1,7 +1,10 @@
 """Helpers for single records: their names and digests, and packets of a few version sets.
 
 A record's *name* encodes its bucket and key, and for an element also its kind and element name. Its *digest*
-is the 16-byte hash of that name, under which the record is stored and placed on the ring.
+is the 16-byte hash of that name, under which the record is stored and placed on the ring. A name is laid out
+as::
+
+    bucket length (1 byte), bucket, key length (2 bytes, big-endian), key[, kind (1 byte), element]
 """
 
 from __future__ import annotations

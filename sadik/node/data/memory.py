@@ -48,10 +48,12 @@ class MemoryLimit:
     def note(self, used_bytes: int, bytes_max: int) -> None:
         """Record the measured memory, and update whether the node is full or overfull."""
         self.used_bytes, self.bytes_max = used_bytes, bytes_max
+        # The comparisons with 0 make both flags False without a limit.
         self.is_full = used_bytes > bytes_max * (_RESUME_SHARE if self.is_full else 1) > 0
         self.is_overfull = used_bytes > bytes_max * OVERFULL_SHARE > 0
 
     def error(self) -> MemoryFull:
+        """Return the error for a rejected write. If this node is not full, a follower is (``full_terms``)."""
         if not self.is_full:
             return MemoryFull(f"{FULL} at other replicas of the exact partition; nothing was done")
         return MemoryFull(

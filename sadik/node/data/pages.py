@@ -1,4 +1,10 @@
-"""Pages of records in packed columns, as transferred by rebalancing, refills, conversions and restores."""
+"""Pages of records in packed columns, as transferred by rebalancing, refills, conversions and restores.
+
+A page (``PackedScan``) holds ``taken`` records without an object for each: their concatenated digests, names
+and version sets (``values``), and two uint32 columns with the lengths of the latter two. ``last`` is the
+digest after which the next page begins. An ``Item`` is one record as a tuple. A *space* is the number under
+which the engine stores a bucket's records.
+"""
 
 from __future__ import annotations
 

@@ -8,8 +8,13 @@ counters and the keys of collections. ``kernels/reference/typed.py`` defines the
 - A *total* is the running sum of one actor's *series* of increments.
 - ``cleared_at`` is the timestamp at or below which a key's totals and elements are hidden.
 
-A value that hides other values stays until the horizon, like a tombstone, so that a stale replica cannot
-resurrect them. The totals of series that ended long ago are summed into one *fold*, which every node computes
+A *horizon* is a timestamp below which all replicas are known, or assumed, to have all writes. Timestamps are
+milliseconds shifted left by 16 bits. An expired value becomes a tombstone of the kind EXPIRED.
+
+Invariant: pruning must not change what readers see, even after a merge with a replica that has not pruned. So
+a value that hides other values stays until the horizon, like a tombstone.
+
+The totals of series that ended long ago are summed into one *fold*, which every node computes
 identically. A fold covers all totals up to a timestamp below which no replica can have anything new.
 """
 
@@ -58,6 +63,7 @@ def collect(
         if (value.kind == typed.EXPIRED or not 0 <= value.expires_at_ms <= now_ms)
         and not (value.flags & versions.TOMBSTONE and value.stamp < tombstone_horizon)
     ]
+    # An expired value stays while it outranks a live one, which would otherwise become visible.
     winner = max(((value.stamp, value.actor) for value in live), default=None)
     kept = [
         value
@@ -65,6 +71,7 @@ def collect(
         if winner is not None and (value in live or (value.stamp, value.actor) > winner)
     ]
     pruned = stored if len(kept) == len(values) else versions.encode(entries, kept)
+    # A set with only ephemeral actors (``versions.ephemeral``) vanishes without a tombstone.
     if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(pruned) == 0:
         return b""
     # Flushed values cannot come back, so their clock entries may be dropped.
@@ -147,7 +154,7 @@ def _tombstone_of(newest: versions.Value, values: Sequence[versions.Value]) -> v
     still win (``typed.py``).
     """
     metadata = b""
-    if newest.kind == typed.HEAD and newest.expires_at_ms >= 0 and not newest.payload[16]:
+    if newest.kind == typed.HEAD and newest.expires_at_ms >= 0 and not _collection_kind(newest):
         covered = [value for value in values if not _is_counter_value(value)]
         if all(value.kind == typed.HEAD and _clear_order(value) <= _clear_order(newest) for value in covered):
             metadata = newest.payload[:8]
@@ -193,6 +200,7 @@ def prune_key(
         return versions.forget(stored, entry_horizon)
     view = typed.look(stored, flushed_at, now_ms)
     heads = [value for value in values if value.kind == typed.HEAD and value.stamp > flushed_at]
+    # Strings and tombstones.
     untyped = [
         value for value in values if value.kind not in (typed.HEAD, typed.TOTAL) and value.stamp > flushed_at
     ]
@@ -209,16 +217,17 @@ def prune_key(
         kept = {newest} if newest else set()
         kept |= {max(heads, key=_clear_order)} if heads else set()
         # The head of a counter creates no collection.
-        created = [head for head in heads if head.payload[16]]
+        created = [head for head in heads if _collection_kind(head)]
         kept |= {max(created, key=_creation)} if created else set()
         # Keep the last expiry of each kind. Otherwise an expired collection would reappear.
+        # A view at time 0 has the clear timestamp as it would be without any expiry.
         cleared_at = typed.look(stored, flushed_at, 0).cleared_at
         expiries = [
             head
             for head in heads
-            if not head.payload[16] or (_sets_expiry(head) and _creation(head)[0] > cleared_at)
+            if not _collection_kind(head) or (_sets_expiry(head) and _creation(head)[0] > cleared_at)
         ]
-        kept.update({head.payload[16]: head for head in sorted(expiries, key=_write_order)}.values())
+        kept.update({_collection_kind(head): head for head in sorted(expiries, key=_write_order)}.values())
         # Keep concurrent expiries. Together they decide whether an earlier expiry has hidden what was written
         # before the creation.
         kept.update(head for head in expiries if head.stamp > cleared_at)
@@ -230,16 +239,18 @@ def prune_key(
         ) and last_untyped.stamp >= tombstone_horizon:
             kept.add(last_untyped)
     elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
+        # The key is deleted or expired, but not yet below the horizon. One tombstone usually suffices.
         is_deleted = newest.flags & versions.TOMBSTONE
         kept = {newest if is_deleted else _tombstone_of(newest, values)}
         alone = typed.look(_set_of(newest), flushed_at, now_ms)
-        reach = min([view.cleared_at, *(_creation(head)[0] for head in heads if head.payload[16])])
+        reach = min([view.cleared_at, *(_creation(head)[0] for head in heads if _collection_kind(head))])
         is_ended_by_write = any(value.stamp >= reach for value in untyped)
         if newest.kind == typed.HEAD and (
             is_ended_by_write or alone.kind or alone.cleared_at < view.cleared_at
         ):
             # Keep the value that has ended the key, or an unpruned replica would resurrect the key.
             kept = {*heads, *untyped}
+    # Keep the totals that still count, and fold those whose series have ended.
     totals = live_totals(values, view.cleared_at)
     fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
     fold_end = max(0, fold_horizon - _SERIES_IDLE) // _FOLD_STEP * _FOLD_STEP
@@ -256,6 +267,7 @@ def prune_key(
     if remaining == list(values):
         return versions.forget(stored, entry_horizon)
     if typed.look(stored, flushed_at, 0).cleared_at < view.cleared_at:
+        # An expiry has hidden values, which other replicas may keep under a renewed TTL.
         actors = {value.actor for value in remaining}
         hidden = [value for value in values if value.stamp <= view.cleared_at and value.actor not in actors]
         entries = _without_entries_of(entries, hidden)
@@ -273,11 +285,17 @@ def live_totals(values: Sequence[versions.Value], cleared_at: int) -> list[versi
     return [value for value in totals if value.stamp > folded or value.actor == typed.FOLD]
 
 
+def _collection_kind(head: versions.Value) -> int:
+    """Return the kind of collection that a head creates; 0 for the head of a counter."""
+    return head.payload[16]
+
+
 def _write_order(value: versions.Value) -> tuple[int, int]:
     return value.stamp, value.actor
 
 
 def _sum(value: versions.Value) -> int:
+    """Return the sum in a total, whose payload is the start of its series (u64) and that sum (i128)."""
     return int.from_bytes(value.payload[8:24], "little", signed=True)
 
 
@@ -293,4 +311,4 @@ def _clear_order(head: versions.Value) -> tuple[int, int, int]:
 
 def _creation(head: versions.Value) -> tuple[int, int, int, int]:
     """Return the sort key of a head by its creation time."""
-    return int.from_bytes(head.payload[8:16], "little"), head.payload[16], *_write_order(head)
+    return int.from_bytes(head.payload[8:16], "little"), _collection_kind(head), *_write_order(head)

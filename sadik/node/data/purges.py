@@ -4,8 +4,9 @@ Otherwise the replica has missed or lost it. Client sessions need this to recogn
 to leave deleted data out. A missing version may have been purged if it is older than a *cutoff*, to which
 each of these mechanisms contributes:
 
-    proof            the last proof of all members
+    proof            the last proof that all members have all older writes (``node/purging``)
     partial proof    the last proof without some absent members, for records outside its census
+                     (``census.py``)
     horizon          the age limit of tombstones, or the last write of a single node, which purges at once
     eviction         the last tombstone that a cache has removed
     conversion       the last change of placement of a bucket that was once strongly consistent, because it
@@ -31,6 +32,7 @@ from sadik.node.buckets.merging import timestamp_of
 from sadik.node.data.store import Store
 
 _LOGIC_MASK: Final = (1 << TIMESTAMP_LOGIC_BITS) - 1
+"""The logical counter in a hybrid timestamp. The bits above it are milliseconds."""
 
 
 class Purges:
@@ -72,6 +74,7 @@ class Purges:
         whole_record_cutoff = self._store.backdating.evicted if bucket.evicts else 0
         for purged in self.retentions:
             whole_record_cutoff = max(whole_record_cutoff, purged().get(bucket.name, 0))
+        # The current partial proof applies only to records outside its census.
         partial_proof_cutoff = proofs.purged_here if proofs.purged_with else 0
         if partial_proof_cutoff and census is not None and census.has(digest, name):
             whole_record_cutoff = max(whole_record_cutoff, census.purged_before)
@@ -86,5 +89,6 @@ class Purges:
 
     def _with_common_purges(self, bucket: Bucket, cutoff: int) -> int:
         """Raise a cutoff by the purges that apply to all keys of a bucket on all members."""
+        # ``life`` counts how often the bucket has stopped being strongly consistent.
         converted = timestamp_of(bucket.timestamps, "consistent") if bucket.life else 0
         return max(cutoff, self._proofs.forgotten.stamp, self._proofs.horizon, converted)

@@ -4,6 +4,7 @@ A record wraps an encoded version set. A change is visible to the next command a
 stores it later (``features/transactions/transaction.py``). The terms come from
 ``kernels/reference/typed.py``:
 
+- A *kind* is the type of a collection, such as a hash or a set. It is 0 for strings and counters.
 - A *view* is the visible state of a version set at a given time.
 - A *head* is a special value that holds a key's kind, creation time, expiry and clear timestamp.
 - ``cleared_at`` is the timestamp at or below which a key's totals and elements are hidden, after a flush,
@@ -29,6 +30,7 @@ from sadik.kernels import typed, versions
 from sadik.node.data import amounts, field_heads, pruning
 
 _HIDDEN: Final = (1 << 64) - 1
+"""A clear timestamp that hides all values."""
 _HOUR: Final = 3_600_000 << 16
 """An hour in timestamps. It is far less than the shortest horizon, after which tombstones are purged."""
 SERIES_MAX: Final = 1024
@@ -184,6 +186,9 @@ class Record:
         self.journal: RecordOwner | None = None
         self.collection: Any = None
         self.changed = self.is_current = self.is_foreign = False
+        # The rest caches the result of ``_look``. It is valid while ``_is_seen`` is set, and the timestamp
+        # that hides older values still equals ``_seen_above``. A ``_value_stop`` of 0 means that no string is
+        # visible.
         self._view: typed.View | None = None
         self._payload: bytes | None = None
         self._is_seen = self._has_total = False
@@ -516,6 +521,7 @@ class Record:
             )
             self._set_stored(head, False)
             return
+        # The key is a counter. Its live totals and its base value stay beside the new head.
         view = self._whole_view()
         entries, values = versions.decode(current)
         kept = [
@@ -610,6 +616,7 @@ class Record:
             # The tombstone may expire with the values that it replaces, since it then has nothing to hide.
             expires_at_ms = gone_at_ms
         if 0 <= gone_at_ms <= expires_at_ms:
+            # All replaced values expire no later than this one, so the set may then vanish without a trace.
             actor = versions.ephemeral(actor)
         if covers is None:
             written = versions.replace(current, actor, timestamp, flags, 0, expires_at_ms, metadata, payload)

@@ -3,6 +3,10 @@
 It extends ``BatchStore`` for transactions, repair and garbage collection. All partitions of this node share
 one engine, and a record's digest alone determines its partition. The store knows buckets, timestamps and the
 actor ID, but nothing about clients, peers or quorums.
+
+A *record* is a key or one element of a collection. A *ticket* identifies an engine write, so that its fsync
+can be awaited. Every change must also reach the state that is derived from the engine: the Merkle trees, the
+collection cache (``observer``) and the change feed (``changes``).
 """
 
 from __future__ import annotations
@@ -91,6 +95,7 @@ class Store(BatchStore):
 
     def note_due(self, batch: columns.Batch, now_ms: int) -> None:
         """Report the collections that a merge has hidden or revived (a hook of ``BatchStore``)."""
+        # The merge kernel sets ``due`` to 0 for a revived collection, and to now for a hidden one.
         due = memoryview(batch.due).cast("q")[: batch.count].tolist()
         for i in [i for i, due_ms in enumerate(due) if due_ms == 0]:
             self.on_gap(self.buckets.of(batch.name(i)).name)
@@ -244,7 +249,7 @@ class Store(BatchStore):
             subtract()
 
     def remove_elements(self, n: Copies, digests: Sequence[bytes], fingerprints: Buffer) -> None:
-        """``remove`` for elements in buckets of property ``n``, with their fingerprints (uint64 each)."""
+        """Like ``remove``, for elements of buckets with ``n`` replicas, given their fingerprints (uint64)."""
         self.changes.track_removal(digests)
         self.remove_records(n, digests, fingerprints)
         self.on_removed(digests)

@@ -69,6 +69,7 @@ class TimestampBound:
         self._hybrid = hybrid
         # Stay within the allowed clock offset, so that a flush right after a restart can exceed the bound.
         self._ahead = (clock_offset_max_ms << TIMESTAMP_LOGIC_BITS) * 4 // 5
+        # The bound also stays this far below the greatest timestamp that may be issued (``cover``).
         self._margin = (clock_offset_max_ms << TIMESTAMP_LOGIC_BITS) // 10
         self.at_start = next(
             (int.from_bytes(value, "big") for name, value in engine.system_items() if name == _NAME), 0

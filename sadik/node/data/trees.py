@@ -9,7 +9,8 @@ The trees exist only in memory. They are rebuilt in small steps after a start, a
 record. During the scan, a write updates a tree only if the scan has already passed its key, because the scan
 will count the other keys.
 
-A leaf is the sum of its records' fingerprints, so the keys of a flushed bucket can be subtracted. A wrong
+A leaf is the sum of its records' fingerprints, so the keys of a flushed bucket can be subtracted. They are
+in its former *space* (the number under which the engine stores a bucket), which is then *retired*. A wrong
 leaf only costs a comparison of its keys, which then corrects it (``correct``).
 
 This module is compiled (``trees.pxd``).

@@ -18,6 +18,7 @@ _BY_SITE: Final[dict[tuple[str, str], Quorum]] = {
 }
 _TTL_MS_MAX = 1 << 48
 _QUORUM_CODES: Final[tuple[Any, ...]] = (None, "local", "each", *range(253))
+"""The quorum that each byte value stands for in ``RequestOptions.packed``. This is sent between nodes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,6 +38,7 @@ from sadik.members.copies import Order
 from sadik.members.view import NO_NODE, Targets
 
 Numbers = npt.NDArray[np.uint16]
+"""A table of node numbers."""
 Mask = npt.NDArray[np.bool_]
 Integers = npt.NDArray[np.int64]
 
@@ -57,6 +58,7 @@ _coordinators: WeakKeyDictionary[Targets, Numbers] = WeakKeyDictionary()
 
 
 def mask_of(nodes: Sequence[NodeId], subset: Collection[NodeId]) -> Mask:
+    """Return an array that is True at the number of each node in ``subset``."""
     return np.array([node in subset for node in nodes], dtype=np.bool_)
 
 
@@ -100,6 +102,7 @@ def _assign_fallbacks(table: Order, order: Order, live: Mask, site_of: Integers,
     contacted, primaries, fallbacks = table[rows], order[rows, :n], order[rows, n:]
     is_free = live[fallbacks]
     has_primary = (contacted != NO_NODE).any(axis=1)
+    # Each pass fills the gaps that remain with the unused live fallbacks that satisfy one rule.
     for rule in ("site of primary", "own site", "any site") if site_of.any() else ("any site",):
         for column in range(fallbacks.shape[1]):
             is_missing = contacted == NO_NODE
@@ -230,6 +233,7 @@ def client_replicas(
     if sites is not None:
         is_usable &= sites_of(targets, targets.primaries) == sites[:, None]
     rows = zip(targets.primaries.tolist(), is_usable.tolist(), first.tolist(), strict=True)
+    # The sort moves the coordinator to the front, and keeps the order of the others.
     return [sorted(compress(row, fits), key=coordinator.__ne__) for row, fits, coordinator in rows]
 
 
@@ -267,6 +271,7 @@ def update_coordinators(
     Args:
         links: The adjacency matrix of the nodes; None if no link is broken.
     """
+    # Scores: 3 if not demoted, 2 if demoted but linked to a majority, 1 if demoted, 0 if down or ineligible.
     scores = (is_running * np.where(is_demoted, 1, 3))[candidates] * is_eligible
     if links is not None:
         counts = (links[candidates[:, :, None], candidates[:, None, :]] & is_eligible[:, None, :]).sum(axis=2)
@@ -277,7 +282,12 @@ def update_coordinators(
 def update_relay(
     targets: Targets, links: Mask, coordinator: int, avoided: Collection[NodeId] = (), *, within_site: bool
 ) -> int:
-    """Return a peer that has a link to a coordinator which this node cannot reach, or ``NO_NODE``."""
+    """Return a peer that has a link to a coordinator which this node cannot reach, or ``NO_NODE``.
+
+    Args:
+        links: The adjacency matrix of the nodes.
+        within_site: Only nodes of this site qualify.
+    """
     peers = np.flatnonzero(
         links[coordinator] & targets.up & ~(within_site & np.array(targets.sites, np.bool_))
     )
@@ -376,6 +386,9 @@ def first_at_new_site(
 
     Partitions for which that is this node are omitted. The first replica by name is chosen, so no two nodes
     wait for each other.
+
+    Args:
+        old, new: The replicas of each partition before and after a rebalancing.
     """
     lacking = [
         partition for partition, nodes in old.items() if all(zones[node] != zones[me] for node in nodes)

@@ -91,9 +91,11 @@ def local_quorums(
     if not targets.n:
         return LocalQuorums(is_in_site, is_in_site, needs, needs > 0)
     distances = np.where(is_in_site, LAST_RANK, np.array(ranks or targets.sites)[primaries])
+    # The witness is the nearest primary outside the site. Only this site gets one, if its count is even.
     is_nearest = np.arange(targets.n) == distances.argmin(axis=1)[:, None]
     group = is_in_site | (is_nearest & ((sites == 0) & (copies % 2 == 0) & (copies > 0))[:, None])
     is_complete = is_in_site & is_primary & ~mask_of(targets.nodes, refilling)[primaries]
+    # Refilling primaries are spared if the complete ones of the site make a quorum by themselves.
     is_spared = is_in_site & ~is_complete & (is_complete.sum(axis=1) >= needs)[:, None]
     answering = sites_of(targets, contacted)
     # Rank the possible voters: 0 for a live member of the group, 1 if it is refilling and not needed, 2 for a
@@ -199,6 +201,7 @@ def read_quorum(
     live = [number for number in contacted.tolist() if number != NO_NODE]
     if r >= 0:
         return r, live
+    # ``each``: so few replies may be missing that even the smallest site keeps its majority.
     copies = Counter(targets.sites[number] for number in targets.primaries[partition].tolist())
     return targets.n - min((count - 1) // 2 for count in copies.values()), live
 
@@ -212,6 +215,7 @@ def comparison_quorum(
     """
     need, eligible = read_quorum(targets, partition, r, local)
     live = live_primaries(targets, partition)
+    # Subtract this node's own vote, unless it is a live primary that the quorum excludes.
     need = max(need - (targets.me in eligible or targets.me not in live), pr - 1)
     others = [number for number in live if number != targets.me and number in eligible]
     near = [number for number in others if not targets.sites[number]]

@@ -30,7 +30,8 @@ class QuorumSizes(NamedTuple):
     def needs_write_back(self, n: int) -> bool:
         """Return True if a read must write its result back, so that later reads cannot return older data.
 
-        That is so if reads see every acknowledged write, although two read quorums may be disjoint.
+        That is so if reads see every acknowledged write, although two read quorums may be disjoint, as with
+        R=1 and W=N. One read could then return a write in flight, and a later read miss it.
         """
         if self.r == quorum.LOCAL:
             return n > 1 and self.w in (quorum.EACH, n)

@@ -108,19 +108,25 @@ def predict(
         points: The number of simulated pairs of a write and a read.
     """
     reads, writes, disks = (histograms[operation] for operation in OPERATIONS)
+    # Each array has one row per replica, and one column per simulated pair. Row 0 coordinates the write.
     quantiles = _lattice(3 * n + 2, points)
     return_trip = reads.times_ms(quantiles[:n]) / 2
     written = np.maximum(writes.times_ms(quantiles[:n]), return_trip)
     synced = disks.times_ms(quantiles[n : 2 * n]) if sum(disks.counts) else 0
+    # ``arrival`` is when a replica has the write, and ``written`` when the coordinator has its
+    # acknowledgement.
     arrival = np.maximum(written - synced - return_trip, return_trip)
     read = reads.times_ms(quantiles[2 * n : 3 * n])
     arrival[0] = 0
     written[0] = disks.times_ms(quantiles[-2]) if sum(disks.counts) else 0
+    # A random replica coordinates the read.
     read[(quantiles[-1] * n).astype(np.int64), np.arange(points)] = 0
+    # ``seen[r]``: the earliest start of a read at which one of its r + 1 fastest replicas has the write.
     first = np.argsort(read, axis=0, kind="stable")
     seen = np.minimum.accumulate(np.take_along_axis(arrival - read / 2, first, axis=0), axis=0)
     read.sort(axis=0)
     written.sort(axis=0)
+    # ``waits[r, w]``: how long after its (w + 1)-th acknowledgement such a read sees the write.
     waits = seen[:, np.newaxis] - written[np.newaxis]
     for samples in (read, written, waits):
         samples.sort(axis=-1)

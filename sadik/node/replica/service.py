@@ -9,8 +9,10 @@
 | HINTED | store version sets as hints for another node | empty if all were stored, or a status for each |
 | READS | compare fingerprints with the local sets | the version sets that differ |
 
-All SETS that arrive in one turn of the event loop are merged as one batch, and likewise for REPAIRS and
-READS.
+All SETS that arrive in one turn are merged as one batch, and likewise for REPAIRS and READS. ``stops`` then
+holds the end of each message in the batch. A merge gives each version set a status: MERGED if it was new,
+KNOWN if the replica already had it, and a greater number if it was rejected. A *ticket* identifies the
+engine's write.
 
 An acknowledgement means that a version set is as durable as the node's ``--sync`` mode promises, so in mode
 ``always`` it waits for the fsync. The acknowledgement of a delivered hint also waits in mode ``interval``,
@@ -177,6 +179,8 @@ class ReplicaService:
             self._on_malformed_reads(messages, error)
             return
         cold_reads = self._store.cold_reads
+        # Do not block on the disk: a record outside the page cache raises, and the messages are retried
+        # later.
         cold_reads.defers = True
         try:
             if self._hints.has_sets and self._hints.may_have_sets(digests):

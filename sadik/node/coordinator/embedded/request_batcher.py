@@ -69,6 +69,7 @@ class RequestBatcher:
         self.pending: set[asyncio.Future[bytes]] = set()
         self._batches, self._store, self._readiness, self._older = batches, store, readiness, older
         self._loop = asyncio.get_running_loop()
+        # By bucket and options, the group that still accepts requests in this turn.
         self._open: dict[tuple[bytes, RequestOptions | None], _RequestGroup] = {}
 
     def add(
@@ -101,6 +102,7 @@ class RequestBatcher:
                 raise Unavailable(f"node {self._batches.node} is not running; nothing was done")
             if self._store.bucket(group.bucket).is_strong:
                 raise InvalidRequest("the bucket is strongly consistent, so it needs a Redis or HTTP client")
+            # Each request is a run of its own, so that it is answered as soon as it has its quorum.
             stops, done = [*range(1, len(group.futures) + 1)], partial(self._on_answers, group)
             self._batches.submit(group.batch, stops, done, group.options, group.deadline_ns)
         except Exception as error:  # noqa: BLE001  The callers get it.

@@ -6,7 +6,13 @@
 2. ``recompute_results``, when a run has its quorum. Its results are recomputed from the merged version sets.
 3. ``repair``, when the batch ends. Stale replicas are sent the merged version sets.
 
-``merged_reads.py`` and ``read_repair.py`` do the work on the version sets.
+``merged_reads.py`` and ``read_repair.py`` do the work on the version sets. A *run* is the consecutive
+operations of one client, and is *decided* once each has its quorum or has failed.
+
+Two cases need more than a merge. ``_propagate_counter_merges`` keeps INCR (an ADD and a GET) from returning
+one number twice. ``_recreate_collections`` handles a write to a collection that other replicas know as
+deleted. Such a write begins with KEY, which reads the collection's key, and MAKE, which creates it if KEY
+found nothing.
 """
 
 from __future__ import annotations

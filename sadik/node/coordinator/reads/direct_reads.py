@@ -29,7 +29,9 @@ from sadik.storage.engine import ABSENT, DIGEST_BYTES
 _DIRECT_READS_MIN: Final = 8
 """The fewest reads in a batch for direct reads. Fewer reach few coordinators, so forwarding is as cheap."""
 _MEAN_BYTES_MAX: Final = 2048
+"""Reads are forwarded if the mean size of records exceeds this."""
 _AVOID_NS: Final = 10_000_000_000
+"""How long a large reply suspends a bucket's direct reads."""
 
 # Module-level copies, which the compiled module reads without an attribute lookup.
 _OTHER: Final = columns.OTHER
@@ -74,9 +76,11 @@ def choose(
         bytes(pending.stored.status),
     )
     shift, first = 16 - routes.view.partition_bits, 0
+    # Decide separately for each run, which is the operations of one client.
     for stop in pending.stops:
         chosen = []
         for i in range(max(first, span.first), min(stop, span.stop)):
+            # The leading bits of the digest's first two bytes are the partition.
             partition = (digests[_DIGEST_BYTES * i] << 8 | digests[_DIGEST_BYTES * i + 1]) >> shift
             if coordination[i] == _OTHER and is_direct[partition]:
                 chosen.append(i)
@@ -120,6 +124,7 @@ def take_first_answers(pending: PendingBatch, index: bytes, differences: Differe
     assert fetched is not None
     differing, cursor = [], 0
     for position, i in enumerate(memoryview(index).cast("i").tolist()):
+        # A direct read sends the fingerprint of an absent key. So a reply that omits the read lacks the key.
         is_listed = cursor < len(differences) and differences[cursor][0] == position
         answer = differences[cursor] if is_listed else (position, replica.DIFFERENT, b"")
         cursor += is_listed
@@ -143,6 +148,7 @@ def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
         else:
             chosen += direct
     if chosen:
+        # Run the reads as a sub-batch on the fetched version sets, as if these were stored here.
         index = array("i", chosen).tobytes()
         sub_batch = batch.pick(index)
         sub_batch.link()

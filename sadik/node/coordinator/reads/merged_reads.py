@@ -5,6 +5,16 @@ together with the reads. Each replica compares the reads before it merges those 
 of a read is the replicas' version sets, merged with the local version set at that point of the batch.
 ``differences.py`` calls this module once a run has its quorum.
 
+A *run* is the consecutive operations of one client, and an *address* is a key or one element of a collection.
+``kernels/reference/batch.py`` defines the operations. Besides GET, SET and DELETE, these are:
+
+| operation | effect |
+|---|---|
+| ADD | increments a counter |
+| LOOK | reads a value's expiry and length |
+| KEY | reads a collection's key, whose ``cleared_at`` timestamp hides older elements from later operations |
+| MAKE | creates the collection, if the KEY before it found none |
+
 Many commands are a write plus a read that produces the reply: ADD then GET for INCR, or LOOK then DELETE for
 DEL. The merge may show that such a write had no effect:
 
@@ -36,6 +46,7 @@ from sadik.node.data.items import KEY_DIGEST_BYTES, has_value, key_bytes
 _LOOK: Final = struct.Struct("=qq")
 """The result of a LOOK: the value's expiry time and length."""
 _NOTHING: Final = typed.look(b"", 0, 0)
+"""The view of an absent key. The status ``columns.NOTHING`` likewise means that no value was found."""
 
 
 def find_deleted_collections(pending: PendingBatch, runs: Iterable[int], now_ms: int) -> list[int]:
@@ -113,6 +124,7 @@ class _Read:
         self._key, self._may_be_hidden = key, bool(self.kind) and key_at in pending.merged
         self._hidden_through = key.cleared_at if self.kind else pending.bucket(i).flushed_at
         self._view = typed.look(_visible_set(pending, i), self._hidden_through, now_ms, bool(self.kind))
+        # Find the write of the same command: it is adjacent, has the same address, and was executed.
         if batch.kinds[i] == columns.GET:
             other, kinds = i - 1, [columns.ADD]
         else:
@@ -126,6 +138,7 @@ class _Read:
         """Store the read's result. Returns False if a handler must answer, or if the write had no effect."""
         batch, view = self._batch, self._view
         if self.kind not in (0, self._key.kind):
+            # After the merge, the key is no longer a collection of this kind.
             if has_value(self._key) or self._write_kind in (columns.SET, columns.ADD):
                 return False
             view = _NOTHING
@@ -143,6 +156,7 @@ class _Read:
         elif batch.kinds[self._i] == columns.LOOK:
             batch.answer(self._i, columns.OK, _LOOK.pack(view.expires_at_ms, len(payload)))
         else:
+            # The reply to an increment has no fraction.
             batch.answer(
                 self._i, columns.OK, payload if self._write_kind is None else payload.partition(b".")[0]
             )
@@ -251,6 +265,7 @@ def _visible_set(pending: PendingBatch, i: int) -> bytes:
     merged = _without_later_increments(pending.batch, i, merged)
     if latest < i or not (last := pending.batch.set(latest)) or versions.merge(merged, last) != merged:
         return merged
+    # The merged set includes later writes of this batch. Take them out, and restore what they replaced.
     own = pending.after(i)
     newest = versions.timestamp_max(own)
     later = {(version.actor, version.stamp) for version in versions.decode(last)[1] if version.stamp > newest}

@@ -30,6 +30,7 @@ _CALLS_MAX: Final = 64
 _RECORDS_MAX: Final = 1024
 _TIMEOUT_MS: Final = 1000
 _GRACE_S: Final = 0.002
+"""The time that the other replicas get in addition, for their round trip."""
 
 
 class Prefetcher:

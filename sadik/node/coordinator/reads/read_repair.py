@@ -3,6 +3,11 @@
 ``differences.py`` calls this module. ``merge_differences`` merges each divergent reply into the pending
 batch, and ``merged_reads.py`` answers the clients from the result. When the batch ends, ``find_stale`` lists
 the merged version sets that each replica lacks. A ``ReadRepair`` policy may skip some of these repairs.
+
+A replica replies only with the version sets whose fingerprints differ from the coordinator's. So a replica
+that has replied, but is missing from ``PendingBatch.remote_sets``, has the same copy as this node.
+``pending.before`` and ``pending.after`` return that local copy as it was before the batch, and after one of
+its operations.
 """
 
 from __future__ import annotations
@@ -51,6 +56,8 @@ class ReadRepair:
 
 
 class _StaleCopy(NamedTuple):
+    """A copy to repair. ``cause`` is the metric's label: stale, missing, unreadable, or own (local)."""
+
     operation: int
     node: NodeId
     item: Item
@@ -95,10 +102,10 @@ def merge_differences(
             # increments may have been answered since.
             continue
         try:
-            has_copy = i not in (pending.fetched or ())
+            has_local_copy = i not in (pending.fetched or ())
             if (
                 readable
-                and has_copy
+                and has_local_copy
                 and _differs_by_own_writes(
                     remote_set, pending.before(i), store, pending.applied_at, in_flight_since
                 )
@@ -198,6 +205,7 @@ def _selected(policy: PolicyGuard, pending: PendingBatch, copies: list[_StaleCop
     optional: dict[_StaleCopy, Repair] = {}
     for copy in copies:
         bucket, (_, name, merged) = pending.bucket(copy.operation), copy.item
+        # After the bucket, a name has the key's length (2 bytes), the key, and possibly an element.
         key = name[len(bucket.prefix) + 2 :]
         is_element = len(key) != int.from_bytes(name[len(bucket.prefix) :][:2])
         if copy.cause != "unreadable" and not is_element and not _may_delete(merged):
