@@ -84,6 +84,7 @@ EVENT_LOOP_FILES = (
     "features/operations/bucket_changes.py",
     "features/conversions/driver.py",
     "features/conversions/sender.py",
+    "features/conversions/service.py",
     "node/barrier.py",
     "node/takeover/service.py",
     "node/coordinator/policy_selector.py",

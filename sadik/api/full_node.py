@@ -22,9 +22,9 @@ from sadik.features.consistent.core_hooks import LeaderProtocol
 from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.consistent.replication import StrongReplication
 from sadik.features.consistent.service import StrongService
-from sadik.features.conversions.driver import Conversions
 from sadik.features.conversions.late_writes import save_late_writes
 from sadik.features.conversions.participant import ConversionParticipant
+from sadik.features.conversions.service import Conversions
 from sadik.features.events.expiry_checks import ExpiryChecks
 from sadik.features.events.invalidations import ChangeNotices
 from sadik.features.events.notifications import KeyEvents

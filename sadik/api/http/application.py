@@ -52,7 +52,7 @@ from sadik.commands.execution.sibling_values import SiblingValues
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
 from sadik.features.access.permissions import OPERATOR, Level, Permission, User, refuse_spare
-from sadik.features.conversions.driver import Conversions
+from sadik.features.conversions.service import Conversions
 from sadik.features.keyspace.bucket_requests import BucketRequests
 from sadik.features.operations.bucket_changes import BucketChanges
 from sadik.features.operations.status_documents import StatusDocuments

@@ -13,8 +13,8 @@ from urllib.parse import quote
 from sadik.api.full_node import FullNode
 from sadik.api.overview.report import TOGETHER_MAX, BucketShare, NodeReport
 from sadik.features.access.users import GRANTS_MAX
-from sadik.features.conversions.driver import ConversionProgress
 from sadik.features.conversions.late_writes import LATE_PREFIX
+from sadik.features.conversions.service import ConversionProgress
 from sadik.features.keyspace.scattering import at_risk, is_scattered, together_command
 from sadik.ids import NodeId, node_of
 from sadik.plurals import counted, duration, plural

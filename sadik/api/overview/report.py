@@ -20,7 +20,7 @@ from sadik.config import NodeConfig
 from sadik.env.page_cache import ProbeProblem
 from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.features.consistent.report import RoleSummary, SalvagedPartitions, losses_of, summarize_roles
-from sadik.features.conversions.driver import ConversionProgress
+from sadik.features.conversions.service import ConversionProgress
 from sadik.features.operations.backlog import Backlog, backlogs
 from sadik.features.operations.bucket_summaries import keys_by_copies, sample_buckets
 from sadik.ids import NodeId

@@ -27,7 +27,7 @@ from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ProtocolError, SadikError, StorageError, Unavailable
 from sadik.features.consistent.cleanup import remove_spare_copies, spare_copies
-from sadik.features.consistent.election import Election
+from sadik.features.consistent.election import Election, announce_no_leader
 from sadik.features.consistent.election_schedule import NEVER_NS, ElectionSchedule
 from sadik.features.consistent.following import Following
 from sadik.features.consistent.hard_state import HardState
@@ -358,9 +358,7 @@ class StrongBucket:
     def copies_of(self, partitions: Sequence[int]) -> list[Copy]:
         """This replica's state of some partitions."""
         hard_state, roles, cursors = self.hard_state, self.roles, self.hard_state.cursors
-        leaders = {
-            role: self._leader_in_role(role) for role in {roles[partition] for partition in partitions}
-        }
+        leaders = {role: self.leader_in_role(role) for role in {roles[partition] for partition in partitions}}
         positions = {cursor: cursor.position for cursor in {cursors[partition] for partition in partitions}}
         return [
             Copy(
@@ -374,7 +372,7 @@ class StrongBucket:
             for partition, changed in zip(partitions, hard_state.changed[partitions].tolist(), strict=True)
         ]
 
-    def _leader_in_role(self, role: Term | Following | Election | None) -> NodeId:
+    def leader_in_role(self, role: Term | Following | Election | None) -> NodeId:
         """Return the node whose writes this replica accepts in a role, or the empty id."""
         if isinstance(role, Following):
             return role.leader
@@ -479,7 +477,7 @@ class StrongBucket:
         return any(
             [
                 self._routes.end_avoidance(now_ns),
-                self._announce_no_leader(self._schedule.leaderless),
+                announce_no_leader(self, self._schedule.leaderless),
                 self._opened.broadcast(),
                 self._merge_terms(),
                 self._start_cleanup(),
@@ -524,7 +522,7 @@ class StrongBucket:
         due, cut_off, next_ns = self._schedule.due(now_ns)
         if not self._schedule.leaderless.issuperset(cut_off):
             self._schedule.leaderless.update(cut_off)
-            self._announce_no_leader(cut_off)
+            announce_no_leader(self, cut_off)
         if due and not self._may_elect():
             self._is_queued = True
             return
@@ -553,36 +551,9 @@ class StrongBucket:
             if not_won:
                 self._schedule.on_failed(not_won, self.clock.monotonic_ns())
                 self._counts.failed_elections += election.ballot is not None
-        self._announce_no_leader(not_won)
+        announce_no_leader(self, not_won)
 
-    def _announce_no_leader(self, partitions: Collection[int]) -> bool:
-        """Send ``NoLeader`` to the live non-replicas of some partitions. Returns False if there are none."""
-        has_sent = False
-        for node in filter(self.is_up, sorted(self.members() - {self.me}) if partitions else ()):
-            if foreign := sorted(
-                [partition for partition in partitions if node not in self.assigned[partition]]
-            ):
-                session = self.sessions.begin(node, lambda message: None)
-                session.send(NoLeader(self.name, foreign))
-                session.forget()
-                has_sent = True
-        return has_sent
-
-    # Rebalancing.
-
-    def unready_partition(self) -> int | None:
-        """Return a partition in which this node should be a voter with an intact copy but is not, or None."""
-        for partition, assigned in enumerate(self.assigned):
-            voters = self.hard_state.cursors[partition].voters
-            # Requests cannot reach a leader that has left the layout.
-            if self.me in assigned and (
-                self._leader_in_role(self.roles[partition]) not in assigned
-                or len(voters) != 1
-                or {voter.node for voter in voters[0]} != {*assigned}
-                or self.hard_state.conditions[partition] != INTACT
-            ):
-                return partition
-        return None
+    # Cleanup after rebalancing.
 
     def _start_cleanup(self) -> bool:
         """Start removing copies that this node no longer needs. Returns False if none is removable now."""

@@ -29,7 +29,7 @@ from sadik.env.awaiting import result_of, woken
 from sadik.errors import Unavailable
 from sadik.features.consistent import voting
 from sadik.features.consistent.hard_state import HardState, TermCursor
-from sadik.features.consistent.messages import Compare, Differences, End, Message, Poll, PollReply
+from sadik.features.consistent.messages import Compare, Differences, End, Message, NoLeader, Poll, PollReply
 from sadik.features.consistent.sessions import ReplicaSessions
 from sadik.features.consistent.state_transfer import WAIT_PAGES, CopyReceiver
 from sadik.features.consistent.voting import INTACT, NO_POSITION, Ballot, Copy, Position, Voter, Voters
@@ -371,3 +371,17 @@ class Election:
                 "They go on from the best copy that is left, which may lack acknowledged writes",
                 *(len(others), name),
             )
+
+
+def announce_no_leader(bucket: Candidate, partitions: Collection[int]) -> bool:
+    """Send ``NoLeader`` to the live non-replicas of some partitions. Returns False if there are none."""
+    has_sent = False
+    for node in filter(bucket.is_up, sorted(bucket.members() - {bucket.me}) if partitions else ()):
+        if foreign := sorted(
+            [partition for partition in partitions if node not in bucket.assigned[partition]]
+        ):
+            session = bucket.sessions.begin(node, lambda message: None)
+            session.send(NoLeader(bucket.name, foreign))
+            session.forget()
+            has_sent = True
+    return has_sent

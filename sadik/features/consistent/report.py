@@ -1,4 +1,4 @@
-"""Read-only reports on strongly consistent buckets, for explain, metrics and the overview.
+"""Read-only reports on strongly consistent buckets, for explain, metrics, the overview and rebalancing.
 
 ``voting.py`` defines ballots, positions and voters. Reported fields and roles call the leader the ``owner``.
 """
@@ -124,3 +124,18 @@ def without_majority(summaries: Iterable[RoleSummary], partitions: int) -> dict[
         name: [partition for partition in range(partitions) if not bits >> partition & 1]
         for name, bits in sorted(served.items())
     }
+
+
+def unready_partition(bucket: StrongBucket) -> int | None:
+    """Return a partition in which this node should be a voter with an intact copy but is not, or None."""
+    for partition, assigned in enumerate(bucket.assigned):
+        voters = bucket.hard_state.cursors[partition].voters
+        # Requests cannot reach a leader that has left the layout.
+        if bucket.me in assigned and (
+            bucket.leader_in_role(bucket.roles[partition]) not in assigned
+            or len(voters) != 1
+            or {voter.node for voter in voters[0]} != {*assigned}
+            or bucket.hard_state.conditions[partition] != INTACT
+        ):
+            return partition
+    return None

@@ -21,6 +21,7 @@ from sadik.features.consistent.bucket import ElectionCounts, StrongBucket
 from sadik.features.consistent.election import Answers, poll_replicas
 from sadik.features.consistent.hard_state import HardState
 from sadik.features.consistent.messages import Compare, Join, Message, NoLeader, Poll
+from sadik.features.consistent.report import unready_partition
 from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import INTACT, Ballot, Position, Voter, source_of
@@ -225,7 +226,7 @@ class StrongService(Feature):
     def rebalancing_blocker(self) -> str:
         """Return why rebalancing must wait for this node's strongly consistent partitions, or ``""``."""
         for name, bucket in self.buckets.items():
-            if (partition := bucket.unready_partition()) is not None:
+            if (partition := unready_partition(bucket)) is not None:
                 bucket_name = name.decode(errors="replace")
                 return f"partition {partition} of bucket {bucket_name} has not reached its new replicas"
         return ""

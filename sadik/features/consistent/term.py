@@ -21,7 +21,6 @@ import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
@@ -42,7 +41,8 @@ from sadik.features.consistent.messages import (
     Origin,
     Round,
 )
-from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
+from sadik.features.consistent.progress import Follower, caught_up_voters, division_of
+from sadik.features.consistent.sessions import ReplicaSessions
 from sadik.features.consistent.state_transfer import WAIT_PAGES, UnreadableSource, differences
 from sadik.features.consistent.voting import Position, Voter, Voters, is_majority, nodes_of
 from sadik.ids import NodeId, timestamp_at
@@ -93,33 +93,6 @@ class TermHost(Protocol):
     def on_closed(self, term: Term) -> None: ...
 
     def mark_unverified(self, partition: int) -> None: ...
-
-
-@dataclass(slots=True)
-class Follower:
-    """The leader's view of one replica (Raft's progress). The leader also keeps one for itself.
-
-    Attributes:
-        session: None while the replica does not follow.
-        incarnation: 0 until the replica has answered.
-        is_caught_up: The replica follows, and has all records.
-        is_full: The replica is at its memory limit, as of its last acknowledgement.
-        uncopied: The partitions that the replica still has to copy, as of its last ``Compare``.
-        answered: The last round that the replica has acknowledged.
-        confirmed: The last round that it acknowledged with all records. Only this counts for a majority.
-        silent_since_ns: The time since which an acknowledgement has been outstanding; 0 if none is.
-        invite_ns: The replica is not invited again before this time.
-    """
-
-    session: ReplicaSession | None = None
-    incarnation: int = 0
-    is_caught_up: bool = False
-    is_full: bool = False
-    uncopied: Sequence[int] = ()
-    answered: int = 0
-    confirmed: int = 0
-    silent_since_ns: int = 0
-    invite_ns: int = 0
 
 
 class _RoundWaiter(NamedTuple):
@@ -323,7 +296,11 @@ class Term(DotSource):
             self._send_round()
         follower.uncopied = message.uncopied
         self._pages = 0 if self.is_open else self._pages + 1
-        if self._pages > self._wait_pages and not self.is_retiring and (groups := self._groups()):
+        if (
+            self._pages > self._wait_pages
+            and not self.is_retiring
+            and (groups := division_of(self.partitions, self.cursor.voters, self._followers))
+        ):
             self._divide(groups)
             return
         try:
@@ -333,27 +310,6 @@ class Term(DotSource):
             return
         if follower.session is not None and not follower.session.send(Differences(ranges)):
             self._drop(follower, "the queue to the follower is full")
-
-    def _groups(self) -> list[list[int]]:
-        """Divide the partitions into those that a majority has, the one being copied, and the rest.
-
-        The result is empty if no division would help.
-        """
-        agreed, lacking = self._up_to_date_voters(), dict[int, None]()
-        copying = [(node, follower) for node, follower in self._followers.items() if follower.uncopied]
-        for node, follower in sorted(copying, key=lambda pair: len(pair[1].uncopied)):
-            agreed.append(Voter(node, follower.incarnation))
-            lacking |= dict.fromkeys(follower.uncopied)
-            if is_majority(self.cursor.voters, agreed):
-                late = [partition for partition in lacking if partition in self._bases]
-                groups = [
-                    [partition for partition in self.partitions if partition not in lacking],
-                    late[:1],
-                    late[1:],
-                ]
-                groups = [group for group in groups if group]
-                return groups if len(groups) > 1 else []
-        return []
 
     def _divide(self, groups: list[list[int]]) -> None:
         """Replace this term with one term per group. They keep the ballot, so no election is needed."""
@@ -379,18 +335,11 @@ class Term(DotSource):
             used = {*(self.partitions if waiter.used is None else waiter.used())}
             _confirm_in_all([part for part in parts if not used.isdisjoint(part.partitions)], waiter, None)
 
-    def _up_to_date_voters(self) -> list[Voter]:
-        return [
-            Voter(node, follower.incarnation)
-            for node, follower in self._followers.items()
-            if follower.is_caught_up
-        ]
-
     def _update_open(self) -> None:
         self._review_ns = 0
-        is_open = not self.is_retiring and is_majority(self.cursor.voters, self._up_to_date_voters())
+        is_open = not self.is_retiring and is_majority(self.cursor.voters, caught_up_voters(self._followers))
         with_capacity = [
-            voter for voter in self._up_to_date_voters() if not self._followers[voter.node].is_full
+            voter for voter in caught_up_voters(self._followers) if not self._followers[voter.node].is_full
         ]
         if is_open and not is_majority(self.cursor.voters, with_capacity):
             self.hard_state.store.memory.full_terms.add(self)
@@ -488,7 +437,7 @@ class Term(DotSource):
             for node, follower in followers
             if follower.session and follower.answered
         ]
-        return is_majority(self.cursor.voters, [*self._up_to_date_voters(), *copying])
+        return is_majority(self.cursor.voters, [*caught_up_voters(self._followers), *copying])
 
     def _review_leadership(self, now_ns: int, degraded: Collection[NodeId]) -> None:
         """Change the voters if necessary, and hand the partitions to a better leader if there is one.
@@ -514,7 +463,7 @@ class Term(DotSource):
 
     def _assigned_voters(self) -> tuple[Voter, ...]:
         """Return the wanted replicas as voters, with their incarnations as followers or else as voters."""
-        incarnations = dict(self.cursor.voters[-1]) | dict(self._up_to_date_voters())
+        incarnations = dict(self.cursor.voters[-1]) | dict(caught_up_voters(self._followers))
         return tuple(sorted(Voter(node, incarnations.get(node, 0)) for node in self.assigned))
 
     def _change_voters(self) -> bool:
@@ -523,7 +472,11 @@ class Term(DotSource):
         The voters go from the old set to both sets, and then to the new set. A new voter first copies all
         records.
         """
-        voters, caught_up, assigned = self.cursor.voters, self._up_to_date_voters(), self._assigned_voters()
+        voters, caught_up, assigned = (
+            self.cursor.voters,
+            caught_up_voters(self._followers),
+            self._assigned_voters(),
+        )
         if len(voters) > 1:
             next_voters = voters[1:]
         elif (
@@ -546,7 +499,7 @@ class Term(DotSource):
         """Whether the preferred replica can take over, or any can if this node is degraded or no replica."""
         if self.cursor.voters != (self._assigned_voters(),) or self._confirmed < self._voters_round:
             return False
-        caught_up = dict(self._up_to_date_voters())
+        caught_up = dict(caught_up_voters(self._followers))
         healthy = [node for node in self.assigned if node in caught_up and node not in degraded]
         me = self._host.me
         return bool(healthy) and healthy[0] != me and (healthy[0] == self.assigned[0] or me not in healthy)

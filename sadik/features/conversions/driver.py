@@ -23,17 +23,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import msgspec
 from msgspec.structs import replace
 
 from sadik.comms.endpoint import all_replies
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.errors import InvalidRequest, LimitReached, SadikError, StorageError, Unavailable
+from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.features.capacity import bucket_shortages
 from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.conversions.messages import Action, ConvertReply, ConvertRequest, Step
@@ -45,10 +44,9 @@ from sadik.members import levels
 from sadik.members.membership import Membership
 from sadik.members.state import absence_advice
 from sadik.node.background import WorkProgress
-from sadik.node.buckets.bucket import Conversion, ConversionPhase, spare_of
+from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.store import Store
-from sadik.node.hooks import Feature
 from sadik.node.keyspace.messages import PauseReply
 from sadik.node.keyspace.pauses import WritePauses, being_converted
 from sadik.node.quorums.options import RequestOptions
@@ -56,20 +54,7 @@ from sadik.node.quorums.sizes import quorum_sizes_of
 
 log = logging.getLogger("sadik.buckets")
 
-_BEGUN: Final = WorkProgress("conversion")
-
-
-class ConversionProgress(NamedTuple):
-    """The state of a conversion at its driver.
-
-    Attributes:
-        work: The progress of the copy and its comparison.
-        waits: The reason why a paused conversion cannot continue, or empty.
-    """
-
-    bucket: bytes
-    work: WorkProgress = _BEGUN
-    waits: str = ""
+NO_PROGRESS: Final = WorkProgress("conversion")
 
 
 class _Outdated(Unavailable):
@@ -81,26 +66,23 @@ _ATTEMPTS: Final = 5
 _CATCH_UPS_MAX: Final = 8
 _CAUGHT_UP_NS: Final = 50_000_000
 """The pause begins once a round of catching up with the changes takes less than this."""
-_PAUSED_MS: Final = 10_000
+PAUSED_MS: Final = 10_000
 """The timeout of a step that clients wait for."""
 _SEND_WEIGHT: Final = 2
 """Sending a record takes about this many times as long as comparing it."""
-_RETRY_NS: Final = 1_000_000_000
 _HINTS_ROUNDS: Final = 40
 _PAUSED_HINTS_ROUNDS: Final = 4
 _HINTS_PAUSE_S: Final = 0.25
-_REBALANCING_MS: Final = 10_000
-_REBALANCING_ROUND_TRIPS: Final = 20
 _OPEN_MS: Final = 10_000
 _OPEN_ROUND_TRIPS: Final = 12
 """Enough for two elections, because the first one may fail."""
 
 
-class Conversions(Feature):
-    """Drives conversions, and resumes or cancels them after a failure.
+class ConversionDriver:
+    """Takes all members through the phases of a conversion. ``service.py`` runs its coroutines as tasks.
 
     Attributes:
-        waits: By bucket, the reason why a conversion that this node drives cannot continue.
+        progress: By bucket, the progress of the copy.
     """
 
     def __init__(
@@ -113,7 +95,7 @@ class Conversions(Feature):
         strong: LeaderRequests,
         peers: Peers,
     ) -> None:
-        self.waits: dict[bytes, str] = {}
+        self.progress: dict[bytes, WorkProgress] = {}
         self._me = peers.node
         self._members = members
         self._store, self._buckets = store, store.buckets
@@ -123,173 +105,16 @@ class Conversions(Feature):
         self._flusher = flusher
         self._strong = strong
         self._is_up, self._limits = peers.is_up, peers.limits
-        self._tasks: dict[bytes, asyncio.Task[None]] = {}
-        self._unfinished = {name: None for name, bucket in self._buckets.by_name.items() if bucket.conversion}
-        self._retry_ns = 0
-        self._progress: dict[bytes, WorkProgress] = {}
-        participant.on_cancel.subscribe(self._cancel_here)
 
-    def work_in_progress(self) -> list[WorkProgress]:
-        return [conversion.work for conversion in self.progress()]
-
-    def stop(self) -> None:
-        self._participant.stop()
-        for task in self._tasks.values():
-            task.cancel()
-
-    def progress(self) -> list[ConversionProgress]:
-        """The conversions that this node drives."""
-        return [
-            ConversionProgress(name, self._progress.get(name, _BEGUN), self.waits.get(name, ""))
-            for name in self._buckets.converting
-            if self._conversion_of(name).driver == self._me
-        ]
-
-    def check(self, name: bytes, *, removes: bool = False) -> None:
-        """Raise ``Unavailable`` if a conversion of a bucket cannot begin now."""
-        if self._buckets.get(name).is_converting:
-            raise being_converted(name)
-        try:
-            self._require_all_members(self._skippable_members(name, removes=removes))
-        except Unavailable as error:
-            raise Unavailable(f"{error}; {NOTHING_DONE}") from None
-
-    async def run(self, name: bytes, target: BucketProperties | None, named: tuple[str, ...] = ()) -> None:
-        """Convert a bucket to ``target``, or remove it if None. Cancelling the caller does not stop it.
-
-        Args:
-            named: As in ``Conversion``.
-        Raises:
-            InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is unchanged.
-            Unavailable: A node has failed. The error says whether the conversion will continue later.
-        """
-        while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converting:
-            await asyncio.wait([earlier])
-        self.check(name, removes=target is None)
-        self._buckets.check_bucket_limit(name)
-        encoded = b"" if target is None else msgspec.json.encode(target)
-        task = self._spawn(name, self._begin(name, encoded, named))
-        await asyncio.wait([task])
-        if task.cancelled():
-            raise Unavailable("another node has changed the bucket at the same time", maybe_applied=True)
-        task.result()
-
-    async def cancel(self, name: bytes) -> bool:
-        """Cancel the conversion of a bucket; False if there is none.
-
-        Raises:
-            InvalidRequest: The copy is complete, so it is too late.
-            Unavailable: The driver does not answer.
-        """
-        if not self._buckets.get(name).is_converting:
-            return False
-        conversion = self._conversion_of(name)
-        request = ConvertRequest(name, conversion.stamp, Step(Action.CANCEL))
-        await self._participant.endpoint.call(conversion.driver, request, timeout_ms=_PAUSED_MS)
-        await self._announce(name)
-        return True
-
-    def _cancel_here(self, name: bytes) -> None:
-        conversion = self._buckets.get(name).conversion
-        if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
-            raise InvalidRequest("the keys are copied already, so the conversion cannot be called off")
-        self._buckets.convert(name, conversion.cancelled())
-
-    async def wait_for_rebalancing(self) -> None:
-        """Wait a while for the rebalancing that a change of N has started, as it blocks copying keys."""
-        await until(
-            lambda: self._members.view.layout.is_settled,
-            _REBALANCING_MS + self._limits.extra_ms(_REBALANCING_ROUND_TRIPS),
-        )
-
-    async def remove_unused(self, spare: bytes) -> None:
-        """Remove a spare bucket that no conversion uses. Raises ``Unavailable``."""
-        self._require_all_members()
-        with self._pauses.writing([name for name in self._buckets.paused if spare_of(name) == spare]):
-            await self._remove_spare(spare)
-
-    # Recovery from failures.
-
-    def on_bucket(self, name: bytes) -> None:
-        """Handle a change of a bucket's metadata."""
-        self._participant.on_bucket(name)
-        if self._buckets.get(name).conversion is not None:
-            self._unfinished[name] = None
-
-    def on_tick(self, now_ns: int) -> None:
-        """Resume or cancel the unfinished conversions for which this node has no running task."""
-        if self._unfinished and now_ns >= self._retry_ns:
-            self._retry_ns = now_ns + _RETRY_NS
-            for name in [name for name in self._unfinished if name not in self._tasks]:
-                try:
-                    self._resume(name)
-                except StorageError as error:
-                    self.waits[name] = str(error)
-
-    def _resume(self, name: bytes) -> None:
-        """Decide what this node does about an unfinished conversion: cancel, finish, take over or wait."""
-        conversion, spare = self._conversion_of(name), self._buckets.get(spare_of(name))
-        is_own, members = conversion.driver == self._me, self._members.present()
-        if conversion.phase == ConversionPhase.OVER:
-            self.waits.pop(name, None)
-            if is_own and spare.stored and not spare.is_removed:
-                self._spawn(name, self._remove_spare(spare.name))
-            else:
-                del self._unfinished[name]
-        elif conversion.phase <= ConversionPhase.PAUSED:
-            # Cancelling is safe: the driver switches only after this node has confirmed a later phase.
-            has_vote = not conversion.generation or self._buckets.get(name).has_staged(conversion.stamp)
-            is_orphaned = not self._is_up(conversion.driver) and self._me not in conversion.absent
-            if is_own or (is_orphaned and has_vote):
-                self._buckets.convert(name, conversion.cancelled())
-            elif is_orphaned:
-                self._spawn(name, self._cancel_orphan(name, conversion))
-        elif conversion.is_switching and not (is_own or self._is_up(conversion.driver)):
-            self._spawn(name, self._end(name, conversion))
-        elif is_own:
-            self._spawn(name, self._complete(name, conversion))
-        elif conversion.driver not in members and self._me == min(
-            members - {*conversion.absent} or members, default=None
-        ):
-            self._buckets.convert(
-                name, replace(conversion, takeovers=conversion.takeovers + 1, driver=self._me)
-            )
-
-    def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._tasks[name] = asyncio.get_running_loop().create_task(work)
-        task.add_done_callback(partial(self._on_end, name))
-        return task
-
-    def _on_end(self, name: bytes, task: asyncio.Task[None]) -> None:
-        del self._tasks[name]
-        self._progress.pop(name, None)
-        if task.cancelled() or (error := task.exception()) is None:
-            return
-        if not isinstance(error, SadikError):
-            log.error("the conversion of bucket %r has failed", name, exc_info=error)
-        reason = str(error).partition(";")[0]
-        if self._buckets.get(name).is_converting and reason != self.waits.get(name):
-            self.waits[name] = reason
-            log.warning("the conversion of bucket %s waits: %s", repr(name)[1:], reason)
-
-    async def yield_to_driver(self, name: bytes) -> None:
-        """End this node's work on a bucket before another driver begins."""
-        conversion = self._conversion_of(name)
-        if conversion.driver != self._me and not conversion.is_switching and (task := self._tasks.get(name)):
-            task.cancel()
-            await asyncio.wait([task])
-
-    # The phases.
-
-    async def _begin(self, name: bytes, target: bytes, named: tuple[str, ...]) -> None:
+    async def begin(self, name: bytes, target: bytes, named: tuple[str, ...]) -> None:
         try:
             conversion = await self._run_to_commit_point(name, target, named)
         except SadikError as error:
-            await self._announce(name)
+            await self.announce(name)
             kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
             raise kind(f"{str(error).partition(';')[0]}; {NOTHING_DONE}") from error
         try:
-            await self._complete(name, conversion)
+            await self.complete(name, conversion)
         except SadikError as error:
             text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the change has gone on"
             raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
@@ -298,9 +123,9 @@ class Conversions(Feature):
         """Bring a conversion to its commit point, after which it can no longer be cancelled."""
         copies, attempts = False, 0
         while True:
-            absent = self._skippable_members(name, removes=not target)
+            absent = self.skippable_members(name, removes=not target)
             # Hold first, so that multi-step commands can finish. The conversion would interrupt them.
-            replies = await self._pauses.hold(name, self._require_all_members(absent))
+            replies = await self._pauses.hold(name, self.require_all_members(absent))
             if self._buckets.get(name).is_converting:
                 raise being_converted(name)
             copies |= bool(target) and any(reply.has_records for reply in replies.values())
@@ -333,7 +158,7 @@ class Conversions(Feature):
         if absent and not copies:
             conversion = replace(conversion, absent=absent, next_generation=bucket.generation + 1)
         if copies:
-            self._require_all_members()
+            self.require_all_members()
             conversion = replace(conversion, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
         self._buckets.convert(name, conversion)
         flushed_at = source_of(self._buckets, name).flushed_at
@@ -343,13 +168,13 @@ class Conversions(Feature):
             )
         except SadikError as error:
             if (
-                known := self._conversion_of(name)
+                known := self.conversion_of(name)
             ).stamp != timestamp or known.phase > ConversionPhase.PREPARED:
                 raise Unavailable(_CANCELLED) from error
             self._buckets.convert(name, known.cancelled())
             if copies:
                 # The replies also bring any flush that this node has not learned of yet.
-                await self._announce(name)
+                await self.announce(name)
                 if source_of(self._buckets, name).flushed_at != flushed_at:
                     raise _Outdated("the bucket was flushed during each attempt") from error
             raise
@@ -378,7 +203,7 @@ class Conversions(Feature):
 
         async def ask(action: Action, timestamp: int = 0) -> list[ConvertReply]:
             request = ConvertRequest(name, conversion.stamp, Step(action, layout, flushed_at, timestamp))
-            timeout_ms = None if conversion.phase == ConversionPhase.COPYING else _PAUSED_MS
+            timeout_ms = None if conversion.phase == ConversionPhase.COPYING else PAUSED_MS
             outcomes = await self._participant.endpoint.ask_all(replies, request, timeout_ms=timeout_ms)
             self._check_unchanged(name, conversion)
             return list(all_replies(outcomes).values())
@@ -393,7 +218,7 @@ class Conversions(Feature):
             if self._now_ns() - began_ns < _CAUGHT_UP_NS + self._limits.extra_ns(2):
                 break
 
-        await self._pauses.hold(name, self._require_all_members())
+        await self._pauses.hold(name, self.require_all_members())
         conversion = self._advance(name, conversion, ConversionPhase.PAUSED)
         await self._propose_phase(name, conversion)
         await self._wait_for_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
@@ -420,9 +245,9 @@ class Conversions(Feature):
         while not all(reply.is_copied for reply in replies):
             done = sum(_SEND_WEIGHT * reply.sent + reply.checked for reply in replies)
             part = done / (_SEND_WEIGHT + 1) / max(1, records)
-            self._progress[name] = WorkProgress.of(_BEGUN.name, part, self._now_ns() - began_ns)
+            self.progress[name] = WorkProgress.of(NO_PROGRESS.name, part, self._now_ns() - began_ns)
             replies = await ask(Action.COPY)
-        self._progress[name] = WorkProgress.of(_BEGUN.name, 1, 0)
+        self.progress[name] = WorkProgress.of(NO_PROGRESS.name, 1, 0)
 
     async def _wait_for_hints(
         self, name: bytes, conversion: Conversion, rounds: int
@@ -448,7 +273,7 @@ class Conversions(Feature):
         ):
             raise LimitReached(f"for a copy of the bucket, {shortages[0]}")
 
-    async def _cancel_orphan(self, name: bytes, conversion: Conversion) -> None:
+    async def cancel_orphan(self, name: bytes, conversion: Conversion) -> None:
         """Cancel a copy whose driver is down, on a node that has staged no part of it.
 
         The driver may have continued without this node. In that case the other members report a later phase,
@@ -458,16 +283,16 @@ class Conversions(Feature):
         # A node that has just joined may only lack its link to the driver.
         if self._members.view.me >= 0 or conversion.driver not in self._members.present():
             await self._pauses.sync_metadata(name, others)
-            if self._conversion_of(name) == conversion:
+            if self.conversion_of(name) == conversion:
                 self._buckets.convert(name, conversion.cancelled())
 
-    async def _complete(self, name: bytes, conversion: Conversion) -> None:
+    async def complete(self, name: bytes, conversion: Conversion) -> None:
         """Complete or abort a conversion that only its driver can end, even after a restart or takeover."""
         if conversion.phase == ConversionPhase.PREPARED:
             # This fails if a member has seen a switch that this node has lost, which prevents the abort.
             await self._propose_phase(name, conversion)
             self._buckets.convert(name, conversion.cancelled())
-            await self._announce(name)
+            await self.announce(name)
             return
         if conversion.are_keys_in_spare:
             await self._propose_phase(name, conversion)
@@ -476,7 +301,7 @@ class Conversions(Feature):
             )
         elif conversion.phase == ConversionPhase.FILLING:
             await self._change_empty(name, conversion)
-        await self._end(name, conversion)
+        await self.end(name, conversion)
         if self._buckets.get(name).is_strong:
             open_ms = _OPEN_MS + self._limits.extra_ms(_OPEN_ROUND_TRIPS)
             await self._strong.wait_until_open(name, RequestOptions(timeout_ms=open_ms))
@@ -500,26 +325,26 @@ class Conversions(Feature):
             buckets.remove(name, timestamp(), **metadata)
         await self._propose_phase(name, conversion)
 
-    async def _end(self, name: bytes, conversion: Conversion) -> None:
+    async def end(self, name: bytes, conversion: Conversion) -> None:
         if conversion.is_switching:
             # A member that misses the switch is sealed and runs no commands, so the others can continue.
-            await self._announce(name)
-        if self._conversion_of(name) == conversion:
+            await self.announce(name)
+        if self.conversion_of(name) == conversion:
             self._advance(name, conversion, ConversionPhase.OVER)
-        await self._announce(name)
+        await self.announce(name)
 
-    async def _remove_spare(self, spare: bytes) -> None:
+    async def remove_spare(self, spare: bytes) -> None:
         await self._flusher.flush_paused(spare)
         self._buckets.remove(spare, self._store.timestamp_above(0))
 
     # Agreement between the members.
 
-    def _conversion_of(self, name: bytes) -> Conversion:
+    def conversion_of(self, name: bytes) -> Conversion:
         conversion = self._buckets.get(name).conversion
         assert conversion is not None, "the bucket was never converted"
         return conversion
 
-    def _skippable_members(self, name: bytes, *, removes: bool) -> tuple[NodeId, ...]:
+    def skippable_members(self, name: bytes, *, removes: bool) -> tuple[NodeId, ...]:
         """Return the members that are down, if a change without a copy can do without them; else ``()``."""
         members, bucket = self._members, self._buckets.get(name)
         absent = tuple(sorted(members.absent()))
@@ -534,7 +359,7 @@ class Conversions(Feature):
         # W absent nodes could hold acknowledged writes of a bucket that looks empty.
         return absent if removes or down < quorum_sizes_of(bucket.properties, None, targets.n).write else ()
 
-    def _require_all_members(self, but: tuple[NodeId, ...] = ()) -> set[NodeId]:
+    def require_all_members(self, but: tuple[NodeId, ...] = ()) -> set[NodeId]:
         """Return all members except ``but``, as any may have clients. ``Unavailable`` if one is down."""
         members = self._members.present().difference(but) | {self._me}
         if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
@@ -543,7 +368,7 @@ class Conversions(Feature):
         return members
 
     def _check_unchanged(self, name: bytes, conversion: Conversion) -> None:
-        if self._conversion_of(name) != conversion:
+        if self.conversion_of(name) != conversion:
             raise Unavailable(_CANCELLED)
 
     def _advance(
@@ -556,11 +381,11 @@ class Conversions(Feature):
 
     async def _propose_phase(self, name: bytes, conversion: Conversion) -> dict[NodeId, PauseReply]:
         """Have all members confirm a phase. Raises ``Unavailable`` if one is down or has cancelled."""
-        replies = await self._pauses.sync_metadata(name, self._require_all_members(conversion.absent))
+        replies = await self._pauses.sync_metadata(name, self.require_all_members(conversion.absent))
         self._check_unchanged(name, conversion)
         return replies
 
-    async def _announce(self, name: bytes) -> None:
+    async def announce(self, name: bytes) -> None:
         """Send the phase to the nodes that are up. Gossip reaches any node that does not reply."""
         nodes = [
             node for node in self._members.present() | {self._me} if node == self._me or self._is_up(node)

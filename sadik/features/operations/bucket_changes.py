@@ -20,7 +20,7 @@ from sadik.features.access.permissions import refuse_spare
 from sadik.features.capacity import bucket_shortages
 from sadik.features.consistent.leader_requests import LeaderRequests
 from sadik.features.consistent.service import BUCKETS_MAX
-from sadik.features.conversions.driver import Conversions
+from sadik.features.conversions.service import Conversions
 from sadik.features.keyspace.bucket_requests import NOTHING_DONE, BucketRequests
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.ids import NodeId

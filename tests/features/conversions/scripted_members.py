@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from sadik.env.listeners import Listeners
 from sadik.errors import Unavailable
-from sadik.features.conversions.driver import Conversions
 from sadik.features.conversions.messages import Action, ConvertReply
+from sadik.features.conversions.service import Conversions
 from sadik.node.buckets.bucket import Conversion, ConversionPhase
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.keyspace.messages import PauseReply

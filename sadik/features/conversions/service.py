@@ -1,0 +1,242 @@
+"""Starts and cancels bucket conversions, and recovers those that a failure has interrupted.
+
+``operations/bucket_changes.py`` calls ``Conversions.run``, which makes this node the *driver* (coordinator)
+of a conversion. ``driver.py`` describes the protocol and its phases. A node runs at most one task per bucket.
+
+The phase is part of the bucket's metadata, so it survives restarts. Once per second, each node examines the
+unfinished conversions for which it has no task (``_resume``):
+
+phase              this node is the driver  the driver is down  the driver has left the cluster
+COPYING, PAUSED    cancel                   cancel              cancel
+PREPARED           cancel                   wait                the member with the lowest name takes over
+FILLING            finish                   wait                the member with the lowest name takes over
+SWITCHED           finish                   finish              finish
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import until
+from sadik.errors import InvalidRequest, SadikError, StorageError, Unavailable
+from sadik.features.consistent.leader_requests import LeaderRequests
+from sadik.features.conversions.driver import NO_PROGRESS, PAUSED_MS, ConversionDriver
+from sadik.features.conversions.messages import Action, ConvertRequest, Step
+from sadik.features.conversions.participant import ConversionParticipant
+from sadik.features.keyspace.bucket_requests import NOTHING_DONE
+from sadik.features.keyspace.flushing import BucketFlusher
+from sadik.members.membership import Membership
+from sadik.node.background import WorkProgress
+from sadik.node.buckets.bucket import ConversionPhase, spare_of
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.data.store import Store
+from sadik.node.hooks import Feature
+from sadik.node.keyspace.pauses import WritePauses, being_converted
+
+log = logging.getLogger("sadik.buckets")
+
+_RETRY_NS: Final = 1_000_000_000
+_REBALANCING_MS: Final = 10_000
+_REBALANCING_ROUND_TRIPS: Final = 20
+
+
+class ConversionProgress(NamedTuple):
+    """The state of a conversion at its driver.
+
+    Attributes:
+        work: The progress of the copy and its comparison.
+        waits: The reason why a paused conversion cannot continue, or empty.
+    """
+
+    bucket: bytes
+    work: WorkProgress = NO_PROGRESS
+    waits: str = ""
+
+
+class Conversions(Feature):
+    """Drives conversions, and resumes or cancels them after a failure.
+
+    Attributes:
+        waits: By bucket, the reason why a conversion that this node drives cannot continue.
+    """
+
+    def __init__(
+        self,
+        members: Membership,
+        store: Store,
+        pauses: WritePauses,
+        participant: ConversionParticipant,
+        flusher: BucketFlusher,
+        strong: LeaderRequests,
+        peers: Peers,
+    ) -> None:
+        self.waits: dict[bytes, str] = {}
+        self._me = peers.node
+        self._members = members
+        self._buckets = store.buckets
+        self._pauses = pauses
+        self._participant = participant
+        self._driver = ConversionDriver(members, store, pauses, participant, flusher, strong, peers)
+        self._is_up, self._limits = peers.is_up, peers.limits
+        self._tasks: dict[bytes, asyncio.Task[None]] = {}
+        self._unfinished = {name: None for name, bucket in self._buckets.by_name.items() if bucket.conversion}
+        self._retry_ns = 0
+        participant.on_cancel.subscribe(self._cancel_here)
+
+    def work_in_progress(self) -> list[WorkProgress]:
+        return [conversion.work for conversion in self.progress()]
+
+    def stop(self) -> None:
+        self._participant.stop()
+        for task in self._tasks.values():
+            task.cancel()
+
+    def progress(self) -> list[ConversionProgress]:
+        """The conversions that this node drives."""
+        return [
+            ConversionProgress(name, self._driver.progress.get(name, NO_PROGRESS), self.waits.get(name, ""))
+            for name in self._buckets.converting
+            if self._driver.conversion_of(name).driver == self._me
+        ]
+
+    def check(self, name: bytes, *, removes: bool = False) -> None:
+        """Raise ``Unavailable`` if a conversion of a bucket cannot begin now."""
+        if self._buckets.get(name).is_converting:
+            raise being_converted(name)
+        try:
+            self._driver.require_all_members(self._driver.skippable_members(name, removes=removes))
+        except Unavailable as error:
+            raise Unavailable(f"{error}; {NOTHING_DONE}") from None
+
+    async def run(self, name: bytes, target: BucketProperties | None, named: tuple[str, ...] = ()) -> None:
+        """Convert a bucket to ``target``, or remove it if None. Cancelling the caller does not stop it.
+
+        Args:
+            named: As in ``Conversion``.
+        Raises:
+            InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is unchanged.
+            Unavailable: A node has failed. The error says whether the conversion will continue later.
+        """
+        while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converting:
+            await asyncio.wait([earlier])
+        self.check(name, removes=target is None)
+        self._buckets.check_bucket_limit(name)
+        encoded = b"" if target is None else msgspec.json.encode(target)
+        task = self._spawn(name, self._driver.begin(name, encoded, named))
+        await asyncio.wait([task])
+        if task.cancelled():
+            raise Unavailable("another node has changed the bucket at the same time", maybe_applied=True)
+        task.result()
+
+    async def cancel(self, name: bytes) -> bool:
+        """Cancel the conversion of a bucket; False if there is none.
+
+        Raises:
+            InvalidRequest: The copy is complete, so it is too late.
+            Unavailable: The driver does not answer.
+        """
+        if not self._buckets.get(name).is_converting:
+            return False
+        conversion = self._driver.conversion_of(name)
+        request = ConvertRequest(name, conversion.stamp, Step(Action.CANCEL))
+        await self._participant.endpoint.call(conversion.driver, request, timeout_ms=PAUSED_MS)
+        await self._driver.announce(name)
+        return True
+
+    def _cancel_here(self, name: bytes) -> None:
+        conversion = self._buckets.get(name).conversion
+        if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
+            raise InvalidRequest("the keys are copied already, so the conversion cannot be called off")
+        self._buckets.convert(name, conversion.cancelled())
+
+    async def wait_for_rebalancing(self) -> None:
+        """Wait a while for the rebalancing that a change of N has started, as it blocks copying keys."""
+        await until(
+            lambda: self._members.view.layout.is_settled,
+            _REBALANCING_MS + self._limits.extra_ms(_REBALANCING_ROUND_TRIPS),
+        )
+
+    async def remove_unused(self, spare: bytes) -> None:
+        """Remove a spare bucket that no conversion uses. Raises ``Unavailable``."""
+        self._driver.require_all_members()
+        with self._pauses.writing([name for name in self._buckets.paused if spare_of(name) == spare]):
+            await self._driver.remove_spare(spare)
+
+    # Recovery from failures.
+
+    def on_bucket(self, name: bytes) -> None:
+        """Handle a change of a bucket's metadata."""
+        self._participant.on_bucket(name)
+        if self._buckets.get(name).conversion is not None:
+            self._unfinished[name] = None
+
+    def on_tick(self, now_ns: int) -> None:
+        """Resume or cancel the unfinished conversions for which this node has no running task."""
+        if self._unfinished and now_ns >= self._retry_ns:
+            self._retry_ns = now_ns + _RETRY_NS
+            for name in [name for name in self._unfinished if name not in self._tasks]:
+                try:
+                    self._resume(name)
+                except StorageError as error:
+                    self.waits[name] = str(error)
+
+    def _resume(self, name: bytes) -> None:
+        """Decide what this node does about an unfinished conversion: cancel, finish, take over or wait."""
+        conversion, spare = self._driver.conversion_of(name), self._buckets.get(spare_of(name))
+        is_own, members = conversion.driver == self._me, self._members.present()
+        if conversion.phase == ConversionPhase.OVER:
+            self.waits.pop(name, None)
+            if is_own and spare.stored and not spare.is_removed:
+                self._spawn(name, self._driver.remove_spare(spare.name))
+            else:
+                del self._unfinished[name]
+        elif conversion.phase <= ConversionPhase.PAUSED:
+            # Cancelling is safe: the driver switches only after this node has confirmed a later phase.
+            has_vote = not conversion.generation or self._buckets.get(name).has_staged(conversion.stamp)
+            is_orphaned = not self._is_up(conversion.driver) and self._me not in conversion.absent
+            if is_own or (is_orphaned and has_vote):
+                self._buckets.convert(name, conversion.cancelled())
+            elif is_orphaned:
+                self._spawn(name, self._driver.cancel_orphan(name, conversion))
+        elif conversion.is_switching and not (is_own or self._is_up(conversion.driver)):
+            self._spawn(name, self._driver.end(name, conversion))
+        elif is_own:
+            self._spawn(name, self._driver.complete(name, conversion))
+        elif conversion.driver not in members and self._me == min(
+            members - {*conversion.absent} or members, default=None
+        ):
+            self._buckets.convert(
+                name, replace(conversion, takeovers=conversion.takeovers + 1, driver=self._me)
+            )
+
+    def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._tasks[name] = asyncio.get_running_loop().create_task(work)
+        task.add_done_callback(partial(self._on_end, name))
+        return task
+
+    def _on_end(self, name: bytes, task: asyncio.Task[None]) -> None:
+        del self._tasks[name]
+        self._driver.progress.pop(name, None)
+        if task.cancelled() or (error := task.exception()) is None:
+            return
+        if not isinstance(error, SadikError):
+            log.error("the conversion of bucket %r has failed", name, exc_info=error)
+        reason = str(error).partition(";")[0]
+        if self._buckets.get(name).is_converting and reason != self.waits.get(name):
+            self.waits[name] = reason
+            log.warning("the conversion of bucket %s waits: %s", repr(name)[1:], reason)
+
+    async def yield_to_driver(self, name: bytes) -> None:
+        """End this node's work on a bucket before another driver begins."""
+        conversion = self._driver.conversion_of(name)
+        if conversion.driver != self._me and not conversion.is_switching and (task := self._tasks.get(name)):
+            task.cancel()
+            await asyncio.wait([task])
