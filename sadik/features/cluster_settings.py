@@ -60,7 +60,7 @@ class ClusterSettings:
         self._node, self._engine = node, node.engine
         self._settings: dict[str, tuple[int, str]] = {}
         self._keep(stored_settings([self._engine]).settings)
-        # Versions before 0.7.0 push their changes with this message.
+        # Older versions of Sadik push their changes with this message.
         node.peers.serve(Kind.SETTINGS, lambda peer, table: bytes((self.merge(table),)))
         node.members.share(self)
         self.on_change.subscribe(node.members.local_change)
@@ -101,12 +101,14 @@ class ClusterSettings:
         return bool(newer)
 
     def _store(self, settings: dict[str, tuple[int, str]]) -> int:
+        """Persist a new table, and notify the listeners. Returns the engine's ticket for fsync."""
         ticket = self._engine.system_put(_RECORD, encode(SharedSettings(settings)))
         self._keep(settings)
         self.on_change()
         return ticket
 
     def _keep(self, settings: dict[str, tuple[int, str]]) -> None:
+        """Adopt a table in memory, and update the summary that gossip compares."""
         self._settings = settings
         for name, setting in settings.items():
             self.summary.put(name.encode(), msgspec.msgpack.encode((name, *setting)))

@@ -1,8 +1,8 @@
 """WATCH: optimistic locking, where EXEC runs only if the watched keys are unchanged.
 
 WATCH fetches a *mark* of each key from the key's coordinator (SADIK.MARK). A mark is a version number that
-lasts until the key changes (``features/collections/marks.py``). An atomic EXEC compares the marks in the same
-transaction as its commands.
+lasts until the key changes (``features/collections/watch_marks.py``). An atomic EXEC compares the marks in
+the same transaction as its commands.
 
 The client must not read an older state than the marked one, or EXEC would overwrite a write that it has not
 seen. Its connection therefore reads watched keys on their coordinator. For reads on other connections, WATCH

@@ -30,12 +30,17 @@ class Level(IntEnum):
 
 
 class Permission(Enum):
-    """The access that a request requires: a level on its own bucket, or on all buckets."""
+    """The access that a request requires: a level on its own bucket, or on all buckets.
+
+    Attributes:
+        text: The action, as error messages name it.
+        everywhere: The level is required on all buckets.
+    """
 
     STRANGER = ("be here", Level.NONE, False)
     """Requires nothing, not even a log-in."""
-    # The next one requires a log-in, but no access to any bucket.
     ANYONE = ("log in", Level.NONE, False)
+    """Requires a log-in, but no access to any bucket."""
     READ = ("read", Level.READ, False)
     WRITE = ("write", Level.WRITE, False)
     ADMIN = ("administer", Level.ADMIN, False)

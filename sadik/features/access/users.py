@@ -41,6 +41,7 @@ class Account(msgspec.Struct, frozen=True, array_like=True):
     """The stored record of a user. New fields come last and have defaults.
 
     Attributes:
+        stamp: The timestamp of the latest change.
         password, token: Their hashes (``api/logins.py``); empty for none.
         read, write, admin: Names of buckets, or prefixes that end in ``*``.
         requests_per_second, bytes_max: The user's limits in the cluster (``quotas.py``); 0 for no limit.
@@ -64,7 +65,7 @@ class Account(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _AccountRecord(Account, frozen=True, array_like=True):
-    """A record on disk and in gossip. Versions before 0.7.0 neither store nor send ``timestamps``."""
+    """A record on disk and in gossip. Older versions of Sadik neither store nor send ``timestamps``."""
 
     timestamps: FieldTimestamps | None = None
 

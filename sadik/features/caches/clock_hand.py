@@ -112,11 +112,13 @@ class ClockHand:
         engine, bucket = self._engine, self._bucket
         element_bytes = engine.count_bytes(bucket.space | ELEMENTS)
         stored = engine.count_bytes(bucket.space) + element_bytes
+        # Size the page so that its coldest quarter frees about the wanted bytes.
         count = _SAMPLES * (1 + wanted_bytes * engine.count(bucket.space) // max(stored, 1))
         page = self._next_page(min(max(count, self._scanned, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
         dead_bytes, flushed_at, needs_ttl = 0, bucket.flushed_at, evicts_only_volatile(bucket.properties)
         scanned = len(page)
         if needs_ttl:
+            # A lasting value is a single live value without a TTL, which a volatile policy must keep.
             is_lasting = versions.is_lasting_value
             page = [
                 entry
@@ -133,6 +135,7 @@ class ClockHand:
             elif entry.digest in awaiting_purge:
                 continue
             elif element_bytes and self._measure_elements(entry)[0]:
+                # A deleted or flushed key still has elements, which evicting it removes.
                 if not needs_ttl:
                     garbage.append(entry)
             elif is_flushed:

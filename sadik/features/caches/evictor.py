@@ -6,20 +6,20 @@ its share, a step of the worker does the following:
 
 1. It chooses cold keys (``clock_hand.py``), using the access times in ``recency.py``.
 
-2. It deletes them on all replicas with tombstones ("bury", ``protocol.py``). Under a ``volatile`` policy it
+2. It deletes them on all replicas with tombstones (``protocol.py``). Under a ``volatile`` policy it
    instead nominates them to their coordinators, which check that they still have a TTL
    (``volatile_eviction.py``).
 
-3. It has all nodes confirm the tombstones ("settle"), and then purges them ("forget").
+3. It starts a *purge round*, in which all nodes confirm the tombstones and then remove them.
 
-If eviction falls behind, the writes of clients are paused (backpressure; the bucket is "braked").
+If eviction falls behind, the writes of clients are paused (backpressure).
 
 A replica cannot just drop a key, because repair would bring the key back. And a tombstone cannot be purged
 while a replica is down, so tombstones then accumulate. Once they take ``_EXCLUDE_AT`` of a cache, the cache
 purges them without the missing node if it can (``exclusion.py``). While such a purge is being prepared,
 eviction stops and writes are throttled. As a last resort, at ``_FLUSH_AT``, an ``allkeys`` cache is flushed.
 
-A node without caches runs none of this. Design: ``docs/inside/decisions``, decision 24.
+A node without caches runs none of this. ``protocol.py`` lists the messages and invariants.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ log = logging.getLogger("sadik.caches")
 _OVERSHOOT: Final = 0.004
 """A node evicts this much more than it must, so that not every write causes an eviction."""
 _PURGE_AT: Final = 0.01
-"""Tombstones of this total size are settled at once. Smaller amounts wait for the next second."""
+"""Tombstones of this total size are purged at once. Smaller amounts wait for the next second."""
 _OUTAGE_EXCESS: Final = 0.05
 """The excess that a cache may have while a replica is down, so that a short outage evicts nothing."""
 _PAUSE_AT: Final = 0.08
@@ -73,6 +73,7 @@ _FLUSH_AT: Final = 0.5
 
 # These constants are fractions of a node's memory limit.
 _GROW_BELOW: Final = 0.75
+"""Caches may grow again once the node uses less than this."""
 _HOLD_AT: Final = 0.8
 """Caches stop growing here, because the index keeps an evicted key until compaction."""
 _SHRINK_AT: Final = 0.92
@@ -86,6 +87,7 @@ _PAUSE_NS: Final = 2_000_000_000
 """Writes are paused for at most this long, because eviction may be waiting for a node that hangs."""
 _HEADROOM_NS: Final = 5_000_000_000
 _STEP_NS: Final = 5_000_000
+"""The time, and below the number of pages, that one step spends on a cache."""
 _STEP_PAGES: Final = 16
 _REST_S: Final = 0.001
 _FLUSH_RETRY_S: Final = 1.0
@@ -110,6 +112,7 @@ class _CacheState:
         paused_ns: When the current pause of writes began.
         headroom_until_ns: Until this time, the node evicts an extra ``_HEADROOM``.
         written: The number of operations in batches with writes since the latest step.
+        key_count: The number of keys at the latest step, which determines the size of the recency table.
         memory_cap: An upper bound on ``share``, in bytes, while the node is short of memory.
         excludes: The cache purges its tombstones without one unreachable node.
         throttled_at: The cache's bytes when eviction began to wait for a purge of tombstones; 0 if it is not
@@ -140,7 +143,15 @@ class _CacheState:
 
 
 class Evictor(BackgroundWorker):
-    """Evicts the cold keys of this node's caches."""
+    """Evicts the cold keys of this node's caches.
+
+    Args:
+        replication_of: Returns the ``Replication`` of a bucket, for the quorum reads of ``volatile``
+            policies.
+        flush: Flushes some buckets on all nodes.
+    Attributes:
+        evicted: By bucket, the number of keys that this node has evicted.
+    """
 
     def __init__(
         self,
@@ -221,6 +232,7 @@ class Evictor(BackgroundWorker):
             )
 
     async def _run(self) -> None:
+        """Run a step after each write, and at least once per second, for as long as there is a cache."""
         while self._buckets.caches or self._caches or self._tombstones.awaiting_purge:
             self._wake.clear()
             await self._step()
@@ -229,15 +241,16 @@ class Evictor(BackgroundWorker):
         self._recency = Recency()
 
     def _on_error(self, error: Exception) -> float:
+        """Resume paused writes after a failed step, because nothing is being evicted."""
         for cache in self._caches.values():
             cache.share_inputs, cache.evicting_replicas = None, 0
             self._apply_backpressure(cache)
         return super()._on_error(error)
 
     async def _step(self) -> None:
-        """Evict from each active cache, and start a settle round in the background if one is due."""
+        """Evict from each active cache, and start a purge round in the background if one is due."""
         protocol, engine = self._protocol, self._store.engine
-        # All nodes settle at the start of a wall-clock second, so their rounds share the work.
+        # All nodes begin their purge rounds at the start of a wall-clock second, so they share their fsyncs.
         previous_second, self._second = self._second, self._clock.wall_ms() // 1000
         if (is_due := previous_second != self._second) or self._has_changed:
             self._refresh_caches()
@@ -275,7 +288,7 @@ class Evictor(BackgroundWorker):
             should_retry = any(cache.excludes for cache in self._caches.values())
         if should_retry or ((is_due or is_urgent or protocol.is_busy) and protocol.has_purgeable_lots):
             self._purge_round = asyncio.get_running_loop().create_task(
-                protocol.run_purge_round(), name="settling"
+                protocol.run_purge_round(), name="purge round"
             )
             self._purge_round.add_done_callback(lambda task: self._wake.set())
 
@@ -365,6 +378,7 @@ class Evictor(BackgroundWorker):
         excess += headroom if can_purge else -_OUTAGE_EXCESS * cache.share
         if excess <= 0:
             return
+        # The other replicas evict too, and each eviction frees space on all of them.
         wanted_bytes, overshoot = (
             math.ceil(excess / cache.evicting_replicas),
             int(min(_OVERSHOOT * cache.share, _OVERSHOOT_BYTES_MAX)),
@@ -387,6 +401,8 @@ class Evictor(BackgroundWorker):
                 self._clock.wall_ms(),
                 takes_tombstones=can_purge,
             )
+            # While tombstones cannot be purged, escalate as they grow: exclude the missing node, throttle
+            # writes until a purge succeeds, and finally flush the cache.
             dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
             if not can_purge and dead_bytes > _EXCLUDE_AT * protocol.bytes_of(bucket):
                 if not cache.excludes and protocol.can_exclude(bucket):

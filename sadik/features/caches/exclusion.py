@@ -94,7 +94,7 @@ class Exclusions:
         return self._store(exclusion)
 
     def end(self, timestamp: int) -> None:
-        """End the exclusion if a later round has settled on all nodes, including the excluded one."""
+        """End the exclusion if a later purge round has included all nodes, even the excluded one."""
         if self.latest.node and timestamp > self.latest.stamp:
             self._store(Exclusion(NodeId(""), timestamp, ()))
 
@@ -118,6 +118,7 @@ class Exclusions:
         core = self._core
         if not (names := [name for name in names if not core.buckets.get(name).is_strong]):
             return
+        # Declare the data loss first, so that this replica does not count as complete until it is refilled.
         core.takeover.before_cache_drop(names)
         core.exchange.is_empty = True
         for name in names:
@@ -132,6 +133,7 @@ class Exclusions:
         except SadikError as error:
             core.members.on_fault(f"the outdated copy of a cache cannot be dropped: {error}")
             raise
+        # Reset what was derived from the records: Merkle trees, cached collections and the actor id.
         core.trees.retire_all(core.engine)
         core.store.observer.clear()
         core.store.redraw_actor()

@@ -37,7 +37,7 @@ class DeleteKeys(Packed, frozen=True, tag=0):
 
 
 class Exclusion(Packed, frozen=True, tag=6):
-    """States that the caches ``buckets`` purge their tombstones without ``node``, as of ``timestamp``.
+    """States that the caches ``buckets`` purge their tombstones without ``node``, as of the time ``stamp``.
 
     Sent alone as a request, it asks the receiver to consent (``exclusion.py``).
     """
@@ -92,8 +92,7 @@ class EvictionHistory(Packed, frozen=True, tag=5):
         metadata: The metadata of the caches (``BucketRegistry.export``), including their flush timestamps.
         stamp: The timestamp of the latest ``Purge``.
         exclusion: The exclusion that is in force, if any.
-        complete: Nodes that have settled that timestamp and have lost no data of caches. Version 0.4.0 omits
-            it.
+        complete: Nodes that have prepared that round and have lost no data of caches. Older nodes omit it.
     """
 
     metadata: bytes

@@ -1,24 +1,31 @@
 """The eviction protocol: deletes keys on all their replicas, and quickly purges the tombstones.
 
-An ordinary tombstone stays too long for a cache. So the node that evicts (``evictor.py``) groups its
-tombstones into *lots*, and takes each lot through three steps (``messages.py``):
+Purpose: an evicted key needs a tombstone, or repair would bring it back. But an ordinary tombstone stays too
+long for a cache. So the node that evicts (``evictor.py``) groups its tombstones into batches, called *lots*,
+and purges each lot within about a second.
+
+Messages (``messages.py``), which the evicting node sends in this order:
 
 1. ``DeleteKeys``, to the keys' replicas: each merges the tombstones. From here on the keys are deleted, as
    after a DEL.
-
 2. ``PreparePurge``, to all nodes: each syncs its log and runs a barrier (``node/barrier.py``). This confirms
    that the tombstones are on disk, and that no older value is in flight or in a hint.
+3. ``Purge``, to all nodes: each replica removes the tombstones.
 
-3. ``Purge``, to all nodes: each replica purges the tombstones.
+Steps 2 and 3 form a *purge round*, which has a timestamp, and covers all lots that have completed step 1.
 
-Invariant: a tombstone is purged only after all nodes have settled. If a step fails, the tombstones stay, and
-repair spreads them like any others. While one node is unreachable, the steps can continue without it
-(``exclusion.py``).
+States of a lot at the evicting node: it *waits* for the replicas' acknowledgements, is then *purgeable*, and
+is finally *purged*. After any failure it is *untracked* instead: its tombstones stay, and repair spreads them
+like any others.
 
-Each node persists the timestamps of its latest ``PreparePurge`` and ``Purge``, and sends the latter in a
-``EvictionHistory`` notice to each node that connects. A receiver that has not settled that timestamp has
-started on an old copy of its disk, which may have values whose tombstones are purged. It drops its copy of
-the caches, and is refilled.
+Invariants:
+
+- A tombstone is purged only after all nodes have answered ``PreparePurge``. The one exception is an excluded
+  node, which drops its copy when it returns (``exclusion.py``).
+- No node keeps values whose tombstones were purged. Each node persists the timestamps of its latest
+  ``PreparePurge`` and ``Purge``, and sends the latter in an ``EvictionHistory`` to each node that connects. A
+  receiver that has not prepared that round has started on an old copy of its disk. It drops its copy of the
+  caches, and is refilled.
 """
 
 from __future__ import annotations
@@ -126,12 +133,13 @@ class EvictionProtocol(Feature):
             for name, bucket in self._buckets.by_name.items()
             if core.hints.has_sets or self.bytes_of(bucket)
         }
-        # Nodes with complete data that have settled evictions which this node's disk has missed.
+        # Nodes with complete data that have taken part in purge rounds which this node's disk has missed.
         self._newer_nodes: set[NodeId] = set()
-        # The nodes that have stayed connected since the latest Settle, and so still have the same disks.
+        # The nodes that have stayed connected since the latest ``PreparePurge``, and so still have the same
+        # disks.
         self._prepared_with: set[NodeId] = set()
         self._nodes = core.batches.view.nodes
-        # Settle waits for the requests in flight, and then probes all nodes.
+        # ``PreparePurge`` waits for the requests in flight, and then probes all nodes.
         self._endpoint = Endpoint(
             peers,
             Kind.EVICT,
@@ -299,7 +307,7 @@ class EvictionProtocol(Feature):
         self._on_change()
 
     async def run_purge_round(self) -> None:
-        """Run the steps Settle and Forget for the tombstones that all replicas have stored."""
+        """Send ``PreparePurge`` and then ``Purge``, for the lots that all their replicas have stored."""
         view = self._core.batches.view
         lots = {lot: number for lot, (waiting, number) in self._lots.items() if not waiting}
         try:
@@ -322,6 +330,7 @@ class EvictionProtocol(Feature):
             self._fail(list(lots), error)
 
     def _fail(self, lots: list[int], error: Exception) -> None:
+        """Stop tracking lots after an error. Their tombstones stay."""
         if not self.has_failed:
             log.info("the tombstones of evicted keys stay for now: %s", error)
         self.has_failed = True
@@ -335,6 +344,7 @@ class EvictionProtocol(Feature):
             self._on_purge(self._me, Purge(lots, timestamp))
 
     def _others(self, without: str = "") -> list[NodeId]:
+        """Return all other nodes of the layout and all connected members, except the node ``without``."""
         nodes = {*self._core.batches.view.nodes, *self._core.members.linked()} - {self._me}
         return sorted(node for node in nodes if node_of(node) != without)
 
@@ -349,6 +359,7 @@ class EvictionProtocol(Feature):
             self._send_history(joined)
 
     def purged(self) -> Mapping[bytes, int]:
+        """Return, by bucket, a timestamp above all tombstones that eviction has purged (``Retention``)."""
         return self.tombstones.purged_below
 
     def is_void(self, owner: NodeId, name: bytes) -> bool:
@@ -382,6 +393,7 @@ class EvictionProtocol(Feature):
                 self.send_notice(node, history)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
+        """Give up all lots if a replica has disconnected, because no purge round can now confirm them."""
         self._newer_nodes.discard(node)
         self._prepared_with.discard(node)
         if node in self._core.batches.view.nodes:
@@ -393,6 +405,7 @@ class EvictionProtocol(Feature):
     # The receiving side.
 
     def _answer(self, peer: NodeId, request: EvictRequest) -> Coroutine[Any, Any, None] | None:
+        """Handle an EVICT request. A ``Probe`` is part of another node's barrier."""
         match message := request.order:
             case DeleteKeys() if message.nominated:
                 return self._evict_nominated(message)
@@ -407,6 +420,7 @@ class EvictionProtocol(Feature):
         return None
 
     def _on_delete_keys(self, peer: NodeId, request: DeleteKeys) -> Coroutine[Any, Any, None] | None:
+        """Merge another node's tombstones, and remove the elements of the deleted collections."""
         bucket = self._buckets.for_merge(request.bucket)
         if evicts_only_volatile(bucket.properties) and is_taken_over(self._core, peer, bucket, request.items):
             raise Unavailable(f"node {peer} no longer coordinates these keys")
@@ -448,7 +462,7 @@ class EvictionProtocol(Feature):
 
     def _on_purge(self, peer: NodeId, notice: Purge) -> None:
         """Handle a ``Purge``: purge its lots, or stop tracking them if its timestamp is 0."""
-        # Record only a timestamp that this node has settled. Any other says nothing about the nodes' disks.
+        # Record only a round that this node has prepared. Any other says nothing about the nodes' disks.
         if notice.stamp <= self._timestamps[_PREPARED]:
             self._persist_timestamp(_PURGED, notice.stamp)
             self._limit_backdating(notice.stamp)
@@ -471,6 +485,7 @@ class EvictionProtocol(Feature):
                 log.warning("a notice of node %s on its caches is not taken: %s", node, error)
 
     def _catch_up(self, node: NodeId, history: EvictionHistory) -> None:
+        """Handle an ``EvictionHistory``: apply the missed flushes, and drop outdated copies."""
         try:
             self._buckets.merge(history.metadata)
         finally:
@@ -525,9 +540,11 @@ class EvictionProtocol(Feature):
     def _limit_backdating(self, timestamp: int) -> None:
         """Stop updates from being backdated below the timestamp of purged tombstones.
 
+        An update gets the lowest timestamp that it can, so that a concurrent blind write wins over it.
+
         This node may lack tombstones that another replica still has, and an update must rank above them. The
-        limit must not be raised until all nodes have settled. Before that, a blind write below the timestamp
-        may be in flight, and would lose to an update that has missed it.
+        limit must not be raised until all nodes have prepared the round. Before that, a blind write below the
+        timestamp may be in flight, and would lose to an update that has missed it.
         """
         backdating = self._core.store.backdating
         backdating.evicted = max(backdating.evicted, timestamp)

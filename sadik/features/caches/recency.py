@@ -78,6 +78,7 @@ class Recency:
         if self._counted > _HALVED_AFTER * self._counts.size:
             self._counts >>= np.uint8(1)
             self._counted = 0
+        # Each key takes the slot with its tag (marked -1), or else the oldest slot of its set.
         for _ in range(_WAYS):
             slots, new_slots = self._slots[sets], tags | self._tick << _TAG_BITS
             is_match = slots & _TAG == tags[:, None]

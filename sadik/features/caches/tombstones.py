@@ -23,7 +23,7 @@ from sadik.node.ranges import range_of
 _ACTOR: Final = 255
 """The actor id of eviction on all nodes. It writes no values, so its clock entry never covers one."""
 _BACKDATE_MS: Final = 2000
-"""The tombstone of a string is backdated by this time, so that a concurrent SET wins."""
+"""The tombstone of a string gets a timestamp this far in the past, so that a concurrent SET wins."""
 _NUMBER: Final = re.compile(rb"[-+.0-9eE]{1,64}")
 _PAGE_KEYS: Final = 2048
 _PAGE_BYTES: Final = 16 << 20
@@ -45,8 +45,8 @@ class _Lot(NamedTuple):
 class EvictionTombstones:
     """Creates, stores and purges the tombstones of evicted keys.
 
-    A *lot* is a group of tombstones that one node has created together. They are purged together, too. To
-    *forget* a lot is to purge it, and to *give up* a lot is to stop tracking it and keep its tombstones.
+    A *lot* is a group of tombstones that one node has created together. They are purged together, too. A lot
+    whose purge round fails is *untracked*, and its tombstones stay.
 
     Attributes:
         awaiting_purge: The digests of the tombstones of all lots, which will soon be purged.
@@ -106,7 +106,8 @@ class EvictionTombstones:
                     self._store.remove([entry])
                     self._store.merge_items([(digest, name, stored)])
                     if typed.is_typed(stored):
-                        # Garbage collection may have removed elements meanwhile.
+                        # Garbage collection may have removed elements meanwhile, so treat this as a data
+                        # loss: write under a new actor id, and have anti-entropy fetch them again.
                         self._store.redraw_actor()
                         self._store.on_gap(self._store.buckets.of(name).name)
 
@@ -171,7 +172,7 @@ class EvictionTombstones:
             self.awaiting_purge_bytes[lot.bucket.name] -= lot.size
 
     def untrack_overdue(self, *, all_of_them: bool = False) -> None:
-        """Give up the lots whose ``Purge`` will not come."""
+        """Stop tracking the lots whose ``Purge`` will not come."""
         now_ns = self._store.clock.monotonic_ns()
         for lot_id in [
             overdue for overdue, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns
@@ -180,7 +181,10 @@ class EvictionTombstones:
 
 
 def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: int) -> bytes:
-    """Return the tombstone that replaces a version set, timestamped ``timestamp_min`` or later."""
+    """Return the tombstone that replaces a version set, timestamped ``timestamp_min`` or later.
+
+    It is also above ``hidden_until``, the bucket's flush timestamp, and above all values of the set.
+    """
     if typed.is_typed(stored) or versions.is_dead(stored):
         # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
         hidden_until = typed.glance(stored, hidden_until, now_ms, False)[2]

@@ -44,6 +44,8 @@ async def confirmed_tombstones(
     batches, copies = core.batches, RemoteCopies()
     routes, space, answered = batches.routes, bucket.space, asyncio.Event()
     options, deadline_ns = _read_quorum(core, bucket), batches.deadline_ns()
+    # Like a command, run on local data, fetch what is unconfirmed, and run again. Give up if the keys'
+    # coordinator or the bucket changes meanwhile.
     while batches.routes is routes and bucket.space == space and evicts_only_volatile(bucket.properties):
         if bucket.stops_writes:
             break

@@ -54,6 +54,7 @@ _FIRST_KEYS: Final = 64
 """The size of the first page. Most collections are small, and a page allocates its full capacity."""
 _PAGE_BYTES: Final = 1024 * 1024
 _SHED_MAX: Final = 4096
+"""The most collections that one call of ``shed`` examines."""
 _TIGHT_SHARE: Final = 1 / 16
 """Near the node's memory limit, small collections keep this share of the cache."""
 _SPARSE_RECORDS: Final = 16
@@ -114,6 +115,7 @@ class CacheEntry:
         self._view = _EMPTY_VIEW
 
     def progress_of(self, node: NodeId) -> PeerProgress:
+        """Return the progress with a peer, which is created on first use."""
         known = self.known
         while known is not None and known.node != node:
             known = known.other
@@ -162,6 +164,7 @@ class ElementReader:
         return self._cache._read_element(self._digest[:8], low)
 
     def expect(self, lows: list[bytes]) -> None:
+        """Raise ``ColdRead`` unless these elements are in the page cache, if disk reads are deferred now."""
         if (cold_reads := self._cache.cold_reads).defers:
             half = self._digest[:8]
             cold_reads.require(half + half.join(lows))
@@ -233,12 +236,14 @@ class CollectionCache(WriteObserver):
         self._index.prefetch(digests)
 
     def has_elements(self, record: Record, bucket: Bucket, clock: Clock) -> bool:
+        """Whether a collection has a live element, according to the cache or else to the engine."""
         if (known := self._has_cached_elements(record)) is not None:
             return known
         names = search_elements(self._engine, bucket, record, clock.wall_ms())
         return any(name is not None for name in names)
 
     def _has_cached_elements(self, record: Record) -> bool | None:
+        """``has_elements`` from the cache alone; None if the cache cannot tell."""
         view, cached = record.view, self.get(record.digest)
         if cached is None or (cached.collection.key, cached.collection.kind) != (record.name, view.kind):
             return None
@@ -250,7 +255,7 @@ class CollectionCache(WriteObserver):
         return len(collection) > collection.count_expired(record.now_ms)
 
     def forget_empty(self, digest: bytes) -> None:
-        """Evict the collection of an ended key, if it has no elements left."""
+        """Evict the collection of a deleted or expired key, if it has no elements left."""
         cached = self.get(digest)
         if cached is not None and not len(cached.collection):
             self._forget(digest)
@@ -356,6 +361,7 @@ class CollectionCache(WriteObserver):
         return None
 
     def _advance_cleared_at(self, collection: kernel.CollectionIndex, cleared_at: int) -> bool:
+        """Hide a collection's elements up to a clear timestamp. False if it must be reloaded instead."""
         is_raised = cleared_at == collection.cleared_at or (
             cleared_at > collection.cleared_at and collection.advance_cleared_at(cleared_at)
         )
@@ -387,6 +393,7 @@ class CollectionCache(WriteObserver):
             is_first = False
 
     def _begin(self, name: bytes, digest: bytes, kind: int, cleared_at: int) -> CollectionLoad:
+        """Start loading a collection, and evict any earlier copy of it."""
         collection = kernel.CollectionIndex(name, kind, cleared_at, amounts.add_up, self._hasher)
         read, kept = ElementReader(self._proxy, digest), min(_KEPT_BYTES, self._bytes_max // 4)
         collection.use_disk(read, _LONG_BYTES, kept, max(_READ_BYTES_MIN, self._bytes_max))
@@ -422,6 +429,7 @@ class CollectionCache(WriteObserver):
         return True
 
     def _read_record(self, key: HashedKey, collection: kernel.CollectionIndex) -> bool:
+        """Load the key's own record into its collection; False if it is missing or unreadable."""
         own = self._engine.entries(key.digest)
         collection.record = own[0].value if own else None
         return collection.record is not None
@@ -461,6 +469,7 @@ class CollectionCache(WriteObserver):
                 return
 
     def _count(self, cached: CacheEntry) -> None:
+        """Update the memory accounting of an entry. A large collection's order is outside the limit."""
         size = cached.collection.bytes_used()
         order_bytes = size - cached.collection.spare_bytes
         if order_bytes < _LARGE_BYTES:
@@ -469,10 +478,12 @@ class CollectionCache(WriteObserver):
         cached.size, cached.order_bytes = size - order_bytes, order_bytes
 
     def _free_spare(self, cached: CacheEntry) -> None:
+        """Drop a collection's long names and values from memory. They are reread from disk on use."""
         cached.collection.free_spare()
         self._count(cached)
 
     def _read_element(self, half: bytes, low: bytes) -> tuple[bytes, bytes] | None:
+        """Read an element's name and version set from the engine; None if it is missing or unreadable."""
         self.disk_reads += 1
         if not self.disk_reads % 256:
             self.keep_alive()
@@ -484,6 +495,7 @@ class CollectionCache(WriteObserver):
         return None
 
     def _forget(self, digest: bytes) -> None:
+        """Evict a collection. Only the first half of ``digest`` matters."""
         cached = self._entries.pop(digest[:8], None)
         if cached is not None:
             self.bytes_used -= cached.size

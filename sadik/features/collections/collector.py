@@ -1,12 +1,18 @@
-"""Extends the core's garbage collector to collections, whose elements are separate records.
+"""Extends the core's garbage collector (``node/garbage_collection/collector.py``) to collections.
 
-``__init__.py`` defines heads and ended collections. The rules are:
+Each element is a separate record. The key's record holds the *head*, which gives the collection's kind and
+expiry. Deleting or expiring the key only raises its clear timestamp (``cleared_at``), which hides the
+elements up to that timestamp, and this collector removes them later. The rules are:
 
 * A value that hides elements is kept until they are removed (``hidden_elements.py``).
 * An expired key keeps its elements until the other replicas have confirmed its expiry
-  (``expiry_confirmation.py``).
+  (``expiry_confirmation.py``), because this replica may have missed a later EXPIRE.
 * A deleted collection is revived if it has elements that are newer than the delete (``revival.py``).
-* The head of an emptied collection is kept until the horizon, because another node may be adding an element.
+* The head of an emptied collection is kept for ``--horizon-ms``, because another node may be adding an
+  element.
+
+The base class finds garbage in three ways, and the overrides here extend each: the queue of expiry deadlines,
+the sweep over tombstones, and the full scan of all records.
 """
 
 from __future__ import annotations
@@ -86,6 +92,7 @@ class CollectionCollector(Collector):
         return super().collected + self._hidden.removed
 
     def has_cleared(self, since_ms: int) -> bool:
+        """Whether all elements hidden at ``since_ms`` are removed, which tombstone purging waits for."""
         # During a partial purge proof (``census``), a key whose replicas are unreachable cannot become a
         # tombstone, so only the retries of failed reads count.
         again_ms = self._ask_again_ms if self._store.census is None else self._retry_ms
@@ -95,9 +102,11 @@ class CollectionCollector(Collector):
     # Expiry.
 
     def _expire_step(self, now_ms: int) -> bool:
+        """Do one page of each kind of work, unless its queue is full. Returns whether there was any."""
         has_worked = self._hidden.step(now_ms) | self._reviver.step()
         if len(self._hidden) < _EXPIRED_MAX and len(self._asked) < _ASKED_MAX:
             has_worked |= self._expire_page(now_ms)
+            # A retry stays pending until its time has come and the deadline queue has passed it.
             self._ask_again_ms, self._retry_ms = (
                 due_ms if due_ms > now_ms or 0 <= self._store.deadlines.first <= due_ms else -1
                 for due_ms in (self._ask_again_ms, self._retry_ms)
@@ -122,6 +131,7 @@ class CollectionCollector(Collector):
         self._ask(unconfirmed, first_ms, now_ms)
 
     def _tombstone_for(self, entry: Entry, decoded: Decoded, bucket: Bucket, now_ms: int) -> bytes | None:
+        """Return the tombstone for an expired key or hash field; None if it needs full pruning."""
         if entry.space & ELEMENTS:
             return pruning.expired_field(entry.value or b"", *decoded, bucket.flushed_at, now_ms)
         return super()._tombstone_for(entry, decoded, bucket, now_ms)
@@ -148,12 +158,14 @@ class CollectionCollector(Collector):
                 self._ask_later(unreachable)
 
     def _ask_later(self, digests: list[bytes]) -> None:
+        """Schedule another confirmation of expired keys whose replicas could not be read."""
         for digest in digests:
             del self._asked[digest]
         self._ask_again_ms = self._clock.wall_ms() + _ASK_AGAIN_MS
         self._schedule(digests, self._ask_again_ms)
 
     def _on_answers(self, since_ms: int, asked_ms: int, confirmed: list[bytes], failed: list[bytes]) -> None:
+        """Expire the keys whose quorum read has succeeded, and retry the others later."""
         for digest in confirmed:
             del self._asked[digest]
         if failed:
@@ -167,11 +179,13 @@ class CollectionCollector(Collector):
     # The full scan.
 
     def _prune_page(self, page: Sequence[Entry], now_ms: int) -> None:
+        """Prune a page of the full scan, and queue the expired keys that need a confirmation."""
         super()._prune_page(page, now_ms)
         self._schedule(list(self._left_to_expiry), now_ms)
         self._left_to_expiry.clear()
 
     def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
+        """Whether the full scan can leave a record as it is. Unconfirmed expiries are noted for later."""
         stored, key_length = entry.value or b"", key_bytes(entry.name)
         if key_length < len(entry.name):
             parent, timestamp = (
@@ -191,6 +205,7 @@ class CollectionCollector(Collector):
         return needs_confirmation
 
     def _prune_entry(self, entry: Entry, bucket: Bucket, now_ms: int) -> bytes:
+        """Prune a record. The purge of an element's tombstone counts as a use of its collection."""
         pruned = super()._prune_entry(entry, bucket, now_ms)
         if not pruned and entry.space & ELEMENTS and self._store.proven:
             self._tombstones.note_used([entry], bucket)
@@ -201,6 +216,11 @@ class CollectionCollector(Collector):
     def _prune_set(
         self, bucket: Bucket, name: bytes, stored: bytes, decoded: Decoded, now_ms: int, by_age: bool = False
     ) -> bytes:
+        """Return a version set without its garbage; empty if the whole record can be removed.
+
+        An element is pruned against its key's clear timestamp. A key keeps whatever hides elements, and the
+        head of an empty collection is removed only once the collection is idle.
+        """
         if (key_length := key_bytes(name)) < len(name):
             oldest, past, _ = self._horizons((), now_ms, by_age)
             is_timed = pruning.is_timed(decoded[1])
@@ -229,6 +249,7 @@ class CollectionCollector(Collector):
         return stored if after < before and self._store.may_have_elements(bucket, name) else pruned
 
     def _parent_of(self, key: bytes, bucket: Bucket, now_ms: int) -> _ParentKey:
+        """Look up the key of an element. The result is cached, as a key's elements are adjacent."""
         if self._parent[:2] != (key, now_ms):
             (stored,) = self._store.sets([digest_in(bucket, key)])
             view = typed.look(stored or b"", bucket.flushed_at, now_ms)

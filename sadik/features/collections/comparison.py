@@ -59,7 +59,12 @@ Replicas = tuple[int, tuple[NodeId, ...]]
 
 
 class DeltaRequest(Packed, array_like=True, frozen=True, gc=False):
-    """The sender's fingerprint of a collection, and the last of the receiver's changes that it knows."""
+    """The sender's state of a collection, and the last of the receiver's changes that it knows.
+
+    Attributes:
+        record, fingerprint: The fingerprints of the key's own record, and of the visible elements.
+        incarnation, mark: The receiver's cache entry and its sequence number, as of its last answer.
+    """
 
     digest: Digest
     kind: CollectionKind
@@ -110,6 +115,7 @@ class OtherReplicas:
         self._distinct: dict[Replicas, Replicas] = {}
 
     def of(self, key_digest: bytes) -> Replicas:
+        """Return the responses needed for a key's read quorum, and the replicas that can give them."""
         partition = (key_digest[0] << 8 | key_digest[1]) >> self._shift
         replicas = self._by_partition[partition]
         if replicas is None:
@@ -213,6 +219,7 @@ class CollectionComparer:
         return covered
 
     def replicas(self, routes: Routes, bucket: Bucket, quorum_sizes: QuorumSizes) -> OtherReplicas:
+        """Return the cached ``OtherReplicas`` of a bucket for a read quorum."""
         if routes is not self._routes:
             self._routes, self._known = routes, {}
         elif self._last[0] is bucket and self._last[1] is bucket.n and self._last[2] is quorum_sizes:
@@ -251,6 +258,7 @@ class CollectionComparer:
         self._end_if_decided(comparison)
 
     def _end_if_decided(self, comparison: CollectionComparison) -> None:
+        """Call ``done`` or ``fail`` once a comparison has its quorum, or can no longer get it."""
         if not comparison.is_finished and (
             comparison.need <= 0 or comparison.outstanding < comparison.need or self._is_stalled(comparison)
         ):
@@ -265,10 +273,12 @@ class CollectionComparer:
         return comparison.has_miss and any(self._peers.is_silent(node) for node in comparison.nodes)
 
     def _give_up(self, asked: list[CollectionComparison]) -> None:
+        """Count one node's missing answer against each of its comparisons."""
         for comparison in asked:
             self._count(comparison, False)
 
     def on_tick(self, now_ns: int) -> None:
+        """Fail the requests that have timed out, so that the comparison by parts takes over."""
         extra_ms_to, overdue = self._peers.limits.extra_ms_to, []
         for request, (node, asked, sent_ns) in list(self._asked.items()):
             for comparison in asked:
@@ -286,6 +296,7 @@ class CollectionComparer:
             self._give_up(self._asked.pop(request)[1])
 
     def _on_answers(self, replies: Sequence[tuple[NodeId, Frame]]) -> None:
+        """Merge the deltas in the replies of other nodes, and count them towards their quorums."""
         for node, frame in replies:
             request, payload = frame.request, frame.payload
             sender, asked, _ = self._asked.get(request, (None, [], 0))
@@ -334,6 +345,7 @@ class CollectionComparer:
         return has_just_expired or cached.collection.count_expired(now_ms + _SKEW_MS) > 0
 
     def _on_requests(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        """Answer other nodes' requests. One that would block on the disk is retried after a prefetch."""
         for node, frame in messages:
             request, payload = frame.request, frame.payload
             try:
@@ -354,6 +366,7 @@ class CollectionComparer:
             self._peers.send(node, _REPLY_KIND, request, (encode(answers),))
 
     def _answer(self, request: DeltaRequest) -> CollectionDelta:
+        """Compare a requester's fingerprints with the cached collection, and return any delta."""
         cached, record, fingerprint = self._cache.get(request.digest), request.record, request.fingerprint
         if cached is not None and cached.collection.next_expiry() >= 0:
             cached.collection.expire(wall_ms(self._store.clock))

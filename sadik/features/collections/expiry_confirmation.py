@@ -74,6 +74,10 @@ class ExpiryConfirmer:
     def _on_read(
         self, keys: list[HashedKey], done: Confirmed, pending: PendingBatch, remote_sets: NewerSets
     ) -> None:
+        """Merge newer records into this replica, and report which keys were read from all live primaries.
+
+        A key whose TTL was extended also counts as confirmed, and the collector then finds it unexpired.
+        """
         batch = pending.batch
         answered = {i for i in range(len(keys)) if i not in batch.errors and batch.routing[i] != columns.END}
         items = [(keys[i].digest, keys[i].name, stored) for i, stored in remote_sets.items() if stored]

@@ -69,6 +69,7 @@ class HiddenElements:
     An expiry counts only if it had passed when the other replicas confirmed the key's record.
 
     Args:
+        to_leaders: Takes the garbage of strongly consistent buckets, which only their leaders remove.
         skew_ms: The bound on the difference between two clocks.
 
     Attributes:
@@ -110,7 +111,9 @@ class HiddenElements:
     def step(self, now_ms: int) -> bool:
         """Process a page of elements; False if no key is queued. A ``StorageError`` leaves keys queued."""
         engine, flushed = self._store.engine, self._store.buckets.retiring
+        # By the N of their buckets, the digests and fingerprints of the elements to remove.
         hidden: dict[Copies, tuple[list[bytes], bytearray]] = defaultdict(lambda: ([], bytearray()))
+        # Each processed key with the digest up to which it was scanned, which is empty if it is finished.
         reached: list[tuple[bytes, bytes]] = []
         count, size = _STEP_ELEMENTS, _PAGE_BYTES
         # Reread the keys' records for each page, because a later expiry may have arrived.
@@ -122,6 +125,7 @@ class HiddenElements:
             bucket = self._store.buckets.of(queued.name)
             stored, at_ms = head or b"", now_ms
             if not bucket.is_strong and is_unconfirmed(stored, bucket.flushed_at, now_ms):
+                # Evaluate the key as of its confirmation, so that an unconfirmed expiry removes nothing.
                 at_ms = min(now_ms, queued.confirmed_ms)
             if not (cleared_at := self._cleared_at_of(digest, stored, bucket, at_ms)):
                 reached.append((digest, b""))
@@ -204,7 +208,11 @@ class HiddenElements:
 
 
 class CollectionSweeper(TombstoneSweeper):
-    """Also purges the tombstones of elements, and queues deleted keys that still have elements."""
+    """Extends the core's tombstone sweep to elements, and queues deleted keys that still have some.
+
+    It also remembers when a long-lived collection was last used, which its purged tombstones no longer show.
+    ``collector.py`` keeps the head of an empty collection while it is in use.
+    """
 
     def __init__(self, store: Store, hidden: HiddenElements, to_leaders: ToLeaders) -> None:
         super().__init__(store, to_leaders)
@@ -224,12 +232,14 @@ class CollectionSweeper(TombstoneSweeper):
                     _remember(self._used, half, proven)
 
     def _begin(self) -> bool:
+        """Begin a sweep, and note the buckets whose tombstones may still hide elements."""
         if has_begun := super()._begin():
             buckets = self._store.buckets.by_name.values() if self._requested_ms > self._swept_ms else ()
             self._hiding = {bucket.name for bucket in buckets if _may_hold_elements(self._store, bucket)}
         return has_begun
 
     def _purgeable(self, entries: Sequence[Entry], bucket: Bucket) -> list[Entry]:
+        """Return the tombstones of a page that may be purged. All entries are keys, or all are elements."""
         store = self._store
         if entries[0].space & ELEMENTS:
             old = super()._purgeable(entries, bucket)

@@ -1,4 +1,9 @@
-"""The collection state that a node keeps only in memory."""
+"""The collection state that a node keeps only in memory, which all its transactions share.
+
+It consists of the collection cache (``collection_cache.py``) and two tables for WATCH. A *mark* is the
+version number of a watched key (``watch_marks.py``), and a *guard* is a short lease on it during an EXEC
+(``watch_guards.py``).
+"""
 
 from __future__ import annotations
 
@@ -31,10 +36,12 @@ class LocalCollections(Feature):
         node.barrier.track(self.guards.all)
 
     def on_tick(self, now_ns: int) -> None:
+        """Expire guards, and adapt their lease to the request timeout, which grows on slow links."""
         self.guards.length_ms = 2 * self._node.request_timeout_ms
         self.guards.expire(now_ns)
 
     async def drain(self, timeout_ms: int) -> None:
+        """Refuse new guards, and wait for the current ones to end. It is called before a shutdown."""
         self.guards.check_new = self._refuse_guard
         await until(lambda: not self.guards.all(), timeout_ms)
 

@@ -37,11 +37,13 @@ class Preloader(BackgroundWorker):
         return self._is_warm or self.status.errors > 0
 
     async def _run(self) -> None:
+        """Check once per second for large collections, and try to load each at most once per minute."""
         store, memory = self._store, self._store.memory
         tried_ns: dict[bytes, int] = {}
         while True:
             now_ns = store.clock.monotonic_ns()
             tried_ns = {half: at_ns for half, at_ns in tried_ns.items() if now_ns - at_ns < _AGAIN_NS}
+            # The engine counts records by the first half of the digest, which a key's elements share.
             for half, records in store.engine.statistics().large_collections.items():
                 needed = memory.used_bytes + max(0, ORDER_BYTES * records - memory.reserved_bytes)
                 is_tight = needed > _MEMORY_SHARE * memory.bytes_max > 0
@@ -52,10 +54,12 @@ class Preloader(BackgroundWorker):
             await asyncio.sleep(_PAUSE_S)
 
     async def _load(self, digest: bytes) -> None:
+        """Load the collection whose digests begin like ``digest``, if it is ordered and not cached yet."""
         store = self._store
         if self._cache.get(digest) is not None:
             return
         for name in [entry.name for entry in store.engine.scan(*range_of(digest), 1) if entry.value]:
+            # A name is the bucket name with a 1-byte length, the key with a 2-byte length, and any element.
             bucket, key = store.buckets.of(name), name[3 + name[0] : key_bytes(name)]
             (record,) = store.records([(bucket, key)]).values()
             if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):

@@ -1,9 +1,15 @@
-"""Pure functions that prune the version sets of elements, and detect or undo the end of their key.
+"""Pure functions that remove garbage from the version sets of elements, and detect or undo a key's expiry.
 
-``collector.py``, ``hidden_elements.py`` and ``revival.py`` call them. ``kernels/reference/typed.py`` defines
-heads, totals and the clear timestamp (``cleared_at``). A *dead head* is the tombstone that replaces an
-expired value of a hash field. Tombstones below ``tombstone_horizon``, and vector clock entries below
-``entry_horizon``, may be purged.
+``collector.py``, ``hidden_elements.py`` and ``revival.py`` call them. ``stored`` is an encoded version set,
+and ``entries`` and ``values`` are its decoded vector clock and siblings. ``kernels/reference/typed.py`` has
+the rules for these terms:
+
+* The *clear timestamp* (``cleared_at``) of a key hides all its elements up to that timestamp.
+* A *head* is the value that holds the expiry of a collection, a counter or a hash field.
+* A *total* is the sum of one node's increments of a counter, as in a PN-counter.
+* A *dead head* is the tombstone that replaces an expired value of a hash field. It keeps that expiry.
+
+Tombstones below ``tombstone_horizon``, and vector clock entries below ``entry_horizon``, may be purged.
 """
 
 from __future__ import annotations
@@ -26,6 +32,7 @@ The entry keeps the dead head until a purge proof has passed that time.
 
 def is_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
     """Whether a key's expiry has raised its clear timestamp. Another replica may know a later expiry."""
+    # Compare the clear timestamp now with that at time 0, when nothing had expired.
     if typed.glance(stored, flushed_at, now_ms, False)[2] > typed.glance(stored, flushed_at, 0, False)[2]:
         return True
     # A head written after its own expiry leaves a tombstone whose clear timestamp never changes.
@@ -65,8 +72,9 @@ def prune_element(
     """Prune an element's version set. The result is empty if all of it is at or below ``cleared_at``."""
     if versions.timestamp_max(stored) <= cleared_at:
         return b""
-    ends = max([cleared_at, *(value.stamp for value in values if value.kind != typed.TOTAL)])
-    counted = live_totals(values, ends)
+    # A write or delete of the element resets its counter, so totals that began before it no longer count.
+    reset_at = max([cleared_at, *(value.stamp for value in values if value.kind != typed.TOTAL)])
+    counted = live_totals(values, reset_at)
     kept = [
         value
         for value in values
@@ -118,8 +126,9 @@ def prune_field(
         return b""
     _, expires_at_ms, cleared_at, _, _, has_value, has_total = typed.glance(stored, cleared_at, now_ms, True)
     if has_value or (has_total and expires_at_ms >= 0):
+        # The field has not expired, so only old vector clock entries are garbage.
         return versions.forget(stored, entry_horizon)
-    known, kept = dict(entries), []
+    clock, kept = dict(entries), []
     for value in values:
         if value.kind != typed.TOTAL:
             is_kept = value.flags & versions.TOMBSTONE or (has_total and value.expires_at_ms < 0)
@@ -128,16 +137,18 @@ def prune_field(
             kept.append(value)
         else:
             # Drop the vector clock entry, so that a replica that knows a later expiry can restore the total.
-            known.pop(value.actor, None)
-            known[_EXPIRY_ACTOR] = max(cleared_at, known.get(_EXPIRY_ACTOR, 0))
-    if not has_total and max(known.values()) < tombstone_horizon:
+            clock.pop(value.actor, None)
+            clock[_EXPIRY_ACTOR] = max(cleared_at, clock.get(_EXPIRY_ACTOR, 0))
+    if not has_total and max(clock.values()) < tombstone_horizon:
         return b""
-    return versions.encode(sorted(known.items()), kept)
+    return versions.encode(sorted(clock.items()), kept)
 
 
 def _dead_head(value: versions.Value, cleared_at: int) -> versions.Value:
     """The tombstone that replaces a value which has expired, or has lost to an expired one."""
+    # Shifting milliseconds left by 16 bits gives a hybrid timestamp.
     expiry = value.expires_at_ms if 0 <= value.expires_at_ms << 16 <= cleared_at else 0
-    # Use the greatest reach, so that no tombstone ends an ordinary value that it has not seen.
+    # A head's metadata holds a timestamp, its reach (``kernels/reference/typed.py``). Use the greatest
+    # one, so that no tombstone removes an ordinary value that it has not seen.
     metadata = metadata_of(value, (1 << 64) - 1) + expiry.to_bytes(8, "little")
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.HEAD, -1, metadata, b"")

@@ -225,6 +225,7 @@ class CollectionReader(Feature):
         deadline_ns: int,
         done: Compared,
     ) -> None:
+        """Run the comparison by parts for one collection, and pass its result or error to ``done``."""
         result: LocalCopy | SadikError | None
         try:
             async with self._comparison_slots:
@@ -239,6 +240,7 @@ class CollectionReader(Feature):
         done(reference, result)
 
     async def _local_copy(self, hashed_key: HashedKey, kind: int, cleared_at: int) -> LocalCopy:
+        """Return this node's elements of a collection: its replica, if it is one, merged with its hints."""
         view = self._batches.view
         targets = view.targets(hashed_key.bucket.properties.n, hashed_key.bucket.name)
         is_replica = view.me in targets.primaries[view.partition_of(hashed_key.digest)]
@@ -452,6 +454,7 @@ class CollectionReader(Feature):
     # Serving other nodes' requests.
 
     async def _serve(self, peer: NodeId, request: CollectionRequest) -> CollectionReply:
+        """Answer either step of another node's comparison by parts."""
         bucket = self._buckets.get(request.bucket)
         hashed_key = HashedKey.of(bucket, request.key)
         (record,) = self._store.records([(bucket, request.key)]).values()

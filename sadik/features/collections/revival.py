@@ -52,7 +52,7 @@ class Reviver(Feature):
         self._flushed: dict[bytes, bytes] = {}
 
     def revive(self, digest: bytes, name: bytes, stored: bytes, cleared_at: int, kind: int) -> None:
-        """Give an ended key the head of a collection. Raises ``StorageError``."""
+        """Give a deleted or expired key a new head, and replicate it. Raises ``StorageError``."""
         ttl_ms = self._store.buckets.of(name).properties.ttl_ms
         item = digest, name, pruning.reopen(stored, cleared_at, kind, ttl_ms)
         self._store.merge_items([item])

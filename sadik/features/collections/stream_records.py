@@ -1,15 +1,16 @@
 """The encoding of a stream's records: entries, and the state of its writers and consumer groups.
 
 A stream is a collection whose elements sort by name. The handlers in ``commands/handlers/streams/`` read it
-through this module, and decision 25 explains the design. A *rank* is an index in that order.
+through this module. A *rank* is an index in that order.
 
 A stream id is represented as one number: its milliseconds times 2**64, plus its sequence number. No entry has
 the id 0. The names of *state records* begin with that id, so they sort before all entries. Their values are
 arrays of numbers. ``docs/inside/segment-format.md`` lists the names.
 
-A *series* is a run of consecutive entries added by one node. Each entry's name holds the *tag* of its series,
-and its predecessor in that series. A *gap* is a range of ids that a group's cursor has passed, but in which a
-series may have undelivered entries.
+Several nodes may add entries concurrently, so an entry can reach a replica after a consumer group's cursor
+has passed its id. Series and gaps let the group still deliver it. A *series* is a run of consecutive entries
+added by one node. Each entry's name holds the *tag* of its series, and its predecessor in that series. A
+*gap* is a range of ids that a group's cursor has passed, but in which a series may have undelivered entries.
 
 This module is compiled (``stream_records.pxd``).
 """
@@ -40,7 +41,8 @@ MAX_DELETED: Final = STATE + b"d"
 GROUPS: Final = STATE + b"g"
 SERIES: Final = STATE + b"s"
 _OF_GROUPS: Final = STATE + b"h"
-# The kinds of a group's records, which follow ``group_prefix`` in their names.
+# The kinds of a group's records, which follow ``group_prefix`` in their names. The last two are the pending
+# entries, indexed by their consumer (owner) and by their id.
 CONSUMERS: Final = b"c"
 GAPS: Final = b"l"
 BY_OWNER: Final = b"o"
@@ -60,12 +62,14 @@ Element = tuple[bytes, bytes]
 
 
 def encode_numbers(numbers: Iterable[int]) -> bytes:
+    """Encode the value of a state record, as a RESP array of decimal numbers."""
     return resp.bulk_array(
         [resp.decimal(number) if -1 <= number <= _INT64_MAX else b"%d" % number for number in numbers]
     )
 
 
 def numbers_in(value: bytes) -> list[int]:
+    """Decode the value of a state record."""
     words = value.split()
     return [_number_in(words[at]) for at in range(2, len(words), 2)]
 
@@ -89,6 +93,7 @@ def number_under(collection: kernel.CollectionIndex, name: bytes) -> int:
 
 
 def _sized(text: bytes) -> bytes:
+    """Prefix bytes with their length, so that further parts of a name can follow."""
     return len(text).to_bytes(4) + text
 
 
@@ -151,6 +156,7 @@ def tag_in(entry: bytes) -> int:
 
 
 def predecessor_in(entry: bytes) -> int:
+    """The id of the previous entry in an entry's series."""
     return id_in(entry) - _number_of(entry[NAME_BYTES:])
 
 
@@ -201,6 +207,7 @@ def is_of_group(element: bytes) -> bool:
 
 
 def owner_prefix(prefix: bytes, consumer: bytes) -> bytes:
+    """The beginning of the names of one consumer's pending entries. ``prefix`` is its group's."""
     return prefix + BY_OWNER + _sized(consumer)
 
 
@@ -218,6 +225,7 @@ class EntryGap(NamedTuple):
 
 
 def gap_in(name: bytes, written_ms: int) -> EntryGap:
+    """Decode the name of a stored gap."""
     rest = name[-ID_BYTES - NAME_BYTES :]
     return EntryGap(_number_of(rest[-TAG_BYTES:]), id_in(rest), id_in(rest[ID_BYTES:]), written_ms)
 
@@ -255,6 +263,7 @@ class GroupProgress:
         return encode_numbers(numbers)
 
     def reached_in(self, tag: int, series: EntrySeries) -> int:
+        """The id up to which the group has dealt with each entry of a series."""
         return max(self.reached.get(tag, 0), series.base, self.start)
 
     def open_gaps(self, series: dict[int, EntrySeries]) -> list[EntryGap]:
@@ -311,6 +320,7 @@ class PendingEntry(msgspec.Struct, frozen=True, gc=False):
     is_acknowledged: int = 0
 
     def names_in(self, prefix: bytes) -> tuple[bytes, bytes]:
+        """The names of the two records, by id and by consumer. ``prefix`` is that of the group."""
         by_id = prefix + BY_ID + self.entry[:ID_BYTES] + _sized(self.entry[ID_BYTES:]) + self.consumer
         return by_id, owner_prefix(prefix, self.consumer) + self.entry
 

@@ -1,5 +1,9 @@
 """The state that a ``Transaction`` keeps for the elements of one key, in ``Record.collection``.
 
+The transaction (``features/transactions/transaction.py``) uses it to show commands their own uncommitted
+changes of a collection, and to validate at its commit that the collection has not changed. A *step* is one
+client command. A *guard* is a lease on a watched key (``watch_guards.py``).
+
 This module is compiled (``used_elements.pxd``).
 """
 

@@ -86,11 +86,13 @@ class Watches(Feature):
         # For this node's clients: the coordinator that got the WATCH, and the callback that wakes them.
         self._own: dict[Watched, tuple[NodeId, Callable[[int], None]]] = {}
         self._routed_by: object = None
-        # As a coordinator, by the token of the key: the nodes that wait, each with its oldest arrival.
+        # As a coordinator, by the key's token (the start of its digest, which its elements share): the nodes
+        # that wait, each with its oldest arrival.
         self._watchers: dict[int, dict[Watched, dict[NodeId, int]]] = {}
         # By token, the woken nodes that have not sent their next WATCH yet, with the time of each WAKE.
         self._woken: dict[int, dict[tuple[Watched, NodeId], int]] = {}
         self._deferred_pops: dict[int, asyncio.Future[None]] = {}
+        # The tokens to check for elements in this turn, and those whose WAKE a full link has rejected.
         self._changed: dict[int, None] = {}
         self._wakes_to_retry: dict[int, None] = {}
         # Watches that no write will wake, with their nodes. They are woken periodically instead.
@@ -129,6 +131,7 @@ class Watches(Feature):
     # Messages.
 
     def _send(self, node: NodeId, kind: Kind, watched: Watched, number: int) -> bool:
+        """Send a WATCH or WAKE, or handle it here if it is for this node. False if the link rejects it."""
         if node != self._batches.node:
             return self._peers.send(
                 node, kind, self._peers.next_request(), (encode(Watch(*watched, number)),)
@@ -156,6 +159,7 @@ class Watches(Feature):
                 log.warning("node %s sent a malformed watch: %s", node, error)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
+        """Poll the watches that a lost node coordinated, and drop those of its own clients."""
         for watched in [watched for watched, (asked, _) in self._own.items() if asked == node]:
             self._polled[self._batches.node, watched] = None
         for token, watches in list(self._watchers.items()):
@@ -235,6 +239,7 @@ class Watches(Feature):
                 self._note_served(token, watched, node)
 
     def _register(self, node: NodeId, watched: Watched, since_ms: int) -> None:
+        """Handle a node's WATCH, which also ends its turn. ``since_ms`` of 0 cancels the watch."""
         hashed_key = HashedKey.of(self._store.buckets.get(watched.bucket), watched.key)
         token, view = token_of(hashed_key.digest), self._batches.view
         targets = view.targets(hashed_key.bucket.properties.n, watched.bucket)
@@ -250,6 +255,7 @@ class Watches(Feature):
             self._check_soon([token])
 
     def _drop(self, token: int, watched: Watched, node: NodeId) -> None:
+        """Remove a node's watch, and stop listening to a key that has no watch left."""
         watches = self._watchers.get(token, {})
         if watches.get(watched, {}).pop(node, None) is None or watches[watched]:
             return
@@ -269,6 +275,7 @@ class Watches(Feature):
         self._changed |= dict.fromkeys(tokens)
 
     def _wake_watchers(self) -> None:
+        """Wake the nodes that wait for changed keys with elements, and release pops whose turn has come."""
         changed, self._changed = self._changed, {}
         for token in changed:
             for watched, nodes in list(self._watchers.get(token, {}).items()):

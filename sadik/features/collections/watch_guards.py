@@ -1,5 +1,8 @@
 """Guards, the short leases on watched keys that ``commands/handlers/watching.py`` takes for an EXEC.
 
+An EXEC that is not atomic checks its watched keys and runs its commands in separate steps. A guard is an
+advisory lock that makes other transactions on the key fail in between. Writes without WATCH ignore it.
+
 A guard exists only in the memory of the key's coordinator. It expires, because its holder may have died.
 """
 

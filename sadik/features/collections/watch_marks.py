@@ -35,6 +35,7 @@ class WatchMarks:
         self._cache = cache
         self._least = 1 + run // 4
         self._next = count(self._least).__next__
+        # By the start of a key's digest: its mark, and the period in which that was issued.
         self._marks: OrderedDict[int, tuple[int, object]] = OrderedDict()
 
     def __len__(self) -> int:
@@ -44,8 +45,8 @@ class WatchMarks:
         """Return the mark of a key, and watch the key for changes.
 
         Args:
-            period: Identifies a period in which this node sees all changes of the key. A new period gives a
-                new mark.
+            period: Identifies a period in which this node sees all changes of the key. It is the layout, or
+                the term of a strongly consistent partition. A new period gives a new mark.
         """
         token = token_of(digest)
         known = self._marks.pop(token, None)
@@ -68,6 +69,7 @@ class WatchMarks:
             self._feed.unlisten(token, self._on_change)
 
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
+        """Drop the mark of a key whose record or element was written, unless the write changes nothing."""
         if not (stored and (is_of_group(name[key_bytes(name) :]) or self._is_same(digest, name, stored))):
             self.forget(digest)
 

@@ -4,6 +4,10 @@ The routing kernel forwards each operation to the leader of its partition, like 
 operations that it forwards to no other node arrive at ``StrongBatches.run``. There, the operations of each
 open term (``term.py``) run as a sub-batch, and their results are held until a majority of the term has
 confirmed them. All other operations are retried or rejected.
+
+A batch stores its operations in columns (``kernels/reference/batch.py``). An ``index`` is a packed int32
+array of operation numbers. A status up to ``columns.NOTHING`` is a result, and any higher one is an error or
+leaves the operation to its command handler.
 """
 
 from __future__ import annotations
@@ -58,6 +62,7 @@ def leave_to_handlers(pending: PendingBatch, span: BatchSpan) -> None:
             writes = (
                 batch.kinds[first:stop].translate(None, _READS) if span.first <= first < span.stop else b""
             )
+            # Hand over a client's whole run if it has several commands, or a put with a context.
             if writes and (0 < commands[first] >> 8 < stop - first or columns.CONTEXT_PUT in writes):
                 batch.routing[first:stop] = bytes((columns.END,)) * (stop - first)
                 batch.status[first:stop] = bytes((columns.AGAIN,)) * (stop - first)
@@ -124,6 +129,7 @@ class StrongBatches:
             self._run_here(term, pending, numbers.tobytes())
 
     def _refuse(self, pending: PendingBatch, index: bytes, errors: list[Unavailable]) -> None:
+        """Fail each operation of ``index`` with its error, because its partition has no open term here."""
         sub_batch = pending.batch.pick(index)
         sub_batch.link()
         for i, error in enumerate(errors):
@@ -135,6 +141,7 @@ class StrongBatches:
         self._finish(pending, index, sub_batch)
 
     def _run_here(self, term: Term, pending: PendingBatch, index: bytes) -> None:
+        """Run operations as the leader, and hold their results until a majority has confirmed them."""
         sub_batch = pending.batch.pick(index)
         sub_batch.link()
         pending.outstanding += 1
@@ -191,6 +198,7 @@ class StrongBatches:
     def _on_confirmed(
         self, pending: PendingBatch, index: bytes, sub_batch: columns.Batch, error: Unavailable | None
     ) -> None:
+        """Release the results of a sub-batch, or fail them if no majority has confirmed them."""
         took_ns = self._store.clock.monotonic_ns() - pending.started_ns
         self._instruments.count_confirmed(
             error is None, took_ns, sub_batch.count - sub_batch.writes, sub_batch.writes
@@ -203,6 +211,7 @@ class StrongBatches:
         self._finish(pending, index, sub_batch)
 
     def _finish(self, pending: PendingBatch, index: bytes, sub_batch: columns.Batch) -> None:
+        """Hand the results of a sub-batch back to the coordinator, as if another node had sent them."""
         failures = encode_failures(sub_batch.errors, 0, sub_batch.count)
         self._answer(pending, index, packets.encode_answers(sub_batch, 0, sub_batch.count, failures))
 

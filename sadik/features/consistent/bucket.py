@@ -56,7 +56,12 @@ Another replica may still report that leader. Only the start time counts, so the
 
 @dataclass(slots=True)
 class ElectionCounts:
-    """Election counters for all strongly consistent buckets since the node started."""
+    """Election counters for all strongly consistent buckets since the node started.
+
+    Attributes:
+        takeovers: The partitions whose elections this node has won.
+        salvaged: Those of them that had to continue from a copy that may lack writes (``election.py``).
+    """
 
     takeovers: int = 0
     salvaged: int = 0
@@ -80,7 +85,7 @@ class StrongBucket:
         roles: By partition, this node's role.
         terms: The terms that are not closed.
         elections: The elections in progress.
-        degraded: The nodes that should not lead any partition.
+        degraded: The nodes that should not lead any partition, because they are slow or unhealthy.
         has_resigned: This node is shutting down, and no longer leads partitions.
         due_ns: The bucket needs no tick before this time.
     """
@@ -221,6 +226,7 @@ class StrongBucket:
         """Compute each partition's replicas and preferred leader from a new view."""
         targets = view.targets(self.hard_state.bucket.properties.n, self.name)
         if view.layout.step == COPYING:
+            # During rebalancing, ``also`` has the replicas of the new layout.
             targets = targets.also or targets
         properties = self.hard_state.bucket.properties
         is_away = [view.site_names[site] != properties.home for site in view.sites]
@@ -256,6 +262,7 @@ class StrongBucket:
                 term.retire()
 
     def _set_role(self, partitions: Sequence[int], role: Term | Following | Election | None) -> None:
+        """Give this node a role in some partitions, and update their election timers and routes."""
         for partition in partitions:
             self.roles[partition] = role
         if role is None:
@@ -281,6 +288,7 @@ class StrongBucket:
                 self._set_role([partition], None)
 
     def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None:
+        """Become the leader after an election. ``bases`` has the position that each partition starts from."""
         self._counts.takeovers += len(bases)
         self._counts.salvaged += len(bases) * is_salvaged
         assigned = self.assigned[min(bases)]
@@ -304,10 +312,12 @@ class StrongBucket:
             self.on_change()
 
     def on_closed(self, term: Term) -> None:
+        """Give up the partitions of a term that has ended."""
         self.terms.remove(term)
         self._set_role(term.partitions, None)
 
     def _on_left(self, following: Following) -> None:
+        """Give up the partitions in which this node has stopped following, and start an election soon."""
         if following in self._followings:
             self._followings.remove(following)
             self._set_role(following.partitions, None)
@@ -404,6 +414,7 @@ class StrongBucket:
         self._schedule.yield_to_candidate(outbid, self.clock.monotonic_ns())
 
     def _answer(self, session: ReplicaSession, message: Poll) -> None:
+        """Reply to a ``Poll`` with this replica's state, once any promise that it asks for is durable."""
         self._check_partitions(message.partitions)
         if message.ballot is not None:
             self._promise(message.partitions, message.ballot)
@@ -414,6 +425,7 @@ class StrongBucket:
         self.hard_state.when_durable(partial(_send, session, answer))
 
     def _follow(self, session: ReplicaSession, join: Join) -> None:
+        """Accept a leader's ``Join``, unless this replica has promised a higher ballot."""
         partitions, ballot = [origin.partition for origin in join.origins], join.position.ballot
         self._check_partitions(partitions)
         if any(self.hard_state.promised[partition] > ballot for partition in partitions):
@@ -457,6 +469,7 @@ class StrongBucket:
     # Ticks and elections.
 
     def on_tick(self, now_ns: int) -> None:
+        """Drive the terms, elections and maintenance, and compute when the next tick is due."""
         # Invite for one open term per tick, or a returning node would get all invitations at once.
         has_invited = False
         for term in [term for term in self.terms if not term.is_idle]:
@@ -534,6 +547,7 @@ class StrongBucket:
         self._election_ns = next_ns
 
     async def _run(self, election: Election) -> None:
+        """Run an election, and back off in the partitions that it has not won."""
         is_early = self.clock.monotonic_ns() < self._early_until_ns
         try:
             await election.run()

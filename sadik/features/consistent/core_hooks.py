@@ -28,6 +28,10 @@ class LeaderProtocol(BucketProtocol):
         self._strong, self._records, self._batches = strong, records, batches
 
     def route(self, pending: PendingBatch, span: BatchSpan, source: int, view: View) -> None:
+        """Assign the operations of one bucket in a batch to their leaders.
+
+        Each goes to exactly one node, and one reply completes it, because the leader collects the majority.
+        """
         if source == quorum.CLIENT and not pending.is_sub_batch:
             leave_to_handlers(pending, span)
         table = self._batches.table(span.bucket.name, view, is_forwarded=source == quorum.PEER)
@@ -38,18 +42,22 @@ class LeaderProtocol(BucketProtocol):
         pending.is_cross_site |= len(view.site_names) > 1
 
     def run(self, pending: PendingBatch, index: bytes, view: View) -> None:
+        """Run the operations that routing has assigned to this node."""
         self._batches.run(pending, index, view)
 
     def leader(self, bucket: bytes, key: bytes) -> NodeId | None:
+        """Return the node to forward a key's requests to; None for this node."""
         return self._records.leader_of(bucket, key)
 
     def collect(self, entries: Sequence[Entry], now_ms: int) -> int:
+        """Collect garbage among some records, and return the number of expired keys."""
         return self._strong.collect(entries, now_ms)
 
     def rebalancing_blocker(self) -> str:
         return self._strong.rebalancing_blocker()
 
     async def resign(self, timeout_ms: int, election_ms: int) -> None:
+        """Hand all partitions over to other leaders before a shutdown, within the two timeouts."""
         self._strong.resign()
         await until(lambda: not self._strong.has_terms, timeout_ms)
         # Stay until the elections end: they keep the other nodes busy, so quorums need this node most now.

@@ -1,5 +1,7 @@
 """Leader election for a set of partitions. ``bucket.py`` starts it when this replica's turn comes.
 
+``voting.py`` describes the protocol and defines its terms.
+
 1. Pre-vote. The candidate sends ``Poll`` without a ballot, and the other replicas reply with their states
    (``PollReply``). It stops if one of them has a leader, or if too few reply. An isolated node therefore does
    not disrupt a working leader.
@@ -184,6 +186,7 @@ class Election:
         return [partition for partition in partitions if self._bucket.roles[partition] is self]
 
     def _own_copies(self, partitions: Sequence[int]) -> Answers:
+        """Return ``Answers`` that hold only this replica's own state."""
         copies = self._bucket.copies_of(partitions)
         return {partition: {self._me: copy} for partition, copy in zip(partitions, copies, strict=True)}
 
@@ -250,6 +253,8 @@ class Election:
         """Choose the copy to continue from, salvaging one if necessary. None if too few have replied."""
         if source := voting.source_of(copies, self._me):
             return _ChosenCopy(source, copies[source], copies[source].position.voters, False)
+        # The partition is new, or a majority has lost data. Any member might still have a copy, so all must
+        # reply. A new partition need not wait for those that were absent when its bucket was created.
         assigned = self._bucket.assigned[partition]
         silent = {*assigned, *self._bucket.members()} - copies.keys()
         if self._me not in assigned or not silent <= self._hard_state.absent_since_creation:
@@ -308,6 +313,7 @@ class Election:
         return CopyReceiver(hard_state, differing, cursor_of)
 
     async def _copy_page(self, transfer: _Transfer, choices: dict[int, _ChosenCopy]) -> None:
+        """Fetch and store one page. Raises ``Unavailable`` if another candidate has taken over meanwhile."""
         source, is_salvaged, receiver = transfer
         ranges = receiver.next_request()
         positions = [choices[digests.partition].copy.position for digests in ranges]
@@ -317,6 +323,8 @@ class Election:
         receiver.store_reply(answer.ranges)
 
     async def _ask(self, source: NodeId, request: Compare) -> Differences:
+        """Send a ``Compare`` to the source of a transfer, and return its reply. Raises ``Unavailable``."""
+
         def start(done: Callable[[Message], None]) -> None:
             if not session.listen(done).send(request):
                 done(End("it cannot be reached"))
@@ -357,6 +365,7 @@ class Election:
             self._bucket.begin_term(bases, position, is_salvaged=first.is_salvaged)
 
     def _note_losses(self, bases: dict[int, Position]) -> None:
+        """Persist and log the possible data loss of salvaged partitions."""
         name = self._bucket.name.decode(errors="replace")
         if empty := [partition for partition, base in bases.items() if base == NO_POSITION]:
             self._hard_state.note_loss(empty, is_total=True)

@@ -98,6 +98,7 @@ class ElectionSchedule:
         self._backoff_ns = now_ns + min(_RETRY_NS << min(self._failures, 8), _BACKOFF_MAX_NS)
 
     def due(self, now_ns: int) -> DueElections:
+        """Classify the vacant partitions, and stop tracking those of which this node is no replica."""
         bucket, hard_state = self._bucket, self._bucket.hard_state
         due_now: list[int] = []
         cut_off: list[int] = []

@@ -2,8 +2,12 @@
 
 Only the leader does this work, and it replicates the results as entries of its term (``term.py``). A follower
 that used its own clock could release a lock too early, or show a key again that a client has seen expire.
+Requests call ``has_expired`` and ``delete`` before they read a record, and the garbage collector calls
+``collect``. ``write_records``, which stores changed records as one entry, also commits transactions
+(``replication.py``).
 
-``write_records``, which stores changed records as one entry, also commits transactions (``replication.py``).
+A record is either a key or one element of a collection. An element's name begins with its key's name, whose
+length ``key_bytes`` gives. Deleting a key hides its elements (``features/collections/__init__.py``).
 """
 
 from __future__ import annotations
@@ -78,13 +82,13 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
     """
     bucket, store = term.hard_state.bucket, term.hard_state.store
     records: list[Record] = []
-    gone = list(removed)
+    to_remove = list(removed)
     for digest, name, stored in keys:
-        if key_bytes(name) < len(name):
-            gone.append(digest)
+        if key_bytes(name) < len(name):  # a hash field
+            to_remove.append(digest)
             continue
         if not store.may_have_elements(bucket, name):
-            gone.append(digest)
+            to_remove.append(digest)
         elif not stored or not versions.is_dead(stored):
             record = Record(
                 bucket=bucket.name,
@@ -100,13 +104,13 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
             )
             record.delete()
             records.append(record)
-    write_records(term, records, gone)
+    write_records(term, records, to_remove)
 
 
 def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
     """Remove the given records if no request can see them. Returns how many keys have expired."""
     bucket, store = term.hard_state.bucket, term.hard_state.store
-    ended: list[Item] = []
+    deletable: list[Item] = []
     hidden: list[bytes] = []
     key_views: dict[bytes, typed.View | None] = {}
     expired = 0
@@ -118,16 +122,17 @@ def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
             expired += is_expired
             is_empty = typed.look(stored, 0, 0).kind and not store.may_have_elements(bucket, name)
             if is_expired or is_empty or versions.is_dead(stored):
-                ended.append((digest, name, stored))
+                deletable.append((digest, name, stored))
             continue
         if key not in key_views:
             (key_set,) = store.sets([digest_in(bucket, key)])
             key_views[key] = None if key_set is None else typed.look(key_set, 0, 0)
         if (key_view := key_views[key]) is not None:
             view = typed.look(stored, key_view.cleared_at, 0, True)
+            # The byte after the key's name is the element's kind, which must be that of the collection.
             if key_view.kind != name[len(key)] or (view.value is None and view.total is None):
                 hidden.append(digest)
             elif 0 <= view.expires_at_ms <= now_ms:
-                ended.append((digest, name, stored))
-    delete(term, ended, hidden)
+                deletable.append((digest, name, stored))
+    delete(term, deletable, hidden)
     return expired

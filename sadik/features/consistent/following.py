@@ -43,6 +43,7 @@ class Following:
             shared: shared.position
             for shared in {hard_state.cursors[partition] for partition in self.partitions}
         }
+        # A partition needs no state transfer if its copy is intact, and the leader has not changed it since.
         same: list[int] = []
         differing: list[int] = []
         for partition, base, changed in join.origins:
@@ -58,6 +59,7 @@ class Following:
         self._compare()
 
     def leave(self, reason: str, *, is_outbid: bool = False) -> None:
+        """Stop following, and tell the leader why. ``is_outbid`` means a promise to a higher ballot."""
         self._session.end(reason, is_outbid=is_outbid)
         self._on_end(self)
 
@@ -73,6 +75,7 @@ class Following:
         self._session.send(message)
 
     def _compare(self) -> None:
+        """Request the next page of the state transfer, unless all partitions are copied."""
         name, uncopied = self._hard_state.bucket.name, list(self._receiver.uncopied)
         if uncopied and not self._session.send(
             Compare(name, self._receiver.next_request(), [], uncopied=uncopied)
@@ -90,6 +93,7 @@ class Following:
             self._on_end(self)
 
     def _on_round(self, message: Round) -> None:
+        """Store a round's entries in order, advance the position, and acknowledge the round."""
         if message.number != self._round + 1:
             raise ProtocolError(f"round {message.number} has come after round {self._round}")
         hard_state = self._hard_state

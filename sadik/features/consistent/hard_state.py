@@ -3,6 +3,10 @@
 It consists of the records and, per partition, the promised ballot, the position and the condition of the copy
 (``voting.py``). Elections, leaders and followers all write through ``HardState``.
 
+The engine's *system values* are small named values outside all buckets. This module stores its table as
+``exact:<space>``, and each term's latest timestamp as ``exact:<space>:<slot>``, where the space is the
+bucket's storage space.
+
 Every change is one *step*, an atomic write of the engine (``Engine.write_step``), so records and positions
 agree after any crash. The partitions of one term share their position, a ``TermCursor``. A write therefore
 stores only one small value with its records. The *table* of all partitions is stored only when other state
@@ -94,6 +98,8 @@ class _StateRow(msgspec.Struct, array_like=True):
 
 
 class _StateTable(msgspec.Struct, array_like=True):
+    """The stored table. ``serial`` is the last one issued, and ``cursors`` has ``TermCursor`` fields."""
+
     incarnation: int
     serial: int
     cursors: list[tuple[Ballot, int, Voters, int, int]]
@@ -209,6 +215,7 @@ class HardState:
         return b"%b:%d" % (self._name, cursor.slot)
 
     def _table(self) -> bytes:
+        """Encode the table of all partitions, regrouping only those whose state has changed."""
         rows = self._rows
         for partition in self._dirty:
             self._row_of[partition].discard(partition)
@@ -236,11 +243,13 @@ class HardState:
     # Changes in memory, which the next step persists.
 
     def new_cursor(self, position: Position, slot: int = 0) -> TermCursor:
+        """Create a cursor at a position. It is stored once some partition refers to it."""
         self._serial += 1
         self._is_saved = False
         return TermCursor(*position, self._serial, slot)
 
     def promise(self, partitions: Iterable[int], ballot: Ballot) -> None:
+        """Raise the promised ballot of some partitions. A lower ballot changes nothing."""
         for partition in partitions:
             if self.promised[partition] < ballot:
                 self.promised[partition] = ballot
@@ -278,6 +287,7 @@ class HardState:
         return bool(self.opened[partition >> 3] >> (partition & 7) & 1)
 
     def note_loss(self, partitions: Iterable[int], *, is_total: bool) -> None:
+        """Record that partitions were salvaged, so that operators see a possible data loss."""
         now_ms = self.store.clock.wall_ms()
         self.losses = [
             *self.recent_losses(),
@@ -298,6 +308,7 @@ class HardState:
     # Steps. If the engine rejects one, it raises StorageError and stores nothing.
 
     def save(self) -> None:
+        """Persist the changes in memory, if there are any."""
         if not self._is_saved:
             self._step(None, (), [])
 
@@ -320,6 +331,7 @@ class HardState:
             raise
         cursor.stamp = timestamp
         if batch is not None:
+            # A digest is eight uint16, and the leading bits of the first one are its partition.
             self.changed[np.frombuffer(batch.digests, ">u2", 8 * batch.count)[::8] >> self._shift] = timestamp
         for digest in removed:
             self.changed[self.partition_of(digest)] = timestamp
@@ -345,6 +357,7 @@ class HardState:
     def _step(
         self, batch: columns.Batch | None, removed: Sequence[bytes], system: list[tuple[bytes, bytes]]
     ) -> None:
+        """Write records and system values atomically, together with the table if that has changed."""
         if not self._is_saved:
             system.append((self._name, self._table()))
         self._ticket = store_step(self.store, batch, removed, system)

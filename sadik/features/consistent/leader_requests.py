@@ -81,6 +81,8 @@ class ReadSets(_LeaderRequest, tag=1, frozen=True):
 
 
 class ReadCollection(_LeaderRequest, tag=2, frozen=True):
+    """Requests all elements of a collection."""
+
     key: bytes
     kind: int
 
@@ -269,6 +271,7 @@ class LeaderRequests:
     async def _run_or_forward(
         self, request: LeaderRequest, deadline_ns: int, *, is_forwarded: bool
     ) -> LeaderReply:
+        """Execute a request and have it confirmed if this node leads, or else forward it."""
         if (bucket := self._buckets.get(request.bucket)) is None:
             raise Unavailable("the bucket has just become plain; nothing was done")
         route = bucket.routes(is_forwarded=is_forwarded)[request.partition]
@@ -296,6 +299,7 @@ class LeaderRequests:
             raise Misrouted(f"{str(error).partition('; ')[0]}; nothing was read") from None
 
     async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
+        """Handle a request that another node has forwarded."""
         request: LeaderRequest = decoded(payload, LeaderRequest)  # type: ignore[arg-type]
         if request.bucket not in self._buckets:
             raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
@@ -358,6 +362,7 @@ class LeaderRequests:
         return record
 
     def _elements(self, hashed_key: HashedKey) -> list[Item]:
+        """Read all stored elements of a key. Raises ``LimitReached`` if they are too large to send."""
         items: list[Item] = []
         (after, last), size = range_of(hashed_key.digest), 0
         while page := self._store.engine.scan(
@@ -377,6 +382,7 @@ class LeaderRequests:
         return items
 
     async def _clear(self, term: Term, partition: int) -> None:
+        """Delete the keys of a partition, one page per entry."""
         hard_state = term.hard_state
         after, last = digest_range(partition, hard_state.partition_bits)
         while page := self._store.engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, hard_state.bucket.space):

@@ -46,6 +46,7 @@ class PartitionRoutes:
         self.down: Collection[NodeId] = ()
         self.is_single = False
         self._bucket = bucket
+        # By partition: the routes that follow from this node's roles, and the same completed with guesses.
         self._known: list[PartitionRoute] = [None] * len(bucket.roles)
         self._guessed = self._known
         self._stale: set[int] = set()
@@ -109,6 +110,7 @@ class PartitionRoutes:
         return bool(self._avoided)
 
     def _find_outdated_guesses(self) -> None:
+        """Invalidate the guesses that involve a replica whose link or health has changed."""
         self._must_check_guesses = False
         self._stale.update(self._via)
         for node, partitions in self._foreign.items():
@@ -153,6 +155,7 @@ class PartitionRoutes:
 
 
 def _route_of(role: object) -> PartitionRoute:
+    """Return the route that a role implies; None for a candidate or a term that is not open."""
     if isinstance(role, Following):
         return role.leader
     return role if isinstance(role, Term) and role.is_open else None

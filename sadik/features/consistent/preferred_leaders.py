@@ -30,6 +30,8 @@ def with_common_leaders(rows: Sequence[Replicas], nodes: Sequence[NodeId], bucke
     for replicas, size in sizes.items():
         for number in replicas:
             loads[number] += size
+    # Greedy balancing: the replica set with the most partitions chooses first, and takes its least loaded
+    # node.
     orders = {}
     for replicas, size in sizes.most_common():
         order = orders[replicas] = tuple(sorted(replicas, key=lambda number: (loads[number], ranks[number])))

@@ -106,6 +106,7 @@ class StrongReplication(Feature):
     def route(
         self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_sent: bool
     ) -> NodeId | None:
+        """Return the partition's leader, unless this node leads or may serve a stale read (R=1)."""
         strong_bucket, partition = self._buckets[bucket.name], self._partition_of(bucket, key)
         if need == THIS_NODE or (
             need <= LIST_READER and _allows_stale_read(strong_bucket, partition, options)
@@ -130,6 +131,7 @@ class StrongReplication(Feature):
         return self._partition_of(bucket, key)
 
     def part_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        """Return the partition's route, or the partition itself while it has no leader."""
         partition = self._partition_of(bucket, key)
         route = self._buckets[bucket.name].routes()[partition]
         return partition if route is None else (route,)
@@ -140,6 +142,7 @@ class StrongReplication(Feature):
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
     ) -> RequestOptions:
+        """Forbid stale reads, and name the home partition if the command may read other partitions."""
         if options.r == 1:
             # A write must not depend on a stale copy, even if its connection allows stale reads (R=1).
             options = replace(options, r=None)
@@ -192,6 +195,7 @@ class StrongReplication(Feature):
             record.begin_with(record.base)
 
     def mark(self, record: Record) -> str:
+        """Return the WATCH token of a key. Only a leader has marks, so a copy gives a constant."""
         return repr(
             self._local.marks.of(record.digest, record.dot_source)
             if isinstance(record.dot_source, Term)
@@ -220,6 +224,10 @@ class StrongReplication(Feature):
         done: Callable[[bool], None],
         is_update: bool = False,
     ) -> None:
+        """Fetch the transaction's foreign records and collections from their leaders, concurrently.
+
+        ``done`` always gets False, because the commands must run again with the copies.
+        """
         hard_state = self._buckets[transaction.bucket.name].hard_state
         by_partition: dict[int, dict[Record, None]] = {}
         for record in transaction.unconfirmed_records:
@@ -250,6 +258,7 @@ class StrongReplication(Feature):
     async def _copy(
         self, copies: RemoteCopies, partition: int, records: dict[Record, None], deadline_ns: int
     ) -> None:
+        """Fetch some records of one partition from its leader into ``copies``, or record the error there."""
         addresses: list[tuple[bytes, ...]] = [
             (record.key, record.element) if record.element else (record.key,) for record in records
         ]
@@ -269,6 +278,10 @@ class StrongReplication(Feature):
     async def _copy_collection(
         self, copies: RemoteCopies, reference: CollectionRef, key_record: Record, deadline_ns: int
     ) -> None:
+        """Fetch a whole collection from its leader into ``copies``, or record the error there.
+
+        A collection that this node leads is listed only if it has an unreadable record, and then fails.
+        """
         strong_bucket = self._buckets[key_record.bucket]
         try:
             if not key_record.is_foreign:
@@ -310,6 +323,10 @@ class StrongReplication(Feature):
         done: Callable[[CommitOutcome], None],
         is_update: bool = False,
     ) -> Failures | None:
+        """Store the changes as one entry per term, and wait for a majority of every term that was used.
+
+        A failure in the first term rejects the commit. A failure in a later one leaves it partly applied.
+        """
         changes: dict[Term, list[Record]] = {}
         for record in transaction.changes():
             if not isinstance(record.dot_source, Term) or not record.dot_source.is_open:

@@ -65,6 +65,7 @@ class RoleSummary(NamedTuple):
 
 
 def state_of(bucket: StrongBucket, partition: int) -> ReplicaState:
+    """Return this node's state of one partition."""
     hard_state, role = bucket.hard_state, bucket.roles[partition]
     name: Role = "none" if role is None else "follower" if isinstance(role, Following) else "candidate"
     return ReplicaState(
@@ -112,6 +113,7 @@ def summarize_roles(bucket: StrongBucket) -> RoleSummary:
 
 
 def losses_of(buckets: Iterable[StrongBucket]) -> list[SalvagedPartitions]:
+    """Return the recent salvages by this node, each of which is a possible data loss."""
     return [loss for bucket in buckets for loss in bucket.hard_state.recent_losses()]
 
 

@@ -35,7 +35,7 @@ _PAGE_BYTES: Final = 1 << 20
 
 
 class Piece(NamedTuple):
-    """A key with all or some of its elements."""
+    """A key with all or some of its elements. Each ``Item`` is a digest, a name and a version set."""
 
     key: Item
     elements: list[Item]
@@ -123,6 +123,7 @@ async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], R
 
 
 def _write(term: Term, items: Sequence[Item]) -> None:
+    """Store records as one entry of the term, with their original timestamps."""
     if items:
         packet = encode_items(items, EXCHANGE)
         timestamp = max(versions.timestamp_max(stored) for _, _, stored in items)
@@ -162,6 +163,7 @@ def _missing_records(term: Term, record: Record, piece: Piece) -> list[Item]:
 
 
 def _differing(term: Term, piece: Piece) -> Iterable[bool]:
+    """Yield for each element of a piece whether the leader stores another version set."""
     local_sets = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
     return (stored != item[2] for item, stored in zip(piece.elements, local_sets, strict=True))
 

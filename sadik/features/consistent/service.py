@@ -1,8 +1,8 @@
 """The service that runs all strongly consistent buckets of one node.
 
-It opens and closes an ``StrongBucket`` as bucket properties change, and passes on the node's events and
+It opens and closes a ``StrongBucket`` as bucket properties change, and passes on the node's events and
 messages. It also limits concurrent elections, and gives the replicas a new incarnation (``voting.Voter``)
-when the disk may have lost data.
+when the disk may have lost data. ``voting.py`` describes the protocol and defines its terms.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from sadik.storage.service import SyncService
 BUCKETS_MAX: Final = 64
 """The most strongly consistent buckets. Each has its own elections and per-partition tables in memory."""
 _CURRENT_MS: Final = 500
+"""The timeout of ``wait_until_current`` on fast links."""
 _ELECTIONS_MAX: Final = 4
 """The most elections that a node holds at once. More would make links and answers time out."""
 
@@ -103,6 +104,7 @@ class StrongService(Feature):
         if name in self.buckets and self._spaces[name] != current.space:
             self._close(name)
         if current.staged.space > current.space and not current.staged.stamp:
+            # A conversion was cancelled, so the hard state of its staged copy is garbage.
             self._remove_hard_state(current.staged.space)
         if not current.properties.consistent:
             return
@@ -133,6 +135,7 @@ class StrongService(Feature):
             self._tick_soon()
 
     def _hard_state_of(self, bucket: Bucket) -> HardState:
+        """Load a bucket's hard state from the engine, or create an empty one."""
         stored, bits = dict(self._store.engine.system_items()), self._view.partition_bits
         return HardState(
             bucket, bits, self._store, self._sync, self._entropy, stored, always_syncs=self._always_syncs
@@ -145,6 +148,7 @@ class StrongService(Feature):
         self._remove_hard_state(self._spaces.pop(name))
 
     def _remove_hard_state(self, space: int) -> None:
+        """Delete the system values of one storage space (``hard_state.py``)."""
         engine, hard_state = self._store.engine, b"exact:%d" % space
         names = [name for name, _ in engine.system_items() if (name + b":").startswith(hard_state + b":")]
         with suppress(StorageError):
@@ -169,6 +173,7 @@ class StrongService(Feature):
             self._tick_soon()
 
     def _tick_soon(self) -> None:
+        """Schedule an extra tick for the next event loop iteration, so that elections start at once."""
         if self._is_running and not self._is_tick_due:
             self._is_tick_due = True
             asyncio.get_running_loop().call_soon(self._tick_early)
@@ -179,6 +184,7 @@ class StrongService(Feature):
             self.on_tick(self._store.clock.monotonic_ns())
 
     def on_tick(self, now_ns: int) -> None:
+        """Report changes of the memory state to leaders, retry unsent messages, and tick the due buckets."""
         self._is_running = True
         if self._memory.is_full != self._is_full:
             self._is_full = self._memory.is_full
@@ -311,6 +317,7 @@ class StrongService(Feature):
         return in_doubt
 
     def _renew_incarnations(self) -> None:
+        """Make this node a new voter in all buckets, including the staged copies of conversions."""
         for bucket in self.buckets.values():
             bucket.renew_incarnation()
         for name, converted in self._store.buckets.converting.items():
@@ -321,6 +328,7 @@ class StrongService(Feature):
                     hard_state.save()
 
     def _on_new(self, session: ReplicaSession, message: Message) -> None:
+        """Pass the first message of a session to its bucket. Raises ``Unavailable`` to reject it."""
         if not isinstance(message, Poll | Join | Compare | NoLeader):
             session.end("the talk is over")
         elif message.bucket not in self.buckets or not self._is_running or self._is_unverified():

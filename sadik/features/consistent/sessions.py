@@ -75,12 +75,14 @@ class ReplicaSessions:
         peers.watch(lambda identity: None, self._on_link_down)
 
     def begin(self, node: NodeId, handler: Handler) -> ReplicaSession:
+        """Open a session with a node under a new request id. Nothing is sent yet."""
         return ReplicaSession(self, node, self.peers.next_request()).listen(handler)
 
     def on_tick(self) -> None:
         self.unsent = [(session, end) for session, end in self.unsent if not session.send(end)]
 
     def _on_messages(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        """Dispatch messages to their sessions' handlers. An error ends the session on both sides."""
         for node, frame in messages:
             handler = self.open.get((node, frame.request))
             try:

@@ -187,6 +187,7 @@ class CopyReceiver:
         return _packet_of(items), [digest for digest in removed if partition_of(digest) not in uncopied]
 
     def _add_to_buffer(self, items: Sequence[Item], removed: Sequence[bytes]) -> None:
+        """Buffer writes and removals until their partition is complete."""
         self._buffer |= {item[0]: item for item in items} | dict.fromkeys(removed)
         self._buffer_bytes += sum(len(stored) for _, _, stored in items) + DIGEST_BYTES * len(removed)
 
@@ -197,6 +198,7 @@ class CopyReceiver:
             self._store({})
 
     def _store(self, cursors: dict[int, TermCursor]) -> None:
+        """Write the buffer atomically, and give the completed partitions their new positions."""
         batch = self._hard_state.batch_of(_packet_of([item for item in self._buffer.values() if item]))
         self._hard_state.adopt(batch, [digest for digest, item in self._buffer.items() if not item], cursors)
         self._buffer, self._buffer_bytes = {}, 0

@@ -1,5 +1,7 @@
 """The leader's side of replication. A *term* is one ballot over partitions with the same replicas.
 
+``voting.py`` describes the protocol and defines its terms.
+
 The leader runs requests on its local records, like a single-node cluster. It stores each write immediately as
 an *entry*, and sends it to its followers in the next ``Round``. Followers are invited with ``Join``, and
 acknowledge with ``Confirm`` (``following.py``).
@@ -96,6 +98,8 @@ class TermHost(Protocol):
 
 
 class _RoundWaiter(NamedTuple):
+    """A request whose reply waits until a majority has confirmed round number ``round``."""
+
     round: int
     deadline_ns: int
     done: Confirmed
@@ -143,6 +147,7 @@ class Term(DotSource):
         self._last_issued = position.stamp
         # Round 1 is the invitation of the followers. The voters change only after a confirmed round.
         self._round = self._voters_round = 1
+        # The last round that a majority has confirmed, and the last one that ``flush`` has sent.
         self._confirmed = self._flushed = 0
         self._entries: list[Entry] = []
         self._is_round_due = self._is_round_fast = False
@@ -164,9 +169,7 @@ class Term(DotSource):
     # Requests.
 
     def timestamp_above(self, timestamp: int) -> int:
-        """Issue a timestamp above ``timestamp`` and all that the partitions ever had, whatever the clock
-        says.
-        """
+        """Issue a timestamp above ``timestamp`` and all earlier ones, even if the clock was set back."""
         self._last_issued = max(
             self._last_issued + 1, timestamp + 1, timestamp_at(self._host.clock.wall_ms())
         )
@@ -214,6 +217,7 @@ class Term(DotSource):
         self._flush_soon()
 
     def _flush_soon(self) -> None:
+        """Schedule a round for the end of this event loop iteration."""
         if not self._is_round_due:
             self._is_round_due = True
             self._host.call_soon(self.flush)
@@ -235,6 +239,7 @@ class Term(DotSource):
             self.hard_state.when_durable(partial(self._count_ack, self._own, self._round))
 
     def _send_round(self) -> None:
+        """Send the queued entries to all followers as the next round."""
         self._round += 1
         payload, self._entries = encode(Round(self._round, self._entries)), []
         for follower in self._followers.values():
@@ -264,6 +269,7 @@ class Term(DotSource):
         return has_invited
 
     def _drop(self, follower: Follower, reason: str) -> None:
+        """End a follower's session. It is invited again after ``_INVITE_NS``."""
         if follower.session is not None:
             follower.session.end(reason)
         follower.session, follower.is_caught_up, follower.uncopied = None, False, ()
@@ -272,6 +278,7 @@ class Term(DotSource):
         self._update_open()
 
     def _on_message(self, follower: Follower, message: Message) -> None:
+        """Handle a follower's acknowledgement, its request for a page, or the end of its session."""
         if isinstance(message, Confirm):
             follower.answered, follower.silent_since_ns = message.round, 0
             if message.incarnation != follower.incarnation:
@@ -291,6 +298,7 @@ class Term(DotSource):
                 self.retire()
 
     def _compare(self, follower: Follower, message: Compare) -> None:
+        """Send a follower the next page of its state transfer, or divide the term if that takes too long."""
         if self._entries:
             # The follower must get all entries that the page reflects before it gets the page.
             self._send_round()
@@ -336,6 +344,7 @@ class Term(DotSource):
             _confirm_in_all([part for part in parts if not used.isdisjoint(part.partitions)], waiter, None)
 
     def _update_open(self) -> None:
+        """Recompute whether a majority follows, and whether a majority has the memory for more data."""
         self._review_ns = 0
         is_open = not self.is_retiring and is_majority(self.cursor.voters, caught_up_voters(self._followers))
         with_capacity = [
@@ -355,6 +364,7 @@ class Term(DotSource):
         if number <= self._confirmed or self.is_closed:
             return
         followers, reached = self._followers, number
+        # Find the last round that a majority of each voter set has. Another incarnation counts as round 0.
         for voters in self.cursor.voters:
             rounds = sorted(
                 [
@@ -375,6 +385,7 @@ class Term(DotSource):
             _notify(waiters.popleft().done, None)
 
     def _quorum_error(self, why: str) -> QuorumMissed:
+        """Return the error for unconfirmed requests, which names each voter that is behind."""
         voters = self.cursor.voters[-1]
         reasons = tuple(
             (str(node), "it has not confirmed" if follower.is_caught_up else "it does not follow")
@@ -391,6 +402,7 @@ class Term(DotSource):
     # Ticks.
 
     def wake(self) -> None:
+        """Make an idle term get ticks again."""
         if self.is_idle:
             self.is_idle, self._majority_seen_ns = False, self._host.clock.monotonic_ns()
             self._host.due_ns = 0

@@ -1,11 +1,29 @@
-"""The safety rules of strongly consistent buckets, as pure functions.
+"""The protocol of strongly consistent buckets: its terms and invariants, and its rules as pure functions.
 
-The protocol gives each partition a single history. One replica is the leader, under a *ballot* (Raft's term,
-Paxos's proposal number), and orders its writes by increasing timestamps. A *position* in the history is a
-ballot and a timestamp. It also lists the *voters*, a majority of which must confirm each write.
+Purpose: each partition has a single history of writes, so that all requests are linearizable. One replica is
+the leader, elected under a *ballot* (Raft's term number, Paxos's proposal number), and orders its writes by
+increasing timestamps. A *position* in the history is a ballot and a timestamp, like Raft's term and log
+index. It also lists the *voters*, a majority of which must confirm each write. A *copy* is one replica's
+records of one partition. A *term* is the leadership of one node over some partitions under one ballot
+(``term.py``).
 
-A replica is a leader (``term.py``), a follower (``following.py``) or a candidate (``election.py``), or has no
-role. ``bucket.py`` makes the transitions, and ``messages.py`` lists the messages.
+Messages (``messages.py``):
+
+- Election: a candidate sends ``Poll`` to the replicas, first as a pre-vote and then with a ballot to promise.
+- Replication: the leader invites followers with ``Join``, and sends its writes in ``Round`` messages. The
+  followers acknowledge both with ``Confirm``.
+- State transfer: a candidate or follower with an outdated copy sends ``Compare``, and gets ``Differences``.
+
+States: a replica has one of four roles in each partition. ``bucket.py`` makes the transitions.
+
+from       to         when
+vacant     candidate  its election timer fires (``election_schedule.py``)
+candidate  leader     a majority has promised its ballot, and it has copied the best copy (``election.py``)
+candidate  vacant     the election fails
+any        follower   a leader sends ``Join`` with a ballot that is at least the promised one
+leader     vacant     it has no majority, hands over to the preferred leader, or shuts down
+follower   vacant     the leader ends the session, or the link to it breaks (``following.py``)
+any        vacant     it promises a higher ballot
 
 Invariants:
 
@@ -13,6 +31,7 @@ Invariants:
 - An intact copy holds exactly the records that the leader had at one position.
 - A new leader starts from a copy that a majority of that copy's voters is not ahead of, so the copy has every
   confirmed write. Only the loss of data at a majority forces an exception (``last_resort``).
+- A reply waits until a majority has confirmed a round that began after the request ran.
 - A replica that may have lost a promise or a write no longer counts as the same voter (``Voter``).
 
 Source: Viewstamped Replication (Oki and Liskov, 1988) for leader changes, and Raft (Ongaro and Ousterhout,
@@ -33,9 +52,10 @@ INCOMPLETE, UNVERIFIED, MIXED, INTACT = range(4)
 - ``INCOMPLETE``: The copy is being filled for the first time, or emptied.
 - ``UNVERIFIED``: It may have lost records.
 - ``MIXED``: It has lost no records, but some are from a later position.
-- ``INTACT``: It is intact, that is, known to have exactly the records of its position.
+- ``INTACT``: It is known to have exactly the records of its position.
 """
 CONDITIONS: Final = ("incomplete", "doubted", "mixed", "sound")
+"""The names of the conditions in reports, which are part of the HTTP API."""
 
 
 class Ballot(NamedTuple):
@@ -69,6 +89,7 @@ class Position(NamedTuple):
 
 
 NO_POSITION: Final = Position(NO_BALLOT, 0, ())
+"""The position of a replica that has never had a copy."""
 
 
 class Copy(NamedTuple):
@@ -76,6 +97,7 @@ class Copy(NamedTuple):
 
     Attributes:
         promised: The replica accepts no writes under a lower ballot.
+        condition: One of the conditions above, such as ``INTACT``.
         changed: The records have not changed since this timestamp.
         leader: The leader whose writes the replica currently accepts; empty if there is none.
     """

@@ -1,22 +1,31 @@
-"""The coordinator of a bucket conversion, called its *driver*.
+"""The conversion protocol, as run by its coordinator, which is called the *driver*.
 
-A conversion changes a bucket's key placement or consistency mode, or removes the bucket. The members build a
-*staged copy* under new digests while clients write. A short pause follows, for the last changes and a
-two-phase commit. The driver sends the members CONVERT steps (``messages.py``), and PAUSE calls with the phase
-(``node/keyspace/pauses.py``). Gossip also spreads the phase.
+Purpose: a conversion changes a bucket's key placement or consistency mode while it is in use, or removes the
+bucket. Either change gives the keys new digests, so the members build a *staged copy* of the bucket while
+clients write. A short pause follows, for the last changes and a two-phase commit.
 
-phase     what happens                                 who may cancel
-COPYING   members copy the keys; clients continue      an operator, or any member
-PAUSED    requests drain; the last changes are sent    any member
-PREPARED  the copy is on all disks                     the driver
-SWITCHED  the copy has become the bucket               no one
-FILLING   replaces SWITCHED if no keys are copied      no one
-OVER      the conversion has ended or was cancelled
+Messages: the driver sends all members CONVERT steps (``messages.py``), which ``participant.py`` executes. It
+sends them the phase in PAUSE calls (``node/keyspace/pauses.py``). Their replies say whether they have records
+or hints of the bucket, and bring any later phase that they know. Gossip also spreads the phase.
 
-Invariant: until the driver switches, the bucket is untouched, and any failure only cancels the conversion.
+States: the phase is stored in the bucket's metadata (``Conversion``). ``service.py`` recovers from each.
 
-An empty bucket needs no copy, and neither does a removal. Only these two can proceed while members are down.
-A *spare* bucket holds the keys of a conversion that an earlier version of Sadik began.
+phase     steps                   what happens                               who may cancel
+COPYING   STAGE, COPY, CATCH_UP   members copy the keys; clients continue    an operator, or any member
+PAUSED    SEAL, FINISH            requests drain; the last changes are sent  any member
+PREPARED  PREPARE                 the copy is on all disks                   the driver
+SWITCHED                          the copy has become the bucket             no one
+FILLING                           replaces SWITCHED if no keys are copied    no one
+OVER                              the conversion has ended or was cancelled
+
+Invariants:
+
+- Until the driver switches, the bucket is untouched, and any failure only cancels the conversion.
+- The driver switches only after every participating member has confirmed PREPARED.
+- No hint holds a write of the bucket when the copy is sealed, because the copy would lack that write.
+
+An empty bucket needs no copy, and neither does a removal. Only these two can proceed while members are down
+(``late_writes.py``). A *spare* bucket holds the keys of a conversion that an earlier version of Sadik began.
 """
 
 from __future__ import annotations
@@ -71,6 +80,7 @@ PAUSED_MS: Final = 10_000
 _SEND_WEIGHT: Final = 2
 """Sending a record takes about this many times as long as comparing it."""
 _HINTS_ROUNDS: Final = 40
+"""How often the driver polls for undelivered hints before it gives up. It polls less while clients wait."""
 _PAUSED_HINTS_ROUNDS: Final = 4
 _HINTS_PAUSE_S: Final = 0.25
 _OPEN_MS: Final = 10_000
@@ -107,6 +117,7 @@ class ConversionDriver:
         self._is_up, self._limits = peers.is_up, peers.limits
 
     async def begin(self, name: bytes, target: bytes, named: tuple[str, ...]) -> None:
+        """Run a new conversion to its end. ``target`` is the properties as JSON; empty for a removal."""
         try:
             conversion = await self._run_to_commit_point(name, target, named)
         except SadikError as error:
@@ -146,6 +157,15 @@ class ConversionDriver:
         has_spare: bool = False,
         absent: tuple[NodeId, ...] = (),
     ) -> Conversion:
+        """Publish a new conversion, and run it to its commit point. A failure cancels it.
+
+        Args:
+            copies: The bucket has keys, which must be copied.
+            has_spare: The keys are in the bucket's spare.
+            absent: The members that are down, and are left out.
+        Raises:
+            _Outdated: The caller should make another attempt, with a copy.
+        """
         bucket = self._buckets.get(name)
         timestamp = max(
             self._store.timestamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0
@@ -180,6 +200,7 @@ class ConversionDriver:
             raise
 
     async def _pause_empty(self, name: bytes, conversion: Conversion) -> Conversion:
+        """Bring a conversion without a copy to FILLING. Raises ``_Outdated`` if the bucket has got keys."""
         await self._propose_phase(name, conversion)
         await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
@@ -208,6 +229,7 @@ class ConversionDriver:
             self._check_unchanged(name, conversion)
             return list(all_replies(outcomes).values())
 
+        # COPYING: send all pages, and then the changes, until little is left for the pause.
         await ask(Action.STAGE)
         held = sum(reply.usage.data.records for reply in replies.values() if reply.usage)
         await self._copy_pages(name, ask, held / self._members.view.effective_n(bucket.properties.n))
@@ -218,6 +240,7 @@ class ConversionDriver:
             if self._now_ns() - began_ns < _CAUGHT_UP_NS + self._limits.extra_ns(2):
                 break
 
+        # PAUSED: stop the clients' requests, and send the last changes.
         await self._pauses.hold(name, self.require_all_members())
         conversion = self._advance(name, conversion, ConversionPhase.PAUSED)
         await self._propose_phase(name, conversion)
@@ -226,6 +249,7 @@ class ConversionDriver:
         timestamp = max(reply.stamp for reply in await ask(Action.FINISH))
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
         await ask(Action.PREPARE, timestamp)
+        # The commit point: this node stores the new properties together with the phase SWITCHED.
 
         conversion, flushed_at = (
             replace(conversion, phase=ConversionPhase.SWITCHED),
@@ -326,6 +350,7 @@ class ConversionDriver:
         await self._propose_phase(name, conversion)
 
     async def end(self, name: bytes, conversion: Conversion) -> None:
+        """Announce the switch, if there is one, and then the phase OVER, which resumes all requests."""
         if conversion.is_switching:
             # A member that misses the switch is sealed and runs no commands, so the others can continue.
             await self.announce(name)
@@ -334,6 +359,7 @@ class ConversionDriver:
         await self.announce(name)
 
     async def remove_spare(self, spare: bytes) -> None:
+        """Flush and remove a spare bucket."""
         await self._flusher.flush_paused(spare)
         self._buckets.remove(spare, self._store.timestamp_above(0))
 
@@ -351,6 +377,7 @@ class ConversionDriver:
         if not absent or not members.view.layout.is_settled or not members.has_level(levels.ABSENCES):
             return ()
         down, targets = len({*map(node_of, absent)}), members.view.targets(bucket.properties.n, name)
+        # A majority of the nodes, and of each partition's primaries, must be up.
         if (
             2 * down >= len({*map(node_of, members.present())})
             or 2 * targets.live_primaries.min() <= targets.n
@@ -368,12 +395,14 @@ class ConversionDriver:
         return members
 
     def _check_unchanged(self, name: bytes, conversion: Conversion) -> None:
+        """Raise ``Unavailable`` if the conversion was cancelled or replaced meanwhile."""
         if self.conversion_of(name) != conversion:
             raise Unavailable(_CANCELLED)
 
     def _advance(
         self, name: bytes, conversion: Conversion, phase: ConversionPhase, **fields: Any
     ) -> Conversion:
+        """Store the next phase in this node's metadata of the bucket, and return the new state."""
         self._check_unchanged(name, conversion)
         conversion = replace(conversion, phase=phase, **fields)
         self._buckets.convert(name, conversion)

@@ -36,11 +36,14 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
     """Store a bucket's late writes durably as hints. After a ``StorageError``, the call may be repeated.
 
+    ``before`` and ``after`` are the bucket before and after the conversions that this node has missed.
+
     Cost: blocks the event loop for all records that were not flushed, so that no write slips in.
     """
     if before.is_strong or after.conversion is None:
         return
     uncopied = after.conversion.uncopied
+    # Late writes exist only if every conversion that this node has missed copied no keys.
     if not uncopied.first <= before.generation < after.generation <= uncopied.last:
         return
     flushed_at, now_ms = max(before.flushed_at, uncopied.flushed_at, after.flushed_at), core.clock.wall_ms()
@@ -48,6 +51,7 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
     for page in _pages(core, before, flushed_at, with_hints=core.id in uncopied.absent):
         if not (items := [item for item in page if not is_flushed_or_expired(item[2], flushed_at, now_ms)]):
             continue
+        # The bucket cannot merge the records if it is now strongly consistent, or was removed and recreated.
         if after.properties.consistent or after.life != before.life:
             target = _late_bucket(core, after)
             items = [
@@ -84,6 +88,7 @@ def _late_bucket(core: Node, bucket: Bucket) -> Bucket:
 
 
 def _add_hints(core: Node, target: Bucket, items: list[Item]) -> None:
+    """Rename records for the bucket ``target``, and store them as hints for its primaries."""
     view = core.members.view
     by_primary: defaultdict[NodeId, list[Item]] = defaultdict(list)
     for _, old_name, stored in items:

@@ -1,4 +1,8 @@
-"""The payloads of CONVERT calls: the driver's steps, and the records that replicas send each other."""
+"""The payloads of CONVERT calls. ``driver.py`` describes the protocol.
+
+The driver sends each member a ``Step``. While they copy, the members send each other ``Records``, ``Check``
+and ``Fetch`` (``sender.py``). The *source* is the bucket as it is, and the *staged copy* is its new form.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +96,7 @@ Order = Step | Records | Check | Fetch
 
 
 class ConvertRequest(Packed, frozen=True):
-    """A request that belongs to the conversion identified by ``timestamp``."""
+    """A request that belongs to the conversion identified by the timestamp ``stamp``."""
 
     bucket: BucketName
     stamp: Unsigned
@@ -106,7 +110,7 @@ class ConvertReply(Packed, frozen=True, omit_defaults=True):
         sent, checked: The records that the member has sent in pages, and those that it has compared.
         is_copied: The member has sent and compared all of its pages.
         stamp: The greatest timestamp that the member knows of in the copy.
-        packet, last: For ``Fetch``, as in ``CopyPage``.
+        packet, last: For ``Fetch``, the encoded records of a page, and its last digest if more follow.
         differing: For ``Check``, the number of the first record that differs.
     """
 

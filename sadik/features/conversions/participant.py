@@ -47,6 +47,7 @@ from sadik.storage.service import SyncService
 _TIMEOUT_MS: Final = 60_000
 """The timeout of a call that no client waits for. It is long, as the receiver serves its clients first."""
 _PROGRESS_S: Final = 0.5
+"""A COPY step replies with its progress after this long."""
 
 
 @dataclass(slots=True)
@@ -111,6 +112,7 @@ class ConversionParticipant:
     def _answer(
         self, sender: NodeId, request: ConvertRequest
     ) -> ConvertReply | Coroutine[Any, Any, ConvertReply]:
+        """Handle a CONVERT request: a step of the driver, or a message of another member's sender."""
         order, began_ns = request.order, self._store.clock.monotonic_ns()
         if isinstance(order, Step):
             return self._run_step(request, order)
@@ -130,6 +132,7 @@ class ConversionParticipant:
         return reply
 
     def _copy_of(self, request: ConvertRequest) -> _ActiveCopy:
+        """Return a request's copy. Raises ``Unavailable`` if it is gone, or the disk has lost data since."""
         copy, engine = self._copies.get(request.bucket), self._store.engine
         if copy is None or copy.timestamp != request.stamp:
             raise Unavailable(f"node {self._peers.node} has restarted, or has called the conversion off")
@@ -140,6 +143,7 @@ class ConversionParticipant:
     # The driver's steps.
 
     async def _run_step(self, request: ConvertRequest, step: Step) -> ConvertReply:
+        """Execute one step of the driver (``Action``), and report this node's progress."""
         name, is_copied = request.bucket, False
         if step.action == Action.CANCEL:
             self.on_cancel(name)
@@ -212,6 +216,7 @@ class ConversionParticipant:
         return await self.endpoint.call(node, ConvertRequest(name, timestamp, order), lane=BULK)
 
     async def _finish(self, copy: _ActiveCopy) -> None:
+        """Send the last changes. A strongly consistent source must first have all confirmed writes here."""
         name, partitions = copy.source.name, copy.sender.partitions if copy.source.is_strong else []
         is_current = not partitions or await self._strong.wait_until_current(name, partitions)
         await copy.sender.catch_up(is_last=True)
@@ -221,6 +226,7 @@ class ConversionParticipant:
     # The staged copy.
 
     def _save(self, copy: _ActiveCopy, records: Records) -> ConvertReply:
+        """Store a sender's records in the staged copy, and reply with their greatest timestamp."""
         store, batch, timestamp = self._store, None, 0
         if records.packet:
             if store.memory.is_full:
@@ -242,6 +248,7 @@ class ConversionParticipant:
         return ConvertReply(stamp=timestamp)
 
     def _check(self, check: Check) -> ConvertReply:
+        """Compare the staged copy with a sender's fingerprints, and report the first record that differs."""
         status = self._store.compare(
             len(check.digests) // DIGEST_BYTES, check.digests, check.fingerprints
         ).status
@@ -264,6 +271,7 @@ def _store_staged(
     elif batch is None:
         store.ticket_last = store.engine.remove_many(removed)
     else:
+        # As for any write, the node's clock and its persisted bound must stay above all stored timestamps.
         if timestamp <= store.hybrid.limit():
             store.hybrid.advance(timestamp)
         if timestamp >= store.bound.stamp:

@@ -48,6 +48,7 @@ _GATHER_S: Final = 0.02
 _QUOTED_KEY_BYTES: Final = 100
 
 Ranges = list[tuple[bytes, bytes]]
+"""Ranges of digests, each as the digest before it and its last digest."""
 
 
 class _Window:
@@ -97,6 +98,7 @@ class CopySender:
     ) -> None:
         self._source, self._target = source, target
         self._view, self._store, self._peers, self._throttle, self._call = view, store, peers, throttle, call
+        # By partition, the node numbers of the primaries before and after the conversion.
         self._old, self._new = (view.targets(bucket.properties.n).primaries for bucket in (source, target))
         self._source_partitions = (
             [source.properties.partition or 0] if source.properties.together else range(len(self._old))
@@ -169,6 +171,7 @@ class CopySender:
         return ConvertReply(packet=b"" if is_known else packets.join_sets([page], EXCHANGE), last=page.last)
 
     async def _copy_pages(self) -> None:
+        """Send all pages of this node's partitions, and then verify them in a second pass."""
         if not self._source.is_strong:
             # A former replica may have the only copy of a write, until its cleanup has handed that over.
             is_foreign = (self._old != self._view.me).all(axis=1)
@@ -201,6 +204,7 @@ class CopySender:
         return self._store.clock.monotonic_ns(), self._read(ranges)
 
     def _read(self, ranges: Ranges, scale: int = 1) -> PackedScan:
+        """Read the first page of the source in some ranges. ``scale`` multiplies the page size."""
         engine = self._store.engine
         others = [space for space in engine.spaces() if not self._source.has(space)]
         page = pages.read_page(engine, ranges, scale * PAGE_KEYS, scale * PAGE_BYTES, others)
@@ -213,10 +217,12 @@ class CopySender:
         return Unavailable(f"node {self._peers.node} has lost data that is not repaired yet")
 
     def _note_page(self, page: PackedScan, ranges: Ranges) -> int:
+        """Mark a former replica's records as changed, so that they are pushed to their senders."""
         self._changed.update([item[:2] for item in pages.items_of(page)])
         return pages.size_of(page)
 
     def _send_page(self, page: PackedScan, ranges: Ranges) -> int:
+        """Send a page to the new replicas, and fetch what the other old replicas have in its ranges."""
         if not self._source.is_strong:
             fetch = Fetch(ranges, _hash_of(page))
             for number in self._old[self._view.partition_of(ranges[0][1]), 1:].tolist():
@@ -239,6 +245,7 @@ class CopySender:
             fetch = Fetch(_split(fetch.ranges, reply.last)[1], b"")
 
     def _check_page(self, page: PackedScan, ranges: Ranges) -> int:
+        """Have the new replicas verify a page, except for the records whose changes are still unsent."""
         self.checked += page.taken
         if self._changed and not self._changed.keys().isdisjoint(pages.split_digests(page.digests)):
             page = pages.page_of([item for item in pages.items_of(page) if item[0] not in self._changed])
@@ -258,6 +265,7 @@ class CopySender:
     # Changed records.
 
     async def _stream_changes(self) -> None:
+        """Keep sending the changed records in the background."""
         while self._is_tracking:
             async with self._sending:
                 await self._send_changes()
@@ -285,11 +293,13 @@ class CopySender:
             await self._change_calls.wait(_CALLS_MAX)
 
     async def _push_to_sender(self, sender: NodeId, items: list[Item]) -> None:
+        """Have a partition's sender merge records that have changed on this replica."""
         items = [item for item in items if item[2]]
         if items and any(await push(self._peers, sender, items, "conversion")):
             raise Unavailable(f"node {sender} refuses a record of node {self._peers.node}")
 
     def _send_items(self, items: list[Item]) -> None:
+        """Send changed records to the new replicas. An empty version set becomes a removal."""
         if self._loses_siblings:
             flushed_at = self._source.flushed_at
             items = [
@@ -303,11 +313,13 @@ class CopySender:
     # Sending to the new replicas.
 
     def _converted(self, page: PackedScan) -> PackedScan:
+        """Return a page as the staged copy stores it, with new digests and any siblings resolved."""
         if self._loses_siblings:
             page = page_in_strong_form(page, self._source.flushed_at, self._now_ms, self._resolve)
         return self._placed(page)
 
     def _placed(self, page: PackedScan) -> PackedScan:
+        """Give the records of a page their names and digests in the staged copy."""
         old, new = self._source.prefix, self._target.prefix
         if old != new:
             # The source is a spare bucket.
@@ -317,6 +329,7 @@ class CopySender:
         return pages.placed_in(self._target, page)
 
     def _by_new_replica(self, page: PackedScan) -> Iterator[tuple[NodeId, NDArray[np.int32]]]:
+        """Yield each new replica with the indexes of its records in a converted page."""
         return pages.shares(self._view, self._new, page.taken, page.digests)
 
     def _send(self, page: PackedScan, window: _Window) -> None:

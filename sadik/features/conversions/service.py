@@ -120,7 +120,7 @@ class Conversions(Feature):
         """Convert a bucket to ``target``, or remove it if None. Cancelling the caller does not stop it.
 
         Args:
-            named: As in ``Conversion``.
+            named: The names of the properties that the operator has set. The others keep their values.
         Raises:
             InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is unchanged.
             Unavailable: A node has failed. The error says whether the conversion will continue later.
@@ -152,6 +152,7 @@ class Conversions(Feature):
         return True
 
     def _cancel_here(self, name: bytes) -> None:
+        """Handle an operator's CANCEL step, as the driver."""
         conversion = self._buckets.get(name).conversion
         if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
             raise InvalidRequest("the keys are copied already, so the conversion cannot be called off")
@@ -223,6 +224,7 @@ class Conversions(Feature):
         return task
 
     def _on_end(self, name: bytes, task: asyncio.Task[None]) -> None:
+        """Clean up after a task. If it has failed, note the reason; ``on_tick`` retries it."""
         del self._tasks[name]
         self._driver.progress.pop(name, None)
         if task.cancelled() or (error := task.exception()) is None:

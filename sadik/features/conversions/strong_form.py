@@ -29,6 +29,7 @@ _VALUE_COUNT_AT: Final = 4
 def page_in_strong_form(page: PackedScan, flushed_at: int, now_ms: int, resolve: Resolve) -> PackedScan:
     """Rewrite a page for a strongly consistent bucket, and drop the records with no value left."""
     data, at = np.frombuffer(page.values, np.uint8), pages.offsets(page.value_lengths)[:-1] + _VALUE_COUNT_AT
+    # Fast path: a record with exactly one value needs no rewrite, unless the bucket was flushed.
     are_single = (data[at] == 1) & (data[at + 1] == 0)
     if not flushed_at and are_single.all():
         return page
@@ -45,6 +46,7 @@ def in_strong_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) -
         return stored
     stored = above(stored, flushed_at)
     entries, values = versions.decode(stored)
+    # Collection heads and counter totals are CRDT state, and all stay. Of the other values one is kept.
     untyped = [value for value in values if value.kind not in (typed.HEAD, typed.TOTAL)]
     if len(untyped) < 2 or key_bytes(name) < len(name):
         # No client sees the siblings of an element, and its next write replaces them.
@@ -55,6 +57,7 @@ def in_strong_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) -
     )
     if living and len(untyped) == len(values):
         if kept.flags == versions.TOMBSTONE and kept.kind != typed.EXPIRED:
+            # A concurrent delete is the newest sibling, but a value has survived it.
             kept = living[0]
         elif len(living) > 1 and kept == living[0]:
             kept = kept._replace(payload=_resolved_payload([sibling.payload for sibling in living], resolve))

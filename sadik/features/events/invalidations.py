@@ -99,11 +99,13 @@ class ChangeNotices(Feature):
         return not self._following.is_calling
 
     def _on_answer(self, node: NodeId, request: FollowRequest, outcome: Exception | None) -> None:
+        """Record a replica's reply to FOLLOW. The new buckets had no notices so far, so they get a gap."""
         requested, before = frozenset(request.buckets), self._confirmed[node]
         self._confirmed[node] = requested if outcome is None else requested & before
         self._note_gaps(requested - before)
 
     def _note_gaps(self, buckets: Collection[bytes]) -> None:
+        """Tell this node's clients that any key of some buckets may have changed."""
         for bucket in sorted(buckets):
             self.on_notice(ChangeNotice(bucket, {}, is_gap=True))
 
@@ -136,6 +138,7 @@ class ChangeNotices(Feature):
         self._set_follower(node, set(request.buckets))
 
     def _set_follower(self, node: NodeId, buckets: Collection[bytes]) -> None:
+        """Replace the buckets that a node follows, and listen to the changes of all followed buckets."""
         followers = {
             name: [follower for follower in nodes if follower != node]
             for name, nodes in self._followers.items()

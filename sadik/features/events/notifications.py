@@ -1,10 +1,10 @@
 """Keyspace notifications: their setting, their channels, and the events that no command causes.
 
 The node that commits a command publishes ("announces") its events (``commands/monitoring/events.py``). Expiry
-and
-eviction have no command: each replica removes the key on its own. For these, the store's change feed calls
-``KeyEvents._before_removal`` before it replaces or removes a record. That method decides whether the write
-ends a key or a hash field, and ``removals.py`` then ensures that only one replica announces it.
+and eviction have no command: each replica removes the key on its own. For these, the store's change feed
+calls ``KeyEvents._before_removal`` before it replaces or removes a record. That method decides whether the
+write expires or evicts a key or a hash field, and ``removals.py`` then ensures that only one replica
+announces it.
 
 An event's class is one letter of Redis's ``notify-keyspace-events`` setting.
 """
@@ -32,6 +32,7 @@ SETTING: Final = "notify-keyspace-events"
 _LETTERS: Final = "Ag$lshzxeKEtmdn"
 _ALL: Final = "g$lshzxetd"
 _EVENTS: Final = {
+    """The names of the events of each class."""
     "g": "copy_to del expire move_from move_to persist rename_from rename_to restore",
     "$": "append incrby incrbyfloat pfadd set setbit setrange",
     "l": "linsert lpop lpush lrem lset ltrim rpop rpush sortstore",
@@ -86,6 +87,7 @@ class KeyEvents:
         self._on_settings()
 
     def _on_settings(self) -> None:
+        """Derive the enabled classes from the setting. Without K or E, no event is published."""
         letters = frozenset(self._settings.get(SETTING).replace("A", _ALL))
         self.classes = letters if letters & {"K", "E"} else frozenset()
         self.of_commands = not self.classes.isdisjoint("g$lshztmn")
@@ -123,6 +125,7 @@ class KeyEvents:
         if has_value(typed.look(stored, bucket.flushed_at, now_ms)):
             is_gone = is_evicting and not has_value(typed.look(replacement, bucket.flushed_at, now_ms))
             return partial(self._on_eviction, bucket, key, stored, replacement) if is_gone else None
+        # The key has no value now. Looking at it as of time 0 shows whether an expiry is the reason.
         before = typed.look(stored, bucket.flushed_at, 0)
         if not has_value(before) or not self._is_unannounced_expiry(
             bucket, stored, replacement, before.expires_at_ms

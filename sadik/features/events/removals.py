@@ -1,16 +1,16 @@
 """Publishes one keyspace event per expired or evicted key, even if the key's coordinator changes.
 
-An *ending* is the expiry or eviction of a record on one replica. To *announce* it is to publish its event to
-subscribers. Every replica expires or evicts a key on its own, and ``notifications.py`` passes each ending to
+A *removal* is the expiry or eviction of a record on one replica. To *announce* it is to publish its event to
+subscribers. Every replica expires or evicts a key on its own, and ``notifications.py`` passes each removal to
 this module.
 
-Normally the key's coordinator announces the ending, for an expiry after a read quorum has confirmed it
+Normally the key's coordinator announces the removal, for an expiry after a read quorum has confirmed it
 (``expiry_checks.py``). But the coordinator may stop just then, or a node may become coordinator after it has
 removed the key. So a node reports the ids of the events that it has announced to all nodes, in an ANNOUNCED
-message. The other replicas wait for that report. A replica that gets none in time announces the ending
+message. The other replicas wait for that report. A replica that gets none in time announces the removal
 itself, after the same quorum read.
 
-Two nodes may therefore announce the same ending. The subscriber's node drops an event that it already knows
+Two nodes may therefore announce the same removal. The subscriber's node drops an event that it already knows
 from another node (``note``), so a timeout that is too short costs only messages.
 
 A node that reconnects to the cluster does not know yet which nodes have subscribers. Its events would miss
@@ -64,6 +64,7 @@ _CHECKS_PER_TICK: Final = 2048
 
 
 def event_id(bucket: bytes, key: bytes, event: str, number: int) -> EventId:
+    """Return the id that all replicas compute for an event. ``number`` is its expiry or timestamp."""
     hashed = digest.digest(event.encode() + digest.address_name(bucket, key))
     return int.from_bytes(hashed[:7], "little"), max(number, 0)
 
@@ -94,7 +95,7 @@ class Removal(NamedTuple):
 
 
 class RemovalAnnouncer(Feature):
-    """Tracks which events the nodes have announced, and the endings that still wait for a report.
+    """Tracks which events the nodes have announced, and the removals that still wait for a report.
 
     Attributes:
         is_on: Events for expired or evicted keys are enabled.
@@ -127,8 +128,8 @@ class RemovalAnnouncer(Feature):
         self._routed_by: object = None
         self._unreported: list[EventId] = []
         self._reported: deque[EventId] = deque(maxlen=_REPORTED_AGAIN_MAX)
-        # Endings that wait for a report, each with the monotonic time at which its wait began. After the
-        # short wait, an ending moves to the second queue.
+        # Removals that wait for a report, each with the monotonic time at which its wait began. After the
+        # short wait, a removal moves to the second queue.
         self._waiting: deque[tuple[int, Removal]] = deque(maxlen=_EVENTS_MAX)
         self._waiting_long: deque[tuple[int, Removal]] = deque(maxlen=_EVENTS_MAX)
         peers.on_batch(Kind.ANNOUNCED, self._on_reports)
@@ -137,6 +138,7 @@ class RemovalAnnouncer(Feature):
     # Announced events.
 
     def _announcer(self, event: EventId) -> NodeId | None:
+        """Return the node that has announced an event, or a later one of its key; None if none is known."""
         known = self._known.get(event[0]) or self._known_previous.get(event[0])
         return known[1] if known is not None and known[0] >= event[1] else None
 
@@ -161,18 +163,21 @@ class RemovalAnnouncer(Feature):
         return True
 
     def _report(self) -> None:
+        """Send all connected nodes the ids of the events that this node has announced in this turn."""
         events, self._unreported = self._unreported, []
         self._reported += events
         self._send(sorted(self._linked), events)
 
     def _on_link_up(self, peer: Identity) -> None:
+        """Send a new peer this node's recent events, and defer checks if this node was cut off."""
         was_cut_off = not is_node_majority([self._batches.node, *self._linked], self._batches.view.nodes)
         self._linked[peer.node] = peer.actor
         if not self.is_on:
             return
         if was_cut_off:
             self._deferring_since_ns = self._rejoined_ns = self._clock.monotonic_ns()
-        # The report shares its frame with this node's LISTEN, which leaves in the next turn.
+        # Send the report in the next turn, together with this node's subscriptions (LISTEN). Its arrival then
+        # implies that the peer knows them.
         asyncio.get_running_loop().call_soon(self._send, [peer.node], list(self._reported))
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
@@ -194,10 +199,10 @@ class RemovalAnnouncer(Feature):
             except ProtocolError as error:
                 log.warning("node %s sent a malformed report of events: %s", node, error)
 
-    # Endings that are not announced yet.
+    # Removals that are not announced yet.
 
     def coordinates(self, bucket: Bucket, key: bytes) -> bool:
-        """Whether this node coordinates a key, and so announces its ending without waiting."""
+        """Whether this node coordinates a key, and so announces its removal without waiting."""
         return self._has_majority(bucket) and self._routing.route(bucket.name, key, single=True) is None
 
     def is_per_site(self, bucket: Bucket) -> bool:
@@ -209,6 +214,7 @@ class RemovalAnnouncer(Feature):
     def actors_of_site(self) -> list[int]:
         """Return the known actors of the other nodes in this site."""
         view = self._batches.view
+        # A view numbers this node's own site 0.
         site_nodes = [node for node, site in zip(view.nodes, view.sites, strict=True) if not site]
         return [self._linked[node] for node in site_nodes if node in self._linked]
 
@@ -239,7 +245,7 @@ class RemovalAnnouncer(Feature):
         return self._batches.node in demoted and not primaries <= demoted
 
     def check(self, removal: Removal) -> None:
-        """Announce an ending if a read quorum confirms it. Without a quorum, wait for a report instead."""
+        """Announce a removal if a read quorum confirms it. Without a quorum, wait for a report instead."""
         if self.defers_to_other_replica(removal.bucket, removal.key):
             self.wait_for(removal)
             return
@@ -262,7 +268,7 @@ class RemovalAnnouncer(Feature):
         self._checks.add(bucket, options, record)
 
     def _announce(self, removal: Removal, removed_ms: int) -> None:
-        """Announce a confirmed ending, and claim the key's expiries up to ``removed_ms`` too.
+        """Announce a confirmed removal, and claim the key's expiries up to ``removed_ms`` too.
 
         The event then also covers TTL extensions that this node missed, and whose records the replicas have
         since removed.
@@ -272,16 +278,16 @@ class RemovalAnnouncer(Feature):
             self.claim((removal.id[0], removed_ms))
 
     def wait_for(self, removal: Removal) -> None:
-        """Queue an ending, to be announced later unless another node reports it first."""
+        """Queue a removal, to be announced later unless another node reports it first."""
         if self._is_unannounced(removal):
             self._waiting.append((self._clock.monotonic_ns(), removal))
 
     def _is_unannounced(self, removal: Removal) -> bool:
-        """Whether no node has announced an ending, and this node would still remember if one had."""
+        """Whether no node has announced a removal, and this node would still remember if one had."""
         return removal.time_ms > self._forgotten_ms and self._announcer(removal.id) is None
 
     def on_tick(self, now_ns: int) -> None:
-        """Check the endings that no node has reported in time."""
+        """Check the removals that no node has reported in time."""
         view, routes = self._batches.view, self._batches.routes
         if (
             routed_by := (view, routes.inputs.demoted, routes.site and routes.site.inputs)

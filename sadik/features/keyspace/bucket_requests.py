@@ -155,6 +155,7 @@ class BucketRequests:
         return views
 
     def _explain_here(self, sender: NodeId, request: ExplainRequest) -> ExplainReply:
+        """Answer EXPLAIN with this node's record, and its role if the bucket is strongly consistent."""
         reply = self._explain_record(request)
         if (strong_bucket := self._strong.get(request.bucket)) is None:
             return reply
@@ -164,6 +165,7 @@ class BucketRequests:
         return msgspec.structs.replace(reply, exact=state_of(strong_bucket, partition))
 
     def _explain_record(self, request: ExplainRequest) -> ExplainReply:
+        """Describe this node's version set of a key, or else its hint for the key."""
         address = (self._buckets.get(request.bucket), request.key)
         (record,) = self._store.records([address]).values()
         if not record.readable:

@@ -73,6 +73,7 @@ class KeyCounter:
         return self._store.engine.count(state.space) if state.stored else 0
 
     async def _count(self, name: bytes, view: View) -> int:
+        """Count a bucket in a cluster of several nodes, as the module's docstring describes."""
         bucket = self._buckets.get(name)
         targets, used = view.targets(bucket.properties.n, name), partitions_of_bucket(bucket, view)
         partition_counts = np.bincount(targets.primaries[used].ravel()).tolist()
@@ -87,6 +88,7 @@ class KeyCounter:
             return max(full_totals)
         if (lost := used & (targets.primaries_among([live[node] for node in replies]) == 0)).any():
             raise Unavailable(f"no replica of partition {lost.argmax()} can be reached; nothing was read")
+        # Bring all partitions to the highest weight by adding the listed counts of the others, and divide.
         usable = [number for number in totals if not self._has_other_keys(view, targets, number)]
         weights = targets.primaries_among(usable)
         weight, total = max(1, int(weights[used].max())), sum(totals[number] for number in usable)
@@ -104,6 +106,7 @@ class KeyCounter:
         return bool((moving.primaries_among([number]) > targets.primaries_among([number])).any())
 
     async def _count_listed(self, bucket: bytes, partitions: Partitions) -> int:
+        """Count the keys of some partitions by listing them."""
         count = position = 0
         while True:
             keys, position = await self._listing.page_at(bucket, position, _PAGE_KEYS, partitions)

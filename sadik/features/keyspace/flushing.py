@@ -1,4 +1,4 @@
-"""The flush protocol (FLUSHDB) for eventually consistent buckets (decision 4).
+"""The flush protocol (FLUSHDB) for eventually consistent buckets.
 
 A flush deletes no records one by one. It sets the bucket's *flush timestamp* (``Bucket.flushed_at``), which
 hides every value at or below it. A node that writes above the flush timestamp before it has learned of it
@@ -14,6 +14,9 @@ with all reachable nodes:
 3. Apply: each node durably stores the flush timestamp. The flushing node does so last.
 
 4. Release: each node resumes writes.
+
+Invariant: every write that was acknowledged before the flush began is hidden, and no write that begins after
+its reply is.
 
 A flush needs a majority of the primaries of every partition. A node that is reachable only through another
 node gets its requests relayed.

@@ -55,8 +55,8 @@ class TruncateRequest(Packed, array_like=True, frozen=True):
     timestamp.
 
     Attributes:
-        unused: Empty.
-        holder: Identifies the flush. Version 0.4.0 ignores this field and the following ones.
+        unused: Empty. It keeps the positions of the later fields.
+        holder: Identifies the flush. The oldest supported version ignores this field and the following ones.
         holds: True pauses writes, and False resumes them.
         relay_to: The receiver forwards the request to this node.
     """
@@ -110,7 +110,7 @@ class ReplicaView(NamedTuple):
 
 
 class KeyExplanation(NamedTuple):
-    """The nodes that hold a key, each with the versions it has."""
+    """The nodes that hold a key, each with its versions. ``exact`` is set if it is strongly consistent."""
 
     bucket: bytes
     key: bytes

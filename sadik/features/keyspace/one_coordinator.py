@@ -5,6 +5,9 @@ single node coordinates all updates of the bucket (``routing_inputs.py``), and f
 coordinator (``node/takeover``). That works only while each node holds all keys. In a larger cluster the
 property changes no route, and only marks the bucket as one that needs ``together`` (``scattering.py``).
 
+A bucket is *undecided* while it has none of ``updates``, ``together`` and ``w=local``. An operator's setting
+is never overridden.
+
 This module is compiled (``one_coordinator.pxd``).
 """
 
@@ -61,6 +64,7 @@ class OneCoordinator:
 
 
 def _share_partition(bucket: Bucket, keys: Sequence[bytes], bits: int) -> bool:
+    """Whether all keys are in one of the ``2**bits`` partitions."""
     first = -1
     for key in keys:
         key_digest = digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)

@@ -57,6 +57,7 @@ class StrongLister(BucketLister):
             node: number for number, node in enumerate(view.nodes)
         }
         routes = self._strong[bucket].routes()
+        # Any other route is a term of this node. The modulo turns -1 (not in the layout) into ``NO_NODE``.
         return np.array([node_numbers.get(route, view.me % (NO_NODE + 1)) for route in routes], np.uint16)
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
@@ -96,6 +97,7 @@ class StrongLister(BucketLister):
             )
         except Unavailable as error:
             raise with_outcome(error, wrote=False) from None
+        # A partial result is complete only up to the lowest digest at which some node has stopped.
         last = min(ends, default=request.stop)
         return NodeList(
             {digest: found[digest] for digest in sorted(found) if digest <= last}, last if ends else b""

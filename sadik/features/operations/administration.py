@@ -54,7 +54,7 @@ class Administration:
     """Commands of an operator, carried out by this node for the whole cluster.
 
     Attributes:
-        cut_sites: Partitions or heals the sites of a demo.
+        cut_sites: Simulates or heals a network partition between the sites of a demo cluster.
         processes: The other processes of this node. The methods for hints, repair and leaving affect only
             this process.
     """
@@ -294,11 +294,13 @@ class Administration:
         down, behind = absences(members, overview, self._peers.limits.extra_ms())
         not_voting, view, topology = non_voters(overview), self._members.view, self._topology()
         layout, refusals = view.layout, self._members.refusals()
+        # An indirect node is one that this node reaches only through another one.
         for other, is_up in zip(view.nodes, view.up, strict=True):
             if other in topology.indirect and not self._peers.is_up(other):
                 down[other] = f"{other} cannot report to {self._members.me}"
             elif not is_up and other not in topology.indirect:
                 down.setdefault(other, refusals.get(other, f"{other} is starting or stopping"))
+        # Buckets with the same properties have the same quorums, so check one of each kind.
         buckets = {bucket: kind for kind, bucket in sample_buckets(self._buckets).items()}
         buckets |= {
             resized.bucket: self._buckets.get(resized.bucket).properties for resized in layout.resized
@@ -317,6 +319,7 @@ class Administration:
         outcome = f"stopping {name} leaves {', '.join(lost)}"
         if layout.is_settled and not any(find_losses(only_temporary=True)):
             return UnsafeStop(f"{outcome}, even with all nodes up", is_permanent=True)
+        # Waiting may help, so list the temporary causes.
         reasons = not_voting | down | behind | {other: stopping[other] for other in sorted(up & {*stopping})}
         causes = [
             *dict.fromkeys(reason for other, reason in reasons.items() if name not in (other, node_of(other)))

@@ -27,11 +27,13 @@ def backlogs(batches: BatchCoordinator, hints: HintStore, wall_ms: int) -> dict[
     unsent = [
         (target, summary.hints, wall_ms - summary.oldest_ms) for target, summary in hints.owners().items()
     ]
+    # A request's index has four bytes per operation.
     unsent += [
         (request.node, len(request.index) // 4, (now_ns - request.sent_ns) // 1_000_000)
         for request in batches.quorums.requests.values()
         if request.kind in (quorum.WRITE, quorum.HINT)
     ]
+    # The first site of a view is this node's own.
     by_site = dict.fromkeys(sorted(view.site_names[1:]), Backlog())
     for node, writes, age_ms in unsent:
         if (site := view.layout.zones.get(node, "")) in by_site:

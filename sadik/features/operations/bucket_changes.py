@@ -132,6 +132,7 @@ class BucketChanges(PropertyChanges):
         return await super()._resize(bucket, n)
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
+        """Store new properties, unless a conversion has begun or ended since they were checked."""
         known = self._buckets.get(bucket)
         if known.is_converting:
             raise being_converted(bucket)
@@ -175,6 +176,7 @@ class BucketChanges(PropertyChanges):
     def _check_conversion(
         self, bucket: bytes, *, becomes_strong: bool = False, removes: bool = False
     ) -> None:
+        """Raise if a bucket cannot be converted now, or would exceed the limit of strong buckets."""
         refuse_spare(bucket)
         self._conversions.check(bucket, removes=removes)
         if becomes_strong and sum(other.is_strong for other in self._buckets.by_name.values()) >= BUCKETS_MAX:
@@ -182,6 +184,7 @@ class BucketChanges(PropertyChanges):
 
 
 def _needs_conversion(before: BucketProperties, after: BucketProperties) -> bool:
+    """Whether a change of properties alters the consistency mode or the digests of the keys."""
     return bool(before.consistent) != bool(after.consistent) or not are_placed_alike(before, after)
 
 

@@ -147,6 +147,7 @@ def losses(
     stopping = {name for name in layout.all_nodes if node in (name, node_of(name))}
     # Counting the others as down already would hide a loss that they cause together with this node.
     gone = stopping if stopping.isdisjoint(up) else stopping.union(also_stopping)
+    # For each remaining node, the nodes that it has a working link to.
     reachable = [
         frozenset(up).difference(*(ends - {name} for ends in broken if name in ends))
         for name in sorted({*up} - gone)
@@ -212,6 +213,7 @@ def _quorums(
             _Quorum(*copies, max(1, min(replicas_needed, after.n - 1)), "up-to-date replica"),
         ]
         if before.also and after.also:
+            # During rebalancing, ``also`` has the new replicas.
             quorum_sizes = quorum_sizes_of(properties, None, after.also.n)
             requirements += [
                 _Quorum(_answering(before.also), _answering(after.also), quorum_sizes.w, "live new replica"),

@@ -1,8 +1,10 @@
 """Mutual exclusion between the stop hooks of different nodes.
 
-The quorum check alone lets two hooks pass together, because each sees the other node still running. So a hook
-publishes a claim, and then checks the quorums as if all nodes with a claim had stopped. This is the one-bit
-algorithm of Burns and Lamport, except that nodes conflict only if stopping all of them costs a quorum.
+A *stop hook*, such as a Kubernetes preStop hook, polls ``sadik can-stop`` until its node may shut down
+without costing a quorum (``stop_check.py``). The quorum check alone lets two hooks pass together, because
+each sees the other node still running. So a hook publishes a claim, and then checks the quorums as if all
+nodes with a claim had stopped. This is the one-bit algorithm of Burns and Lamport, except that nodes conflict
+only if stopping all of them costs a quorum.
 
 Each poll of a hook takes two steps. Both ask every process for its state with a ``STOP_CLAIM`` message.
 
@@ -127,6 +129,7 @@ class StopClaims:
         await self._endpoint.ask_all(sorted({*siblings} - {self._me}), StopClaim(state))
 
     def _answer(self, sender: NodeId, request: StopClaim) -> StopClaim:
+        """Report this node's state. A request from one of its own processes first sets that state."""
         now_ns = self._clock.monotonic_ns()
         if request.state is not None and node_of(sender) == node_of(self._me):
             self._claimed_until_ns = now_ns + _CLAIM_NS if request.state == StopState.CLAIMED else now_ns

@@ -61,7 +61,7 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
         is_part: The commands are subcommands of other commands.
         is_monitored: The replies should include the calls that scripts made.
         returns: How often a coordinator has returned these commands without running them.
-        left_ms: The time until their deadline; 0 if they have none, or if the sender runs version 0.4.0.
+        left_ms: The time until their deadline; 0 if they have none, or if an older node has sent them.
     """
 
     bucket: BucketName
@@ -79,7 +79,7 @@ class CallsRequest(Packed, array_like=True, frozen=True):
     """Commands for the node that coordinates their keys in ``layout``. The reply has their results.
 
     Attributes:
-        unused: Always false.
+        unused: Always false. It keeps the positions of the later fields.
         fingerprints: The fingerprints of the sender's copies of the keys, if it is their replica.
         tag: ``Routes.tag`` of the view in which the sender read its copies.
     """
@@ -154,6 +154,7 @@ class CommandForwarder:
         self._send(_CallsMessage(node, payload, timeout_ms, done, self._number()))
 
     def _send(self, message: _CallsMessage) -> None:
+        """Send a message, or queue it while ``_CALLS_MAX`` are in flight."""
         self.in_flight.add(message.number)
         if len(self.in_flight) > _CALLS_MAX:
             self._waiting.append(message)
@@ -164,6 +165,7 @@ class CommandForwarder:
         self._attempt(message, monotonic_ns(self._clock) + message.timeout_ms * 1_000_000)
 
     def _attempt(self, message: _CallsMessage, deadline_ns: int) -> None:
+        """Encode a message for the current layout, and send it with the time that it has left."""
         left_ms = max(-((monotonic_ns(self._clock) - deadline_ns) // 1_000_000), 1)
         done = partial(self._on_answer, message, deadline_ns)
         try:
@@ -206,6 +208,7 @@ class CallService:
         peers.serve_later(Kind.CALLS, self._serve_calls)
 
     def _serve_calls(self, peer: NodeId, payload: bytes, answer: Answer) -> None:
+        """Run the commands of a CALLS message. Raises ``Misrouted`` if the sender has another layout."""
         request = decoded(payload, CallsRequest)
         self._batches.check_layout(peer, request.layout)
         sent = SentFingerprints(peer, request.tag, request.fingerprints) if request.fingerprints else None

@@ -87,7 +87,7 @@ def _read_if_short(
 ) -> CacheEntry | None:
     """Load a short ordered collection into the cache, as the coordinator's request would do anyway.
 
-    ``summary`` is the result of ``typed.glance`` for the key.
+    ``summary`` is the result of ``typed.glance`` for the key, with the kind at 0 and ``cleared_at`` at 2.
     """
     if summary[0] not in _ORDERED:
         return None
@@ -126,6 +126,7 @@ def _is_of_new_key(record: Record, replicas: OtherReplicas, sent: SentFingerprin
 
 
 def _has_same(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -> bool:
+    """Whether the sender has the same version set, and completes a read quorum with this node."""
     remote = sent.by_digest.get(record.digest)
     if remote is None or not record.readable or not replicas.is_enough(record.digest, sent.node):
         return False

@@ -1,11 +1,14 @@
 """``Replication``, the interface for the steps of a transaction that involve other nodes.
 
-The steps are route, ask, commit and tell (ARCHITECTURE.md, "Command execution"), and ``commands/`` calls
-them. ``quorum.py`` implements them for eventually consistent buckets, and
+``commands/execution/`` calls them in this order: ``route`` picks the node for a command, ``begin`` opens its
+transaction, ``ask`` has other replicas confirm what it has read, and ``commit`` stores and replicates its
+writes. ``quorum.py`` implements them for eventually consistent buckets, and
 ``features/consistent/replication.py`` for strongly consistent ones.
 
 A *run* is one attempt to execute some commands in a ``Transaction``. A command's *need* is one of the
 constants below, and says on which node the command must run.
+
+The ``*_group`` methods tell callers which keys can be handled together. They return opaque values to compare.
 """
 
 from __future__ import annotations
@@ -99,7 +102,8 @@ class Replication(Protocol):
     ) -> RequestOptions:
         """Return the options for a command that writes ``key`` and reads ``others`` (None if unknown)."""
 
-    def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction: ...
+    def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
+        """Open the transaction of one run. ``copies`` has the data that earlier runs have fetched."""
 
     def fingerprints_of(
         self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId

@@ -168,6 +168,7 @@ class QuorumReplication:
             self._fallback.adopt(record)
 
     def mark(self, record: Record) -> str:
+        """Return a key's WATCH token. A fallback sees no changes, so it describes the value instead."""
         if not record.is_foreign:
             return f"{self._local.marks.of(record.digest, self._batches.view.layout)} {record.exists}"
         if not record.exists:
@@ -192,6 +193,7 @@ class QuorumReplication:
     def fingerprints_of(
         self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId
     ) -> list[KeyFingerprint]:
+        """Return this replica's fingerprints of keys, where they can replace its response to a read."""
         if self._batches.has_earlier or self._batches.touched.is_recording:
             # An update from a key's previous coordinator may still be in flight.
             return []
@@ -206,6 +208,7 @@ class QuorumReplication:
         return prints
 
     def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
+        """Accept the sender's fingerprints as a response, if it has the same view and no hint is involved."""
         if self._hints.has_sets and self._hints.may_have_sets(b"".join(sent.by_digest)):
             return
         if sent.layout == self._batches.tag:
@@ -217,6 +220,7 @@ class QuorumReplication:
         return self._collections.replicas(self._batches.routes, bucket, self._sizes_for(bucket, options))
 
     def _sizes_for(self, bucket: Bucket, options: RequestOptions) -> QuorumSizes:
+        """Return R and W for a request, after applying its options to the bucket's properties."""
         quorums = self._quorums_of(bucket)
         if options is DEFAULT:
             return quorums.quorum_sizes
@@ -230,8 +234,10 @@ class QuorumReplication:
         done: Callable[[bool], None],
         is_update: bool = False,
     ) -> None:
+        """Start the quorum reads of a run's unconfirmed records and collections, in one frame per node."""
         pending, given = PendingReads(transaction, done), None if options is DEFAULT else options
         if is_update and self._batches.touched.is_recording:
+            # During a coordinator failover, record the updated keys, so that conflicts can be detected.
             asked = [*transaction.unconfirmed_records, *transaction.unconfirmed_collections.values()]
             self._batches.touched.note(b"".join([record.digest[:8] for record in asked]))
         self._peers.hold()
@@ -261,6 +267,7 @@ class QuorumReplication:
     def _take_records(
         self, pending: PendingReads, deadline_ns: int, pending_batch: PendingBatch, remote_sets: NewerSets
     ) -> None:
+        """Put the responses for single records into ``RemoteCopies``, and repair the local replica."""
         batch, records, copies = pending_batch.batch, pending.records, pending.transaction.copies
         if not remote_sets and not batch.errors and not batch.has_place(columns.END):
             _note_confirmed(copies, records)
@@ -298,6 +305,7 @@ class QuorumReplication:
         done: Callable[[CommitOutcome], None],
         is_update: bool = False,
     ) -> Failures | None:
+        """Store and replicate a run's writes, followed by a write-back of what it has read, if needed."""
         records, bucket = transaction.changes(), transaction.bucket
         given, on_replicated = None if options is DEFAULT else options, partial(_report_commit, done)
         # Taking or releasing a guard is not a result that later reads must see.
@@ -375,6 +383,7 @@ class PendingReads:
         self.count()
 
     def count(self) -> None:
+        """Count one completed request, and call ``done`` after the last one."""
         self.outstanding -= 1
         if not self.outstanding:
             self._done(self.is_same)

@@ -37,11 +37,12 @@ class BucketRoutes:
 
     Attributes:
         nodes: The nodes chosen so far, by ``partition << 3 | need``.
-        waits: By partition, whether updates must wait; empty if none must.
+        waits: By partition, whether updates must wait for a coordinator failover; empty if none must.
         single_need: The lowest need for which all nodes choose the same coordinator.
         is_cross_site: A key's coordinator may be in a different site than its nearest replica.
         is_elsewhere: By partition, whether this node is not a primary in a site that serves the partition.
-        is_relayed: By partition, ``Serving.is_relayed``. Both lists are empty in a cluster with one site.
+        is_relayed: By partition, whether broken links cut this node off from a quorum, so that all commands
+            are routed like updates. Both lists are empty in a cluster with one site.
     """
 
     def __init__(self, bucket: Bucket, routes: Routes) -> None:
@@ -108,11 +109,13 @@ class RouteCache:
         partition = _partition_of(cached, key)
         node = self._node_of(cached, key, partition, need)
         if is_single and cached.waits and cached.waits[partition]:
+            # This node cannot coordinate now, but may know a node through which the update can be relayed.
             relay = int(cached.routes.update_coordinators(bucket).relays[partition])
             if is_sent or relay == NO_NODE:
                 raise Misrouted(_CHANGING)
             return cached.routes.view.nodes[relay]
         if is_sent and node is not None and node in cached.routes.disagreeing:
+            # That node has another view of who coordinates, and could send the command back.
             raise Misrouted(_CHANGING)
         return node
 
@@ -124,6 +127,7 @@ class RouteCache:
         )
 
     def _node_of(self, cached: BucketRoutes, key: bytes, partition: int, need: int) -> NodeId | None:
+        """Return the cached node for a partition and a need, and ask ``Routing`` on a miss."""
         number = partition << 3 | need
         if number in cached.nodes:
             return cached.nodes[number]
@@ -135,6 +139,7 @@ class RouteCache:
         return node
 
     def _routes_of(self, bucket: Bucket) -> BucketRoutes:
+        """Return a bucket's cached routes, which are rebuilt if they are outdated."""
         cached, routes = self._last, self._batches.routes
         if cached is None or cached.bucket is not bucket:
             cached = self._by_bucket.get(bucket.name)

@@ -8,11 +8,11 @@ is a *run*. ``commands/execution/loop.py`` takes it through these stages:
    ``unconfirmed_collections``.
 2. ``close``. A cached collection is shared with the whole node. The transaction applies its changes to it in
    place when a command reads it, and ``close`` reverts them.
-3. Ask. The bucket's ``Replication`` fetches the listed data into ``RemoteCopies``. If that brings newer data,
-   the commands run again in a new transaction.
+3. Quorum read. The bucket's ``Replication`` fetches the listed data into ``RemoteCopies``. If that brings
+   newer data, the commands run again in a new transaction.
 4. Validate and commit. If nothing that the run read has changed (``is_valid``), its ``changes`` are stored.
 
-In this file ``owner`` is the record of a collection's key, as opposed to the records of its elements.
+A collection has one record for its key (``key_record``), and one per element, whose ``owner`` is the former.
 Deleting or overwriting the key *ends* the collection: it raises the key's ``cleared_at``, which hides all
 elements up to that timestamp. A *backdated* write gets a timestamp before the present, so that it loses to a
 concurrent blind write that it has not seen.
@@ -143,7 +143,10 @@ class Transaction(RecordOwner):
         self._is_committed = False
         self._store.check_losses()
         self.actor, self.horizon = self._store.actor, self._store.horizon
+        # The state at the start, for ``is_valid``. The engine's ticket changes with every write of this node.
         self._first_actor, self._foreign_actor, self._ticket = self.actor, 0, self._store.ticket_last
+        # The last issued timestamp and the bound up to which more need no clock reading; the timestamp that
+        # the current step's writes share; and the cached ``update_earliest``.
         self._timestamp = self._timestamp_limit = self._step_timestamp = self._earliest = 0
         self._name, self._rule, self._hasher = self.bucket.name, self.bucket.rule, self.bucket.hasher
         self._is_stored = self.bucket.stored
@@ -198,6 +201,7 @@ class Transaction(RecordOwner):
         return record
 
     def _element(self, key_record: Record, kind: int, element: bytes, is_new: bool = False) -> Record:
+        """Open the record of an element, or return the open one, without asking for its confirmation."""
         name = digest.name_under(key_record.name, kind, element)
         record = self._elements.get(name)
         if record is None:
@@ -212,6 +216,7 @@ class Transaction(RecordOwner):
         return record
 
     def _elements_of(self, key_record: Record) -> UsedElements:
+        """Return the transaction's state for a key's elements, which is created on first use."""
         if key_record.collection is None:
             key_record.collection = UsedElements()
         elements: UsedElements = key_record.collection
@@ -263,6 +268,7 @@ class Transaction(RecordOwner):
         self.missing_locally += not record.stored
 
     def _check_failed(self, target: bytes | CollectionRef) -> None:
+        """Raise ``Unread`` if the quorum read of a record or collection has failed, or time is up."""
         failure = (
             self.copies.failed.get(target, self.copies.deadline_error)
             if self.copies.failed
@@ -296,6 +302,11 @@ class Transaction(RecordOwner):
         A SET or HSET therefore wins over an update that has missed it, and of two concurrent steps one wins
         as a whole. A write that ends elements keeps its ``fresh`` timestamp, because it must be above all of
         them.
+
+        Args:
+            known: The greatest timestamp that the write must supersede.
+            fresh: A new timestamp from the clock, which is the upper bound of the result.
+            may_repeat: The result may equal ``known``.
         """
         if not (self.needs_quorum and record.readable):
             return fresh
@@ -455,6 +466,10 @@ class Transaction(RecordOwner):
     def _own_collection(
         self, key_record: Record, kind: int, cleared_at: int, copy: kernel.CollectionIndex | None
     ) -> kernel.CollectionIndex:
+        """Return this replica's collection: the cached one, a usable ``copy``, or a newly loaded one.
+
+        Raises ``Unloaded`` if it is too large to load without yielding to other clients.
+        """
         cached = self.index.find(key_record.name, key_record.digest, kind, cleared_at)
         # If the clock was set back, expired fields become live again, so the hash must be reloaded.
         if cached is not None and cached.collection.expired_at_ms <= key_record.now_ms:
@@ -743,5 +758,6 @@ def _has_kinds(stored: bytes) -> bool:
 
 
 def _kind_of(record: Record) -> int:
+    """The kind of a key's collection; 0 if it has none. This is a faster ``Record.kind``."""
     record._look()
     return record.seen_kind

@@ -73,6 +73,7 @@ def write_back(
         fail(records, error)
         done(failures)
         return
+    # Send the version sets to the replicas like any write, and wait for W acknowledgements.
     pending = PendingBatch(batch, [batch.count], on_answered, batches.now_ns(), deadline_ns, options)
     batches.route(pending, quorum.PEER)
     batches.ask(pending, 0)
