@@ -57,7 +57,7 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
         limit,
     )
     relay = BackupRelay(node.peers, node.members.present, checkpoints, restoring)
-    config = ConfigRestorer(node, node.users, node.settings, has_secret=resp.logins.wanted)
+    config = ConfigRestorer(node, node.users, node.settings, has_secret=resp.logins.is_required)
     return Backups(
         checkpoints, restoring, lines, node.administration.processes, relay, config, node.store.memory
     )

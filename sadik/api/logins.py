@@ -129,7 +129,7 @@ class Logins:
         ).labels()
 
     @property
-    def wanted(self) -> bool:
+    def is_required(self) -> bool:
         """Whether clients must log in."""
         return self._secret is not None
 
@@ -194,7 +194,7 @@ class Logins:
         """The user of a token, or of the secret."""
         if self.is_secret(token):
             return OPERATOR
-        user = self.users.of_token(_digest(token)) if self.wanted else None
+        user = self.users.of_token(_digest(token)) if self.is_required else None
         (self._failed if user is None else self._succeeded).add()
         return user
 
@@ -202,14 +202,14 @@ class Logins:
         """The user, if the secret or a remembered password matches. No scrypt hash is needed."""
         if name == OPERATOR.name:
             return OPERATOR if self.is_secret(password) else None
-        account = self.users.account(name) if self.wanted else None
+        account = self.users.account(name) if self.is_required else None
         cached = self._remembered.get(name)
         if account is None or cached is None or cached[0] != account.password:
             return None
         return self.users.user(name) if hmac.compare_digest(cached[1], self._fast_hash(password)) else None
 
     async def _check(self, name: str, password: bytes) -> User | None:
-        if name == OPERATOR.name or not self.wanted:
+        if name == OPERATOR.name or not self.is_required:
             return self._known(name, password)
         async with self._hashing:
             # Another client may have logged in with this password meanwhile.
@@ -281,7 +281,7 @@ class Logins:
         """Synchronize a user's record with the other nodes, before and after a block that changes it."""
         return self._changing(self.users, name.encode())
 
-    def draw(self) -> tuple[str, bytes]:
+    def generate_token(self) -> tuple[str, bytes]:
         """A new random password or token, and the digest under which a token is stored."""
         token = base64.urlsafe_b64encode(self._entropy.random_bytes(_KEY_BYTES)).rstrip(b"=")
         return token.decode(), _digest(token)

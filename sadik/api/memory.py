@@ -99,13 +99,13 @@ def fit(config: NodeConfig, budget: MemoryBudget) -> NodeConfig:
     return replace(config, limits=replace(limits, collections_bytes_max=cache_bytes))
 
 
-class SharedUse:
+class SharedMemoryUsage:
     """The memory that each process of a node uses. Processes that are forked later share this table."""
 
     def __init__(self) -> None:
         self._bytes = memoryview(mmap.mmap(-1, 8 * (PROCESSES_MAX + 1))).cast("q")
 
-    def tell(self, process: int, used_bytes: int) -> int:
+    def report(self, process: int, used_bytes: int) -> int:
         """Record the memory use of one process, and return that of all others."""
         self._bytes[process] = used_bytes
         return sum(self._bytes) - used_bytes
@@ -123,7 +123,7 @@ class MemoryWatch:
         self,
         node: FullNode,
         budget: MemoryBudget,
-        shared: SharedUse | None = None,
+        shared: SharedMemoryUsage | None = None,
         measure: Callable[[], int | None] = platforms.private_bytes,
     ) -> None:
         self._node, self._budget, self._shared, self._measure = node, budget, shared, measure
@@ -185,7 +185,7 @@ class MemoryWatch:
             limit.reserved_bytes = self._order_reserve(max(statistics.large_collections.values(), default=0))
             limit.unallocated_bytes = int(statistics.details["index_growth_bytes"]) + limit.reserved_bytes
             own += limit.unallocated_bytes
-        others = self._shared.tell(self._node.config.process, own) if self._shared else 0
+        others = self._shared.report(self._node.config.process, own) if self._shared else 0
         bytes_max = self._budget.effective_limit(others)
         if self._budget.process and (limited := platforms.resource_limit_bytes(0)) is not None:
             # Heap fragmentation, and memory maps under ``ulimit -v``, may have used up address space since

@@ -86,7 +86,7 @@ def run(
     on_ready: Callable[[Serving], None] | None = None,
     *,
     drained: Drained | None = None,
-    shared: memory.SharedUse | None = None,
+    shared: memory.SharedMemoryUsage | None = None,
 ) -> int:
     """Run a node until SIGTERM or SIGINT; returns the exit code.
 
@@ -275,7 +275,7 @@ async def serve(
     *,
     events: Sequence[LogEvent] = (),
     drained: Drained | None = None,
-    shared: memory.SharedUse | None = None,
+    shared: memory.SharedMemoryUsage | None = None,
 ) -> int:
     """Run a node until a stop signal or a fatal membership error. Return the exit code.
 

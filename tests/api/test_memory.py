@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.api.memory import MemoryBudget, MemoryWatch, SharedUse, budget_of, fit
+from sadik.api.memory import MemoryBudget, MemoryWatch, SharedMemoryUsage, budget_of, fit
 from sadik.config import GIB, MIB, SETTINGS, build
 from sadik.env import platforms
 from sadik.errors import InvalidRequest
@@ -50,11 +50,11 @@ def test_only_the_default_for_collections_falls() -> None:
 def test_processes_share_one_limit() -> None:
     async def story() -> None:
         async with serving(1, BUCKETS[0]) as nodes:
-            node, shared = nodes.node("n1"), SharedUse()
+            node, shared = nodes.node("n1"), SharedMemoryUsage()
             watch = MemoryWatch(node, MemoryBudget(1000 * MIB), shared, lambda: 800 * MIB)
             watch.start()
             for other_mib, is_full in ((195, False), (201, True), (195, True), (180, False)):
-                shared.tell(2, other_mib * MIB)
+                shared.report(2, other_mib * MIB)
                 await nodes.pass_s(1)
                 assert ("memory" in node.readiness.write_error) == is_full
             watch.stop()

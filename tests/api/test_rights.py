@@ -284,7 +284,7 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
             )
             port = (await server.start()).port
             before, users = await dump(world), world.node.users.export()
-            token, kept = world.server.logins.draw()
+            token, kept = world.server.logins.generate_token()
             if name != "stranger":
                 account = world.node.users.account(name)
                 assert account is not None
@@ -330,7 +330,7 @@ def test_no_route_leads_a_user_into_a_spare_bucket():
         async with serving() as world:
             node, logins = world.node, world.server.logins
             await world.server.executor.execute(Session.of_node(spare, 3), [[b"SET", b"string", HIDDEN]])
-            token, kept = logins.draw()
+            token, kept = logins.generate_token()
             node.users.put(
                 replace(node.users.account("admin"), admin=(b"s*", spare), write=(b"*",), token=kept)
             )

@@ -181,7 +181,7 @@ class Application:
             if (request.method, target.route) not in _SPARE_REQUESTS:
                 refuse_spare(target.bucket)
         is_open = needed is Permission.STRANGER or (target.route is Route.INDEX and _is_browser(request))
-        if is_open or not self._logins.wanted:
+        if is_open or not self._logins.is_required:
             return OPERATOR
         user = await self._log_in(request)
         if user is None:

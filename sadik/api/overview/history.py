@@ -77,7 +77,7 @@ class ChartMark(Packed, frozen=True):
     name: Message
 
 
-class Hour(Packed, frozen=True):
+class HistoryReply(Packed, frozen=True):
     """The reply to HISTORY: the known steps, each as its number and its row, and the marks."""
 
     steps: list[Annotated[list[_Number], msgspec.Meta(min_length=_COLUMNS + 1, max_length=_COLUMNS + 1)]]
@@ -85,7 +85,7 @@ class Hour(Packed, frozen=True):
 
 
 class RecentHistory:
-    """One node's copy of the cluster's last hour. ``look`` is called once a second."""
+    """One node's copy of the cluster's last hour. ``sample`` is called once a second."""
 
     def __init__(self, node: FullNode, clock: Clock, sampler: CounterSampler) -> None:
         self._node = node
@@ -102,14 +102,19 @@ class RecentHistory:
         self._asking: asyncio.Task[None] | None = None
         node.peers.on_batch(Kind.STEP, self._on_steps)
         self._endpoint = Endpoint(
-            node.peers, Kind.HISTORY, NoneType, Hour, lambda sender, _: self._hour(), timeout_ms=_TIMEOUT_MS
+            node.peers,
+            Kind.HISTORY,
+            NoneType,
+            HistoryReply,
+            lambda sender, _: self._hour(),
+            timeout_ms=_TIMEOUT_MS,
         )
 
     def stop(self) -> None:
         if self._asking is not None:
             self._asking.cancel()
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Mark new events. If a step has ended, count it, and send the counts to the other nodes."""
         self._compare(self._node.members.view)
         number = self._current_step()
@@ -211,9 +216,9 @@ class RecentHistory:
 
     # Fetching the history from other nodes.
 
-    def _hour(self) -> Hour:
+    def _hour(self) -> HistoryReply:
         known = np.flatnonzero(self._numbers)
-        return Hour(np.column_stack((self._numbers, self._rows))[known].tolist(), list(self._marks))
+        return HistoryReply(np.column_stack((self._numbers, self._rows))[known].tolist(), list(self._marks))
 
     async def _ask(self, others: Sequence[NodeId]) -> None:
         for node, outcome in (await self._endpoint.ask_all(others[:_ASKED_MAX], None)).items():
@@ -225,7 +230,7 @@ class RecentHistory:
                 self._attempts = _ATTEMPTS_MAX
         self._asking = None
 
-    def _merge_history(self, hour: Hour) -> None:
+    def _merge_history(self, hour: HistoryReply) -> None:
         """Merge another node's history: its marks, and the steps for which it has more samples."""
         now = self._current_step()
         for number, *remote_row in hour.steps:

@@ -107,7 +107,7 @@ class OverviewService:
         self._certificate_ends_ms = certificate_ends_ms
         self._sampler = CounterSampler(clock, node.instruments, requests, errors)
         self.history = RecentHistory(node, clock, self._sampler)
-        self._sampler.on_look = self.history.look
+        self._sampler.on_sample = self.history.sample
         self._started_ms = clock.wall_ms()
         self._terminating_until_ns: int | None = None
         self._own_report: tuple[int, NodeReport] | None = None

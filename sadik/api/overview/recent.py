@@ -64,7 +64,7 @@ class CounterSampler:
         errors: Gives ``ClientErrors.counts``.
 
     Attributes:
-        on_look: Called after each sample.
+        on_sample: Called after each sample.
     """
 
     def __init__(
@@ -80,19 +80,19 @@ class CounterSampler:
         self._errors = errors
         self._samples: deque[_CounterSample] = deque(maxlen=SAMPLES_MAX + 1)
         self._timer: asyncio.TimerHandle | None = None
-        self.on_look: Callable[[], None] = lambda: None
+        self.on_sample: Callable[[], None] = lambda: None
 
     def start(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(EVERY_S, self.start)
-        self.look()
-        self.on_look()
+        self.sample()
+        self.on_sample()
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Take a sample of the counters."""
         now_ns, times = self._clock.monotonic_ns(), os.times()
         self._quorums.last_hour.look(now_ns)

@@ -20,7 +20,7 @@ class BufferedClient(Protocol):
 
     def waiting_bytes(self) -> int: ...
 
-    def cut_off(self, reason: str) -> None: ...
+    def disconnect(self, reason: str) -> None: ...
 
 
 class ClientBudget:
@@ -49,7 +49,7 @@ class ClientBudget:
             largest = by_size.pop()
             self._total -= self._sizes.pop(largest)
             self._hits.note("client_buffers")
-            largest.cut_off(f"the buffers of all clients exceed {bytes_max} bytes (maxmemory-clients)")
+            largest.disconnect(f"the buffers of all clients exceed {bytes_max} bytes (maxmemory-clients)")
 
     def _count(self, connection: BufferedClient) -> None:
         self._total -= self._sizes.pop(connection, 0)

@@ -9,8 +9,8 @@ effects of earlier ones. Input that arrives meanwhile stays in the client buffer
 socket.
 
 Backpressure: while a client does not read its replies, none of its input runs. The input is still read,
-because many clients send a whole pipeline before they read the first reply. The client is disconnected (*cut
-off*) if too much input or output accumulates and it still reads nothing.
+because many clients send a whole pipeline before they read the first reply. The client is disconnected if
+too much input or output accumulates and it still reads nothing.
 
 Half-close: a client may close its side and still read the replies, as ``nc`` does, or exit without reading
 them. Its complete commands run in both cases, so a connection can outlive its transport. But in a cluster, a
@@ -91,7 +91,7 @@ class RespConnection(asyncio.BaseProtocol):
         uses_batch: Fast-path commands go through the shared batch. False in MULTI, after WATCH, before AUTH,
             without read permission on the bucket, with replies switched off, for RESP2 subscribers, and if
             reads are tracked, monitored or cause keyspace events.
-        rests: The client has hit a rate limit, so its input is paused for a moment.
+        is_throttled: The client has hit a rate limit, so its input is paused for a moment.
         is_metered: There is a limit on the requests that its user may make in its bucket.
         pending: Commands taken from the input that could not run yet; they run before newer input.
         held: Messages that wait for the confirmation of a subscription, or for the end of a reply that is
@@ -129,6 +129,7 @@ class RespConnection(asyncio.BaseProtocol):
         "input_bytes",
         "input_ns",
         "is_metered",
+        "is_throttled",
         "linger_ticks",
         "lingering",
         "lost",
@@ -136,7 +137,6 @@ class RespConnection(asyncio.BaseProtocol):
         "pending",
         "queued_bytes",
         "received",
-        "rests",
         "server",
         "session",
         "taken",
@@ -153,7 +153,7 @@ class RespConnection(asyncio.BaseProtocol):
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.uses_batch = False
         self.is_metered = False
-        self.rests = False
+        self.is_throttled = False
         self.ended = self.has_given_up = False
         self.eof_ns = self.input_ns = self.input_bytes = self.waited_ns = self.queued_bytes = 0
         self.blocked = False
@@ -297,14 +297,14 @@ class RespConnection(asyncio.BaseProtocol):
         if not self.closing:
             self.buffer.enlist()
 
-    def rest(self, seconds: float) -> None:
+    def throttle(self, seconds: float) -> None:
         """Pause the connection's input for some seconds."""
-        if not self.rests:
-            self.rests = True
+        if not self.is_throttled:
+            self.is_throttled = True
             asyncio.get_running_loop().call_later(seconds, self._end_throttle)
 
     def _end_throttle(self) -> None:
-        self.rests = False
+        self.is_throttled = False
         if not self.buffer.waiting:
             self.resume()
 
@@ -335,7 +335,7 @@ class RespConnection(asyncio.BaseProtocol):
         self.transport.write(data)
         self.buffer.queued = True
         if self.blocked and self.transport.get_write_buffer_size() > self.server.limits.output_bytes_max:
-            self.cut_off("its unsent replies exceed the output buffer limit (--resp-output-bytes-max)")
+            self.disconnect("its unsent replies exceed the output buffer limit (--resp-output-bytes-max)")
         elif self.blocked:
             self.server.budget.note(self)
 
@@ -344,7 +344,7 @@ class RespConnection(asyncio.BaseProtocol):
         if self.held is None:
             self.send(message)
         elif len(self.held) > self.server.limits.output_bytes_max:
-            self.cut_off(
+            self.disconnect(
                 "its unsent pub/sub messages exceed the output buffer limit (--resp-output-bytes-max)"
             )
         else:
@@ -376,13 +376,13 @@ class RespConnection(asyncio.BaseProtocol):
                 async with asyncio.timeout(self.server.limits.output_soft_ms / 1000):
                     await self.until_unblocked()
         except TimeoutError:
-            self.cut_off("it did not read its reply in time")
+            self.disconnect("it did not read its reply in time")
 
     def _note_taken(self) -> None:
         if self.taken is not None and not self.taken.done():
             self.taken.set_result(None)
 
-    def cut_off(self, reason: str) -> None:
+    def disconnect(self, reason: str) -> None:
         """Close at once, whatever replies are missing."""
         self.server.instruments.cut_off.value += 1
         log.warning("disconnecting client %s: %s", self.session.address, reason)
@@ -480,7 +480,7 @@ class RespConnection(asyncio.BaseProtocol):
                     )
                 else:
                     reason = "its unsent replies exceeded the soft output buffer limit for too long"
-                self.cut_off(reason)
+                self.disconnect(reason)
             return
         self.over_soft_since_ns = 0
         if self.received != buffer.received or buffer.waiting:

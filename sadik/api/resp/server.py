@@ -112,7 +112,7 @@ class RespServer:
         self.executor = Executor(self, table.COMMANDS, config, clock)
         self.values = SiblingValues(self)
         self._connections: dict[int, RespConnection] = {}
-        barrier = InputBarrier(lambda: self.batcher.window.hurry())
+        barrier = InputBarrier(lambda: self.batcher.window.stop_waiting())
         order = MessageOrder(
             node.id,
             timestamp_at(clock.wall_ms()),
@@ -216,7 +216,7 @@ class RespServer:
     async def drain(self, grace_s: float) -> None:
         """Stop listening and running input, send the remaining replies, and close.
 
-        Clients that do not read theirs, or whose request is not answered, are cut off after ``grace_s``.
+        Clients that do not read theirs, or whose request is not answered, are dropped after ``grace_s``.
         """
         self._stopping = True
         for listener in self._listeners:
@@ -244,7 +244,7 @@ class RespServer:
         self.instruments.rate(now_ns)
         self.scripts.follow_memory()
         if self.cluster.address is not None:
-            self.cluster.look()
+            self.cluster.drop_stale_maps()
         for connection in list(self._connections.values()):
             connection.on_tick(now_ns)
 
@@ -263,7 +263,7 @@ class RespServer:
             address=_address_text(transport.get_extra_info("peername")),
             local_address=_address_text(transport.get_extra_info("sockname")),
             created_ms=now_ms,
-            authenticated=not self.logins.wanted,
+            authenticated=not self.logins.is_required,
         )
 
     def on_open(self, connection: RespConnection) -> None:
@@ -371,7 +371,7 @@ class RespServer:
 
     @property
     def password_required(self) -> bool:
-        return self.logins.wanted
+        return self.logins.is_required
 
     async def log_in(self, session: Session, name: bytes, password: bytes) -> User | None:
         """The user of a name and password, or None."""
@@ -404,10 +404,10 @@ class RespServer:
     def is_monitored(self, bucket: bytes) -> bool:
         return self.monitors.watches(bucket)
 
-    def take_together(self, session: Session, commands: Sequence[list[bytes]]) -> None:
+    def charge_transaction(self, session: Session, commands: Sequence[list[bytes]]) -> None:
         """Charge all commands of a transaction to their limits, or none of them."""
         if self._quotas is not None and self._quotas.exist:
-            metering.take_together(self._quotas, session, commands)
+            metering.charge_transaction(self._quotas, session, commands)
 
     def _on_settings(self) -> None:
         for connection in list(self._connections.values()):

@@ -14,9 +14,9 @@ import msgspec
 from sadik.api import process
 from sadik.api.full_node import FullNode
 from sadik.api.http.routes import whole_node
-from sadik.api.memory import SharedUse
-from sadik.api.supervision.arrangement import Arrangement, is_outside, is_spare
+from sadik.api.memory import SharedMemoryUsage
 from sadik.api.supervision.ports import Ports
+from sadik.api.supervision.scaling import ProcessScaler, is_outside, is_spare
 from sadik.config import NodeConfig
 from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
@@ -83,7 +83,7 @@ class Child:
         # The node, and the ticket of its last write, at the moment when it was found to be spare.
         self._spare: tuple[FullNode, int] | None = None
 
-    def run(self, memory: SharedUse) -> int:
+    def run(self, memory: SharedMemoryUsage) -> int:
         """Serve until SIGTERM, or until the process is spare; returns the exit code.
 
         Raises:
@@ -142,18 +142,18 @@ class Child:
             status = await whole_node.status(node.administration, node.about)
             return status["live_bytes"], files.free_bytes(root)
 
-        arrangement = Arrangement(
+        scaler = ProcessScaler(
             node, self._wanted, lambda number: files.exists(directory_of(root, number)), SystemEntropy(), disk
         )
         while True:
-            await arrangement.step()
-            node.administration.processes.waits = arrangement.waits
-            if len(arrangement.needed) < self._wanted:
-                is_arranging = not arrangement.waits and node.members.me in node.members.present()
+            await scaler.step()
+            node.administration.processes.waits = scaler.waits
+            if len(scaler.needed) < self._wanted:
+                is_arranging = not scaler.waits and node.members.me in node.members.present()
             else:
                 # A new cluster has no data to rebalance, so its "ready" line waits for the layout.
-                is_arranging = self._is_new and node.members.view.has_one_node and not arrangement.is_done
-            self._update_state(needed=tuple(sorted(arrangement.needed)), is_arranging=is_arranging)
+                is_arranging = self._is_new and node.members.view.has_one_node and not scaler.is_done
+            self._update_state(needed=tuple(sorted(scaler.needed)), is_arranging=is_arranging)
             await asyncio.sleep(_POLL_S if is_arranging else _IDLE_S)
 
     async def _retire(self, node: FullNode) -> None:

@@ -24,7 +24,7 @@ import msgspec
 import sadik
 from sadik.api import process
 from sadik.api.logs import announce, configure_logging
-from sadik.api.memory import SharedUse
+from sadik.api.memory import SharedMemoryUsage
 from sadik.api.supervision.child import BEAT_S, MESSAGE_BYTES_MAX, Child, ChildState
 from sadik.api.supervision.directory import DataDirectory, needs_supervisor
 from sadik.api.supervision.ports import Ports
@@ -111,7 +111,7 @@ class Supervisor:
         self._ports = ports
         self._guard = guard
         self._clock = SystemClock()
-        self._memory = SharedUse()
+        self._memory = SharedMemoryUsage()
         self._selector = selectors.PollSelector()
         self._end_with_parent = EndWithParent()
         self._slots = {number: _ChildSlot(number) for number in (1, *directory.found)}
@@ -280,7 +280,7 @@ class Supervisor:
         slot.channel.close()
         state, slot.channel, slot.state = slot.state, None, ChildState()
         code = os.waitstatus_to_exitcode(os.waitpid(slot.pid, 0)[1])
-        self._memory.tell(slot.number, 0)
+        self._memory.report(slot.number, 0)
         if state.is_spare:
             self._delete(slot)
         elif self._is_stopping:

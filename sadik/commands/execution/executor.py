@@ -381,7 +381,7 @@ class Executor:
         for job in pipeline.jobs:
             if job.command is not None and job.command.runs_alone:
                 note_outcome(pipeline.session, job.command, job.reply)
-            if job.took_ns > _STALL_NS or self._slow_log.takes(job.took_ns // 1000):
+            if job.took_ns > _STALL_NS or self._slow_log.is_slow(job.took_ns // 1000):
                 self._log_slow(pipeline, job)
         if not (pipeline.is_part or pipeline.session.from_node):
             pipeline.ended_ns = monotonic_ns(self._clock)
@@ -398,7 +398,7 @@ class Executor:
         if job.command is None:
             return
         is_inner, took_us = pipeline.is_part or pipeline.session.from_node, job.took_ns // 1000
-        if self._slow_log.takes(took_us) and (self._slow_log.slower_than_us or not is_inner):
+        if self._slow_log.is_slow(took_us) and (self._slow_log.slower_than_us or not is_inner):
             words = job.first_arguments or job.arguments
             self._slow_log.add(pipeline.session, words, took_us, wall_ms(self._clock))
         if job.took_ns > _STALL_NS and job.keys:

@@ -25,7 +25,7 @@ class PipelineStages:
         self._groups: set[Hashable] = set()
         self._has_writes = False
 
-    def takes(self, job: Job) -> bool:
+    def accepts(self, job: Job) -> bool:
         """Whether a routed command may be in flight together with the commands accepted before it."""
         is_first = not self._groups
         if job.node is not None:

@@ -110,7 +110,7 @@ class Router:
                 break
             if job.is_awaited or (taken and not _may_share_stage(taken[0], job, is_local)):
                 break
-            if stages is not None and not stages.takes(job):
+            if stages is not None and not stages.accepts(job):
                 break
             if routes is not None and not _bind(pipeline, taken, job, routes):
                 break

@@ -137,7 +137,7 @@ def _take_queue(
     leave(session)
     if failed:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    server.take_together(session, commands)
+    server.charge_transaction(session, commands)
     return commands, watched
 
 

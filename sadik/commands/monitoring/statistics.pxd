@@ -22,4 +22,4 @@ cdef class SlowLog:
     cdef public object entries
     cdef object _next_id
 
-    cpdef bint takes(self, long long microseconds) except -1
+    cpdef bint is_slow(self, long long microseconds) except -1

@@ -106,7 +106,7 @@ class SlowLog:
         self.entries: deque[SlowCommand] = deque(maxlen=128)
         self._next_id = 0
 
-    def takes(self, microseconds: int) -> bool:
+    def is_slow(self, microseconds: int) -> bool:
         return 0 <= self.slower_than_us <= microseconds
 
     def resize(self, length: int) -> None:

@@ -6,7 +6,14 @@ import msgspec
 import numpy as np
 import pytest
 
-from sadik.api.overview.history import STEP_MS, STEPS, HistorySample, Hour, RecentHistory, percentile_ms
+from sadik.api.overview.history import (
+    STEP_MS,
+    STEPS,
+    HistoryReply,
+    HistorySample,
+    RecentHistory,
+    percentile_ms,
+)
 from sadik.api.overview.recent import CounterSampler
 from sadik.api.overview.summary import percentiles
 from sadik.comms.messages import Kind, encode
@@ -23,7 +30,7 @@ class Watched:
         self.seconds = HistogramChild(SECONDS)
         self.recorder = CounterSampler(clock, node.instruments, lambda: [self.seconds])
         self.history = RecentHistory(node, clock, self.recorder)
-        self.recorder.on_look = self.history.look
+        self.recorder.on_sample = self.history.sample
         self.recorder.start()
 
     def stop(self) -> None:
@@ -88,15 +95,15 @@ def test_hour_has_an_end_and_fits_a_message() -> None:
             seconds.observe(0.002, 1000)
             for step in range(STEPS + 3):
                 clock.now_ms += STEP_MS
-                recorder.look()
-                history.look()
+                recorder.sample()
+                history.sample()
                 if step == 1:
                     assert max(filter(None, history.document()["per_second"])) == 100
             document = history.document()
             assert document["per_second"] == [0] * STEPS
             assert document["p50_ms"] == [None] * STEPS
             hour = encode(history._hour())
-            assert len(msgspec.msgpack.decode(hour, type=Hour).steps) >= STEPS
+            assert len(msgspec.msgpack.decode(hour, type=HistoryReply).steps) >= STEPS
             assert len(hour) < 64_000
             history.stop()
 

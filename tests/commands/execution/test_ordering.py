@@ -30,4 +30,4 @@ def job(keys="", node=None, writes=True):
 def test_commands_that_may_run_together(first, second, is_one_part, together):
     replication = Mock(is_one_part=lambda bucket: is_one_part, part_group=lambda bucket, key: key)
     stages = PipelineStages(replication, None)
-    assert [stages.takes(first), stages.takes(second)] == [True, together]
+    assert [stages.accepts(first), stages.accepts(second)] == [True, together]

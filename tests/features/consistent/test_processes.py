@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.api.supervision.arrangement import is_spare
+from sadik.api.supervision.scaling import is_spare
 from sadik.ids import node_of, process_number
 from tests.features.consistent.stories import at_rest, bucket_at, call, counting, exact_cluster, records_at
-from tests.features.processes.stories import KEYS, arrange, arrangement_of, fill, step, values
+from tests.features.processes.stories import KEYS, arrange, fill, scaler_of, step, values
 from tests.node.cluster import run
 
 
@@ -18,11 +18,11 @@ async def end_spare(one, node, count):
         await one.wait_until(lambda name=name: is_spare(one.node(name)), f"{name} holds nothing", 60)
         one.crash(name)
         del one.disks[name]
-    arrangement = arrangement_of(one, node, count)
+    scaler = scaler_of(one, node, count)
     for _ in range(100):
         if one.node(node).members.present().isdisjoint(spare):
             return
-        await step(one, node, arrangement)
+        await step(one, node, scaler)
     raise AssertionError(f"{spare} are still members")
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from sadik.api.supervision.arrangement import Arrangement
+from sadik.api.supervision.scaling import ProcessScaler
 from sadik.features.operations.bucket_summaries import keys_by_copies
 from sadik.ids import node_of, process_name
 from sadik.settings import Address
@@ -27,22 +27,22 @@ async def start_process(one: Cluster, node: str, number: int) -> str:
     return name
 
 
-def arrangement_of(one: Cluster, node: str, wanted: int, free_bytes: int = 1 << 40) -> Arrangement:
+def scaler_of(one: Cluster, node: str, wanted: int, free_bytes: int = 1 << 40) -> ProcessScaler:
     """The decisions of a node's first process. A process has a directory if it has a disk."""
     entropy = SeededEntropy(one.names.index(node))
 
     async def disk() -> tuple[int, int]:
         return one.node(node).engine.statistics().live_bytes, free_bytes
 
-    return Arrangement(
+    return ProcessScaler(
         one.node(node), wanted, lambda number: process_name(node, number) in one.disks, entropy, disk
     )
 
 
-async def step(one: Cluster, node: str, arrangement: Arrangement) -> None:
+async def step(one: Cluster, node: str, scaler: ProcessScaler) -> None:
     """Let the first process decide, start the processes that it needs, and let a moment pass."""
-    await arrangement.step()
-    for number in sorted(arrangement.needed):
+    await scaler.step()
+    for number in sorted(scaler.needed):
         if process_name(node, number) not in one.lives:
             await start_process(one, node, number)
     await one.pass_s(0.1)
@@ -50,14 +50,14 @@ async def step(one: Cluster, node: str, arrangement: Arrangement) -> None:
 
 async def arrange(one: Cluster, **counts: int) -> None:
     """Give nodes these numbers of processes, all at the same time, and wait until the data has moved."""
-    arrangements = {node: arrangement_of(one, node, count) for node, count in counts.items()}
+    scalers = {node: scaler_of(one, node, count) for node, count in counts.items()}
     for _ in range(1000):
-        for node, arrangement in arrangements.items():
-            await step(one, node, arrangement)
-        if all(arrangement.is_done for arrangement in arrangements.values()):
+        for node, scaler in scalers.items():
+            await step(one, node, scaler)
+        if all(scaler.is_done for scaler in scalers.values()):
             await one.wait_until(one.is_settled)
             return
-    raise AssertionError({node: arrangement.waits for node, arrangement in arrangements.items()})
+    raise AssertionError({node: scaler.waits for node, scaler in scalers.items()})
 
 
 async def fill(one: Cluster, value: bytes = b"v") -> None:

@@ -62,7 +62,7 @@ async def answer(logins: Logins, body: bytes) -> dict[str, Any]:
         InvalidRequest: The request is invalid.
     """
     order = decode(body, UserOrder)
-    if not logins.wanted:
+    if not logins.is_required:
         with conflicts():
             raise InvalidRequest(
                 "this node has no secret, so everybody may do everything: start all nodes with --secret-file"
@@ -96,11 +96,11 @@ async def _changes_of(logins: Logins, order: UserOrder) -> tuple[dict[str, Any],
             changes[name] = limit or 0
     generated, password = {}, order.password
     if password is None and (order.new_password or order.action == "add"):
-        password = generated["password"] = logins.draw()[0]
+        password = generated["password"] = logins.generate_token()[0]
     if password is not None:
         changes["password"] = await logins.hash_password(password.encode())
     if order.new_token:
-        generated["token"], changes["token"] = logins.draw()
+        generated["token"], changes["token"] = logins.generate_token()
     return changes, generated
 
 

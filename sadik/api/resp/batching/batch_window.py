@@ -102,7 +102,7 @@ class BatchWindow:
         self._is_gathered = True
         return buffers
 
-    def hurry(self) -> None:
+    def stop_waiting(self) -> None:
         """Gather no more input for the next turn."""
         self._end_wait()
 

@@ -34,7 +34,7 @@ from typing import Final
 from sadik.api.resp.batching import bottlenecks, metering
 from sadik.api.resp.batching.batch_window import BatchWindow
 from sadik.api.resp.batching.pipelines import Pipelines, ReceivedCommand
-from sadik.api.resp.batching.slow_path import Leftovers
+from sadik.api.resp.batching.slow_path import UnfinishedRun
 from sadik.api.resp.connection import RespConnection
 from sadik.api.resp.pubsub.subscriptions import PubSub
 from sadik.commands.core.replies import encode
@@ -185,7 +185,7 @@ class Batcher:
             # After a bug, some clients would wait for ever, or match replies to the wrong requests. A closed
             # connection tells them correctly that the outcome is unknown.
             for buffer in taken:
-                buffer.owner.cut_off("internal error")
+                buffer.owner.disconnect("internal error")
             raise
         finally:
             for buffer in taken:
@@ -230,7 +230,7 @@ class Batcher:
 
     def admit_from(self, queue: RequestQueue) -> None:
         next(iter(queue.waiting)).enlist()
-        self.window.hurry()
+        self.window.stop_waiting()
 
     def has_left(self, buffer: resp.ClientBuffer, since_ns: int) -> bool:
         connection: RespConnection = buffer.owner
@@ -277,7 +277,7 @@ class Batcher:
         begun_ns = monotonic_ns(self._clock)
         runs.is_cross_site = self._submit(batch, runs.stops, partial(self._answer, runs))
         took_us = (monotonic_ns(self._clock) - begun_ns) // 1000
-        if self._instruments.slow_log.takes(took_us):
+        if self._instruments.slow_log.is_slow(took_us):
             self._log_slow(runs, batch, took_us)
         if took_us > _STALL_US:
             bottlenecks.note_stall(runs, batch, took_us)
@@ -327,13 +327,13 @@ class Batcher:
                 self._count(runs, counts)
                 self._close(runs, numbers, needing_attention)
         except BaseException:
-            self._cut_off_clients(runs, numbers)
+            self._disconnect_clients(runs, numbers)
             raise
 
-    def _cut_off_clients(self, runs: BatchRuns, numbers: Sequence[int]) -> None:
+    def _disconnect_clients(self, runs: BatchRuns, numbers: Sequence[int]) -> None:
         """Close the connections of some runs after a bug, so no client hangs or gets a wrong reply."""
         for number in numbers:
-            runs.lanes[number].owner.cut_off("internal error")
+            runs.lanes[number].owner.disconnect("internal error")
         self._close(runs, numbers, ())
 
     def _count(self, runs: BatchRuns, counts: Sequence[tuple[str, int]]) -> None:
@@ -381,7 +381,7 @@ class Batcher:
                 self._answer_run(runs, batch, number)
             except Exception:
                 log.exception("failed to send a batch's replies to one client")
-                self._cut_off_clients(runs, (number,))
+                self._disconnect_clients(runs, (number,))
 
     def _answer_run(self, runs: BatchRuns, batch: columns.Batch, number: int) -> None:
         """Send the replies of a run that has failed or unfinished operations."""
@@ -389,19 +389,19 @@ class Batcher:
         buffer = runs.lanes[number]
         if buffer.owner.ended:
             buffer.owner.server.drop_if_timed_out(buffer.owner.session, runs.arrived_ns)
-        leftovers = Leftovers(batch, first, stop, resp3=buffer.resp3, now_ms=wall_ms(self._clock))
-        if leftovers.rest:
-            buffer.owner.defer(leftovers.rest, first=True)
-            metering.refund(buffer.owner.session, leftovers.rest)
+        unfinished = UnfinishedRun(batch, first, stop, resp3=buffer.resp3, now_ms=wall_ms(self._clock))
+        if unfinished.rest:
+            buffer.owner.defer(unfinished.rest, first=True)
+            metering.refund(buffer.owner.session, unfinished.rest)
 
         def finish(replies: list[Reply]) -> None:
-            answers = leftovers.answers(replies)
+            answers = unfinished.answers(replies)
             if answers:
                 protocol = buffer.owner.session.protocol
                 buffer.owner.send(b"".join([encode(reply, protocol) for _, reply in answers]))
             self._count(runs, [(name, 1) for name, _ in answers])
             bucket = self._store.bucket(buffer.owner.session.bucket)
-            self._instruments.count_lookups(bucket, leftovers.hits, leftovers.misses)
+            self._instruments.count_lookups(bucket, unfinished.hits, unfinished.misses)
             for name, reply in answers:
                 if isinstance(reply, Failure):
                     self._instruments.failed(name, reply)
@@ -409,8 +409,8 @@ class Batcher:
                     self._instruments.ok_replies.value += 1
             self._close(runs, (number,), (buffer.owner,))
 
-        if leftovers.parts:
-            self._pipelines.run_parts(buffer.owner.session, leftovers.parts, finish)
+        if unfinished.parts:
+            self._pipelines.run_parts(buffer.owner.session, unfinished.parts, finish)
         else:
             finish([])
 
@@ -443,7 +443,7 @@ class Batcher:
                     continue
                 if connection.closing:
                     continue
-                if connection.blocked or connection.rests:
+                if connection.blocked or connection.is_throttled:
                     connection.limit_backlog()
                     continue
                 if connection.pending:

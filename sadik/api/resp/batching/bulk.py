@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from sadik.api.resp.batching.slow_path import Leftovers
+from sadik.api.resp.batching.slow_path import UnfinishedRun
 from sadik.commands.core.values import Failure, Reply
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
@@ -62,10 +62,10 @@ async def _run(server: Services, session: Session, batch: columns.Batch) -> list
     if max(batch.status) <= columns.NOTHING:
         return []
     now_ms = server.node.clock.wall_ms()
-    leftovers = Leftovers(batch, 0, batch.count, resp3=True, now_ms=now_ms)
-    replies = await server.executor.execute(session, leftovers.parts + leftovers.rest)
-    cut = len(leftovers.parts)
-    return [*(reply for _, reply in leftovers.answers(replies[:cut])), *replies[cut:]]
+    unfinished = UnfinishedRun(batch, 0, batch.count, resp3=True, now_ms=now_ms)
+    replies = await server.executor.execute(session, unfinished.parts + unfinished.rest)
+    cut = len(unfinished.parts)
+    return [*(reply for _, reply in unfinished.answers(replies[:cut])), *replies[cut:]]
 
 
 async def answered(batches: BatchCoordinator, batch: columns.Batch) -> None:

@@ -19,11 +19,11 @@ class InputBarrier:
     """Runs callbacks in the order in which they were added, three event loop iterations later.
 
     Args:
-        hurry: Makes a waiting turn begin in the next iteration.
+        stop_waiting: Makes a waiting turn begin in the next iteration.
     """
 
-    def __init__(self, hurry: Callable[[], None]) -> None:
-        self._hurry = hurry
+    def __init__(self, stop_waiting: Callable[[], None]) -> None:
+        self._stop_waiting = stop_waiting
         self._call_soon = asyncio.get_running_loop().call_soon
         self._group: list[Work] = []
 
@@ -38,7 +38,7 @@ class InputBarrier:
         self._call_soon(self._await_turn, group)
 
     def _await_turn(self, group: list[Work]) -> None:
-        self._hurry()
+        self._stop_waiting()
         self._call_soon(_run, group)
 
 

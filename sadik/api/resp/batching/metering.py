@@ -39,7 +39,7 @@ class MeteredConnection(Recipient, Protocol):
 
     def send(self, data: bytes) -> None: ...
 
-    def rest(self, seconds: float) -> None: ...
+    def throttle(self, seconds: float) -> None: ...
 
 
 def pull(
@@ -79,7 +79,7 @@ def pull(
 def pause_throttled(connection: MeteredConnection) -> None:
     """Pause the input of a throttled client for a moment, unless more of its commands wait."""
     if not (connection.buffer.buffered() or connection.pending):
-        connection.rest(_THROTTLE_PAUSE_S)
+        connection.throttle(_THROTTLE_PAUSE_S)
 
 
 def requests_in(batch: columns.Batch, first: int) -> int:
@@ -98,7 +98,7 @@ def refund(session: Session, commands: Iterable[list[bytes]]) -> None:
         session.allowance.charge(-sum(counts))
 
 
-def take_together(quotas: Quotas, session: Session, commands: Iterable[list[bytes]]) -> None:
+def charge_transaction(quotas: Quotas, session: Session, commands: Iterable[list[bytes]]) -> None:
     """Charge all commands of a transaction to their limits, or none of them.
 
     Raises:

@@ -98,7 +98,7 @@ class Pipelines:
         self._pubsub, self._publishers = pubsub, pubsub.publishers
         self._latency, self._bytes_out = instruments.latency, instruments.bytes_out
         self._clock = clock
-        # A batch of GETs has the same limit. A client must not be cut off for a single reply.
+        # A batch of GETs has the same limit. A client must not be dropped for a single reply.
         self._reply_bytes_max = config.resp.output_bytes_max // 2
         self._done, self._on_spent = self._answer, self._on_budget_spent
 
@@ -272,10 +272,10 @@ class Pipelines:
         try:
             data = self._encoded(pipeline, client)
         except Exception:
-            connection.cut_off("internal error")
+            connection.disconnect("internal error")
             self._end(pipeline, client)
             raise
-        if client.subscribes and self._pubsub.is_telling() and _begins_subscriptions(pipeline):
+        if client.subscribes and self._pubsub.is_announcing() and _begins_subscriptions(pipeline):
             connection.held = bytearray()
             self._executor.spawn(self._confirm(pipeline, client, data))
             return

@@ -5,7 +5,7 @@ if its record cannot be read, or if the batch has already read too much. Later o
 are left undone too, so that the handlers can run them afterwards in their original order.
 
 A command is split into *parts*, normally one per key or element. ``batcher.py`` and ``bulk.py`` run the
-unfinished parts in the executor, and ``Leftovers.answers`` combines the replies of all parts.
+unfinished parts in the executor, and ``UnfinishedRun.answers`` combines the replies of all parts.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ UNDONE: Final = bytes((columns.AGAIN, columns.LIMIT, columns.CLOCK))
 """Statuses of operations that the batch has not done."""
 
 
-class Leftovers:
+class UnfinishedRun:
     """The commands of one run, split into finished parts and parts for the handlers.
 
     Attributes:

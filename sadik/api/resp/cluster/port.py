@@ -119,7 +119,7 @@ class ClusterPort:
 
     def map_of(self, bucket: bytes, host: str) -> SlotMap:
         """The present map of a bucket, for a client that has reached this node at ``host``."""
-        self.look()
+        self.drop_stale_maps()
         view, me = self._batches.view, self._batches.node
         routes = self._batches.routes.for_bucket(known := self._buckets.get(bucket))
         properties, rule = known.properties, routes.inputs.rule(known)
@@ -169,7 +169,7 @@ class ClusterPort:
             if node == me or (counts[address] == 1 and (is_near or not address.is_loopback))
         }
 
-    def look(self) -> None:
+    def drop_stale_maps(self) -> None:
         """Drop the cached maps if the view or the set of demoted nodes has changed."""
         routes = self._batches.routes
         degraded = routes.inputs.demoted, (routes.site or routes).inputs.demoted
@@ -179,7 +179,7 @@ class ClusterPort:
 
     def is_map_settled(self) -> bool:
         """True if the map has not changed for ``_MAP_SETTLE_NS``. The other nodes then have the same map."""
-        self.look()
+        self.drop_stale_maps()
         return self._clock.monotonic_ns() - self._changed_ns >= _MAP_SETTLE_NS
 
     def _on_change(self) -> None:

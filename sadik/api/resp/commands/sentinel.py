@@ -25,7 +25,7 @@ _FLAGS: Final = ("noscript", "loading", "stale")
 
 async def _consulted(call: Call) -> Sentinel:
     sentinel = server_of(call).sentinel
-    await sentinel.consult(call.session)
+    await sentinel.refresh(call.session)
     return sentinel
 
 

@@ -108,7 +108,7 @@ class MessageOrder:
         self._knows_all_numbers = set(self._knows_own_number)
         return self._number, after
 
-    def tell(self, node: NodeId) -> None:
+    def send_numbers(self, node: NodeId) -> None:
         """Send NUMBERS to a node, unless it is up to date. Call this before commands are sent to it.
 
         The messages that those commands publish then follow all messages that this node knows of.
@@ -118,10 +118,10 @@ class MessageOrder:
             self._knows_all_numbers.add(node)
             self._peers.send(node, Kind.NUMBERS, 0, (encode(MessageNumbers(self._latest)),))
 
-    def tell_all(self) -> None:
+    def send_numbers_to_all(self) -> None:
         """Send NUMBERS to the nodes that do not know the number of this node's latest message."""
         for node in sorted(self._received.keys() - self._knows_own_number):
-            self.tell(NodeId(node))
+            self.send_numbers(NodeId(node))
 
     # The receiver.
 

@@ -181,7 +181,7 @@ class Monitors:
             if not connection.session.user.may(
                 Permission.OPERATE if scope is None else Permission.ADMIN, scope or b""
             ):
-                connection.cut_off("its user no longer has permission to run MONITOR")
+                connection.disconnect("its user no longer has permission to run MONITOR")
             elif connection.session.is_monitor:
                 data = data or b"".join([b"+%b\r\n" % line for line in lines])
                 connection.push(data)

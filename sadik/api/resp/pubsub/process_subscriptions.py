@@ -50,7 +50,7 @@ class ProcessSubscriptions:
             self._queue(process, subscription, user)
 
     def remove_process(self, process: NodeId) -> None:
-        self.take(
+        self.apply_changes(
             process, [(subscription, "") for subscription in self._remote_subscriptions.get(process, ())]
         )
         self._unsent.pop(process, None)
@@ -60,7 +60,7 @@ class ProcessSubscriptions:
 
     # This process's subscriptions.
 
-    def tell(self, subscription: Subscription, user: str) -> None:
+    def announce(self, subscription: Subscription, user: str) -> None:
         """Queue a subscription change for all other processes. An empty ``user`` ends the subscription."""
         for process in self._unsent:
             self._queue(process, subscription, user)
@@ -102,7 +102,7 @@ class ProcessSubscriptions:
 
     # The subscriptions of the others.
 
-    def take(self, process: NodeId, changes: Iterable[Change]) -> None:
+    def apply_changes(self, process: NodeId, changes: Iterable[Change]) -> None:
         """Apply the subscription changes that another process has sent."""
         remote = self._remote_subscriptions.setdefault(process, {})
         for subscription, user in changes:

@@ -140,7 +140,7 @@ class PubSub:
         self._connections = connections
         self._name, self._node = name, node_of(name)
         self._order = order or MessageOrder(name)
-        self.before_forward = self._order.tell
+        self.before_forward = self._order.send_numbers
         self._has_unannounced_events = self.serves_sentinel = False
         self.is_first: Callable[[NodeId, EventId], bool] = lambda node, event: True
         self.after_input = after_input
@@ -191,14 +191,14 @@ class PubSub:
         for name in names:
             listeners.setdefault(name, {})[session.id] = session
             session_names[name] = None
-            self._processes.tell((self._kind_of(listeners), name, session.id), session.user.name)
+            self._processes.announce((self._kind_of(listeners), name, session.id), session.user.name)
             counts.append(subscription_count(session, is_sharded=listeners is self.shard_channels))
         return counts
 
     def _kind_of(self, listeners: object) -> int:
         return CHANNEL if listeners is self.channels else PATTERN if listeners is self.patterns else SHARDED
 
-    def is_telling(self) -> bool:
+    def is_announcing(self) -> bool:
         """True while some linked node has not answered LISTEN."""
         return self._listen is not None and not (self._listen.is_announced and self._processes.is_announced)
 
@@ -245,7 +245,7 @@ class PubSub:
                     del listeners[name]
                     if listeners is self.patterns:
                         del self._matchers[name]
-                self._processes.tell((self._kind_of(listeners), name, session.id), "")
+                self._processes.announce((self._kind_of(listeners), name, session.id), "")
             counts.append(subscription_count(session, is_sharded=listeners is self.shard_channels))
         return counts
 
@@ -266,7 +266,7 @@ class PubSub:
         if not session_id:
             # The command came from another node, which must learn the message's sequence number before it
             # gets the reply.
-            self._order.tell_all()
+            self._order.send_numbers_to_all()
         return receivers
 
     def publish_event(
@@ -286,7 +286,7 @@ class PubSub:
         One of them may be the next coordinator of the keys, and its events must not overtake these.
         """
         self._has_unannounced_events = False
-        self._order.tell_all()
+        self._order.send_numbers_to_all()
 
     @property
     def has_listeners(self) -> bool:
@@ -434,7 +434,7 @@ class PubSub:
 
     def _on_listen(self, node: NodeId, request: ListenRequest) -> None:
         self.listening.add(node)
-        self._processes.take(node, request.changes)
+        self._processes.apply_changes(node, request.changes)
 
     def _on_published(self, batch: list[tuple[NodeId, Frame]]) -> None:
         for node, frame in batch:

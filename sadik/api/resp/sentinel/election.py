@@ -3,8 +3,8 @@
 Any node serves all keys, so the master has no special duties, and two masters cannot harm the data. But the
 nodes should agree, because a client drops its connections whenever it hears of another master.
 
-Nodes send each other their ``Choice`` (``service.py``), and the highest epoch wins. A master stays until a
-majority of the other nodes vote that it is lost, or until it steps down itself. So neither a node that
+Nodes send each other their ``MasterVote`` (``service.py``), and the highest epoch wins. A master stays until
+a majority of the other nodes vote that it is lost, or until it steps down itself. So neither a node that
 returns nor a single broken link causes a switch.
 """
 
@@ -31,7 +31,7 @@ master out.
 """
 
 
-class Choice(Packed, frozen=True):
+class MasterVote(Packed, frozen=True):
     """The master of one name, as one node sees it.
 
     Attributes:
@@ -71,19 +71,19 @@ class Election:
     """
 
     def __init__(self, me: NodeId) -> None:
-        self.choice: Choice | None = None
+        self.choice: MasterVote | None = None
         self._node = node_of(me)
         self._held_until_ns = 0
         self._awaited_until_ns = 0
 
-    def learn(self, remote: Choice, now_ns: int) -> None:
+    def learn(self, remote: MasterVote, now_ns: int) -> None:
         """Adopt the choice of another node if it ranks higher than the current one."""
         if self.choice is None or remote.rank > self.choice.rank:
-            self._choose(Choice(remote.epoch, remote.node, remote.address), now_ns)
+            self._choose(MasterVote(remote.epoch, remote.node, remote.address), now_ns)
             self._awaited_until_ns = now_ns + LINK_WAIT_NS
 
     def decide(
-        self, candidates: Mapping[NodeId, Candidate], others: Mapping[NodeId, Choice | None], now_ns: int
+        self, candidates: Mapping[NodeId, Candidate], others: Mapping[NodeId, MasterVote | None], now_ns: int
     ) -> None:
         """Vote, and switch if the votes suffice.
 
@@ -107,10 +107,10 @@ class Election:
             if not (is_lost and (choice.node == self._node or is_agreed)):
                 return
         epoch = 1 if choice is None else choice.epoch + 1
-        self._choose(Choice(epoch, successor, candidates[successor].address), now_ns)
+        self._choose(MasterVote(epoch, successor, candidates[successor].address), now_ns)
 
     def _is_lost(
-        self, choice: Choice, candidates: Mapping[NodeId, Candidate], successor: NodeId, now_ns: int
+        self, choice: MasterVote, candidates: Mapping[NodeId, Candidate], successor: NodeId, now_ns: int
     ) -> bool:
         master = candidates.get(NodeId(choice.node))
         if master is None or master.address != choice.address:
@@ -118,7 +118,7 @@ class Election:
         self._awaited_until_ns = 0
         return master.has_failed and candidates[successor].is_healthy and now_ns >= self._held_until_ns
 
-    def _choose(self, choice: Choice, now_ns: int) -> None:
+    def _choose(self, choice: MasterVote, now_ns: int) -> None:
         if self.choice is not None:
             self._held_until_ns = now_ns + HOLD_NS
         self.choice = choice

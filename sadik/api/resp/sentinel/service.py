@@ -27,7 +27,7 @@ import msgspec
 
 from sadik.api.resp.cluster.port import machine_of
 from sadik.api.resp.cluster.slot_map import id_of
-from sadik.api.resp.sentinel.election import Candidate, Choice, Election
+from sadik.api.resp.sentinel.election import Candidate, Election, MasterVote
 from sadik.commands.core.glob import matcher
 from sadik.commands.core.replies import push
 from sadik.commands.core.session import CommandError, Recipient, Session
@@ -80,7 +80,7 @@ class _State(Packed, frozen=True):
 
     address: str = ""
     local_to: str | None = None
-    choices: dict[str, Choice | None] = {}  # noqa: RUF012  msgspec copies the default.
+    choices: dict[str, MasterVote | None] = {}  # noqa: RUF012  msgspec copies the default.
     port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
 
 
@@ -146,7 +146,7 @@ class Sentinel:
         self._own_state: _State | None = None
         self._state_sender: StandingRequest[_State, None] | None = None
         self._states: dict[NodeId, _State] = {}
-        self._announced: dict[str, Choice] = {}
+        self._announced: dict[str, MasterVote] = {}
         self._ticker: asyncio.TimerHandle | None = None
         self._is_informed = False
         self._is_stopped = False
@@ -208,7 +208,7 @@ class Sentinel:
     def names(self) -> list[str]:
         return list(self._elections)
 
-    async def consult(self, session: Session) -> None:
+    async def refresh(self, session: Session) -> None:
         """Bring the choices up to date. The first request waits one round trip for the other nodes."""
         self._start()
         self._update()
@@ -227,7 +227,7 @@ class Sentinel:
         """The Sentinel port of another node, or 0."""
         return self._states.get(node, _State()).port
 
-    def master(self, name: str) -> Choice | None:
+    def master(self, name: str) -> MasterVote | None:
         """The master of a name. None if this node cannot tell, so that the client asks another one."""
         return self._elections[name].choice if self.has_quorum() else None
 
@@ -348,7 +348,7 @@ class Sentinel:
 
     # Subscribers.
 
-    def _announce(self, name: str, master: Choice) -> None:
+    def _announce(self, name: str, master: MasterVote) -> None:
         old = self._announced.get(name, master)
         self._announced[name] = master
         if old.address == master.address:

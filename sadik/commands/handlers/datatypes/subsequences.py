@@ -64,7 +64,7 @@ class LengthTable:
             rows.append(row)
         return rows
 
-    def stretches(self) -> Steps[list[CommonRun]]:
+    def common_runs(self) -> Steps[list[CommonRun]]:
         """Backtrace the runs of the subsequence, last one first. The table must be filled."""
         runs: list[CommonRun] = []
         end = len(self._long)
@@ -133,7 +133,7 @@ def _compare(first: bytes, second: bytes, words: set[bytes], shortest: int) -> S
     length = yield from table.fill()
     if b"LEN" in words:
         return reply_handler(length)
-    runs = yield from table.stretches()
+    runs = yield from table.common_runs()
     if b"IDX" not in words:
         return reply_handler(b"".join([first[at : at + count] for at, _, count in reversed(runs)]))
     matches: list[Reply] = []

@@ -189,7 +189,7 @@ def _ends(call: Call, new: bytes, bucket: bytes) -> tuple[TransferEnd, TransferE
     if not session.user.may(Permission.WRITE, bucket):
         raise CommandError(f"NOPERM {session.user.refusal(Permission.WRITE, bucket)}")
     destination = TransferEnd(call, new, bucket)
-    call.server.take_together(destination.session, [[b"SET", new, b""]])
+    call.server.charge_transaction(destination.session, [[b"SET", new, b""]])
     return TransferEnd(call, call.arguments[1], session.bucket), destination
 
 

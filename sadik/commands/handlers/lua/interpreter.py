@@ -193,7 +193,7 @@ class Interpreter:
                 self._failure = None
         return (reply, False) if form == _AS_IS else (from_resp(reply), form == _ENDED)
 
-    def overtime(self) -> str | None:
+    def timeout_error(self) -> str | None:
         """The timeout error if the current run has exceeded its time, or None."""
         self._reserve_memory(0)
         return self._too_long if self._is_late() else None

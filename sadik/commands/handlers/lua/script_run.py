@@ -181,7 +181,7 @@ class ScriptRun:
         return reply
 
     def _check_progress(self) -> None:
-        if (failure := self._call.server.scripts.interpreter.overtime()) is not None:
+        if (failure := self._call.server.scripts.interpreter.timeout_error()) is not None:
             self._call.server.node.limit_hits.note("script_time")
             raise Unread(CommandError(failure))
         self._check_size()

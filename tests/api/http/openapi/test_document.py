@@ -360,7 +360,7 @@ def test_every_answer_is_documented_and_everything_documented_is_answered() -> N
         for key in ("one", "two", "two"):
             await http.request("PUT", f"/v1/kv/b/{key}", {**BEARER, "X-Sadik-Meta-a": "1"}, b"v")
         kept = dict(http.coordinator.held)
-        weak, token = http.logins.draw()
+        weak, token = http.logins.generate_token()
         http.logins.users.put(Account("weak", 0, token=token))
         store = http.logins.store
 

@@ -78,9 +78,9 @@ def test_live_settings_act(sadik: Harness) -> None:
     """From now on, without a new start."""
     assert sadik("CONFIG", "SET", "tcp-keepalive", 10, "slowlog-log-slower-than", 0) == OK
     assert [listener._keep_alive_s for listener in sadik.server._listeners] == [10]
-    assert sadik.server.instruments.slow_log.takes(0)
+    assert sadik.server.instruments.slow_log.is_slow(0)
     assert sadik("CONFIG", "SET", "slowlog-log-slower-than", -1, "slowlog-max-len", 3) == OK
-    assert not sadik.server.instruments.slow_log.takes(1 << 40)
+    assert not sadik.server.instruments.slow_log.is_slow(1 << 40)
     assert sadik.server.instruments.slow_log.entries.maxlen == 3
 
 

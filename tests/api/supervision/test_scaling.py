@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from sadik.api.supervision.arrangement import is_spare
+from sadik.api.supervision.scaling import is_spare
 from sadik.ids import NodeId
 from sadik.members.bootstrap import away_ms, encode_alive
 from sadik.members.persistence import ALIVE
@@ -14,9 +14,9 @@ from sadik.node.identity import stored_cluster_state
 from tests.features.processes.stories import (
     KEYS,
     arrange,
-    arrangement_of,
     fill,
     held,
+    scaler_of,
     start_process,
     step,
     values,
@@ -48,7 +48,7 @@ def test_data_moves_to_more_processes_and_back(nodes: int) -> None:
             for name in ("n1~2", "n1~3"):
                 await retire(one, name)
             await one.pass_s(1)
-            await step(one, "n1", arrangement_of(one, "n1", 1))
+            await step(one, "n1", scaler_of(one, "n1", 1))
             assert one.node("n1").members.present() == {f"n{at + 1}" for at in range(nodes)}
             assert (held(one, "n1"), await values(one)) == ({"n1": len(KEYS)}, ALL)
             # A process that was removed comes back with a new directory.
@@ -70,9 +70,9 @@ def test_changes_that_are_interrupted_lose_nothing(seed: int) -> None:
             await fill(one)
             allowed = {key: {b"v"} for key in KEYS}
             for life in range(6):
-                arrangement = arrangement_of(one, "n1", chance.randint(1, 4))
+                scaler = scaler_of(one, "n1", chance.randint(1, 4))
                 for turn in range(chance.randint(1, 25)):
-                    await step(one, "n1", arrangement)
+                    await step(one, "n1", scaler)
                     key, value = chance.choice(KEYS), b"%d-%d" % (life, turn)
                     reply = await one.set(chance.choice([*held(one, "n1")]), key, value)
                     allowed[key] = {value} if reply.ok else allowed[key] | {value}
@@ -116,10 +116,10 @@ def test_the_change_waits_for_a_node_that_is_down() -> None:
     async def story() -> None:
         async with cluster(3, engine="log") as one:
             one.crash("n3")
-            arrangement = arrangement_of(one, "n1", 2)
+            scaler = scaler_of(one, "n1", 2)
             for _ in range(60):
-                await step(one, "n1", arrangement)
-            assert (arrangement.waits, arrangement.is_done) == ("n3 cannot be reached", False)
+                await step(one, "n1", scaler)
+            assert (scaler.waits, scaler.is_done) == ("n3 cannot be reached", False)
             await one.restart("n3")
             await arrange(one, n1=2)
 
@@ -135,10 +135,10 @@ def test_the_change_waits_for_room_on_the_disk() -> None:
                 (live // 2, 1, "rebalancing needs 1 MiB of disk space"),
                 (live, 2, ""),
             ):
-                arrangement = arrangement_of(one, "n1", 2, free)
+                scaler = scaler_of(one, "n1", 2, free)
                 for _ in range(60):
-                    await step(one, "n1", arrangement)
-                assert arrangement.waits.partition(",")[0] == waits
+                    await step(one, "n1", scaler)
+                assert scaler.waits.partition(",")[0] == waits
                 assert one.node("n1").members.state.layout.processes == {"n1": count}
                 assert await values(one) == ALL
 

@@ -32,7 +32,7 @@ _COPY_COST: Final = 1.5
 """Disk bytes needed per rebalanced byte: the copy, its snapshot, and the record of the original's removal."""
 
 
-class Arrangement:
+class ProcessScaler:
     """Changes the number of a node's processes, step by step. It runs in the first process.
 
     Args:
