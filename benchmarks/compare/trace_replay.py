@@ -191,7 +191,7 @@ def main() -> None:
             vary = ["nodes=3", f"r={r}", f"w={w}", "work=1"]
             effort = options.requests / replay.REQUESTS
             table = replay.run(Options(effort=effort, input=sites.encode(), vary=vary, trace=str(trace)))
-            predicted, seen = dict(table.folded()), replay.figures_of([replay.Played(Outcome(told, 0), 0)])
+            predicted, seen = dict(table.folded()), replay.statistics_of([replay.Played(Outcome(told, 0), 0)])
             print(f"R={r} W={w}: {table.notes[0]} Round trips in ms:\n{sites}")
             for name in FIGURES:
                 one, other = predicted[name][0], seen[name].value

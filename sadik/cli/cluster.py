@@ -91,7 +91,7 @@ def doctor(session: CliSession, url: str | None, without_data: bool) -> int:
         raise click.UsageError("--without-data requires --redis")
     document = session.remote.get("/v1/overview")
     problems = document["troubles"]
-    session.show({"troubles": problems}, *tables.troubles(problems, len(document["nodes"])))
+    session.show({"troubles": problems}, *tables.findings(problems, len(document["nodes"])))
     return 1 if problems else 0
 
 

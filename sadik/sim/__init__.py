@@ -6,7 +6,9 @@ disks. A seed determines the whole run. ``docs/inside/simulator.md`` gives an ov
 Packages:
     runtime: The event loop, clocks, network and disk. ``nodes`` builds nodes and clusters on them.
     profiles: Seeded runs with faults, whose history (``history.py``) the ``checkers`` verify.
-    laws: The campaign, in which application workloads check the six laws.
+    exact: The clients, model and checks of the strongly consistent bucket in a profile's run.
+    campaign: Seeded trials, in which application workloads check six laws (``campaign/verdict.py``).
+    clients: The simulated clients. ``records`` has the event log and writes run files.
     scenarios: Scripted runs with an expected output.
     programs: Users' own asyncio programs with embedded nodes.
 

@@ -509,7 +509,7 @@ class History:
     layout_changes: list[LayoutChange] = field(default_factory=list)
     removed: list[Removed] = field(default_factory=list)
     recoveries: list[Recovery] = field(default_factory=list)
-    mended: list[Mended] = field(default_factory=list)
+    repaired: list[Mended] = field(default_factory=list)
     phases: list[Phase] = field(default_factory=list)
     bounds: list[Bound] = field(default_factory=list)
     end: End | None = None
@@ -548,7 +548,7 @@ _LIST_NAMES: Final[dict[type, str]] = {
     LayoutChange: "layout_changes",
     Removed: "removed",
     Recovery: "recoveries",
-    Mended: "mended",
+    Mended: "repaired",
     Phase: "phases",
     Bound: "bounds",
     Message: "messages",

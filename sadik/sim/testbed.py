@@ -131,7 +131,7 @@ def measure(
     trace.stop()
     syncs = Draws(sync, random.Random(f"{seed}/syncs"))
     cluster = SimCluster(
-        shape, loop, trace, str(seed), weather=_LINK_CONDITIONS, disks=disks, sync_s=syncs, watched=False
+        shape, loop, trace, str(seed), conditions=_LINK_CONDITIONS, disks=disks, sync_s=syncs, watched=False
     )
     for number, node in enumerate(cluster.nodes.values()):
         node.policies, node.policy = policies, policy

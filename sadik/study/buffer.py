@@ -23,7 +23,7 @@ from sadik.sim.load import Answers, Chances, Client, Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table, random_of
 from sadik.study.intervals import Estimate, factor_of, mean_of, quantile_of, share_of
-from sadik.study.load_figures import failure_notes
+from sadik.study.load_statistics import failure_notes
 from sadik.study.staleness import MODELS
 
 SECONDS: Final = 75
@@ -84,14 +84,14 @@ def _run(seed: str, item: tuple[str, int, int]) -> _BufferRun:
     def settings(number: int) -> Mapping[str, Any]:
         return {"sync": "always" if number % ZONES < SYNCED[synced] else "interval"}
 
-    async def story(bed: Testbed) -> _BufferRun:
+    async def scenario(bed: Testbed) -> _BufferRun:
         writes = (await bed.load(Mixed(reads=0), per_s=per_s, seconds=requests / per_s)).writes
         last = [await _measure_power_cut(bed, *cut) for cut in enumerate(pauses_s)]
         return _BufferRun(writes, *map(sum, zip(*last, strict=True)))
 
     shape = steady(nodes=2 * ZONES, zones=ZONES)
     return measure(
-        story, shape, link=MODELS["SSD"].write, sync=MODELS["DISK"].write, settings=settings, seed=seed
+        scenario, shape, link=MODELS["SSD"].write, sync=MODELS["DISK"].write, settings=settings, seed=seed
     )
 
 

@@ -36,10 +36,12 @@ def shown(cell: Cell | Estimate) -> str:
 def html_table(columns: Sequence[tuple[str, Sequence[Cell | Estimate]]]) -> str:
     """Render the columns of ``Table.folded`` as HTML, with the sample size below each estimate."""
 
-    def told(cell: Cell | Estimate) -> str:
+    def html_cell(cell: Cell | Estimate) -> str:
         size = f"<br><small class=dim>n = {cell.samples:,}</small>" if isinstance(cell, Estimate) else ""
         return f"<td>{escape(shown(cell))}{size}"
 
     head = "".join(f"<th>{escape(name)}" for name, _ in columns)
-    rows = ["<tr>" + "".join(map(told, row)) for row in zip(*(cells for _, cells in columns), strict=True)]
+    rows = [
+        "<tr>" + "".join(map(html_cell, row)) for row in zip(*(cells for _, cells in columns), strict=True)
+    ]
     return "\n".join([f"<table><tr>{head}", *rows, "</table>"])

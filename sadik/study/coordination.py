@@ -19,7 +19,7 @@ from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, Through, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table
 from sadik.study.intervals import factor_of
-from sadik.study.load_figures import failure_notes, latency_ms
+from sadik.study.load_statistics import failure_notes, latency_ms
 from sadik.study.staleness import MODELS
 
 SECONDS: Final = 75
@@ -80,9 +80,9 @@ def run(options: Options) -> Table:
 def _load(seed: str, item: tuple[Through, float]) -> Load:
     through, seconds = item
 
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         # Nodes demote each other just after their start, and clients would avoid all replicas.
         await bed.sleep(1)
         return await bed.load(Mixed(), per_s=PER_S, seconds=seconds, through=through)
 
-    return measure(story, steady(nodes=12, sync="interval"), link=MODELS["SSD"].write, seed=seed)
+    return measure(scenario, steady(nodes=12, sync="interval"), link=MODELS["SSD"].write, seed=seed)

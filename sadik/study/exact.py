@@ -1,9 +1,9 @@
-"""What does an exact bucket cost over one to five sites, beside plain quorums?
+"""What does a strongly consistent bucket cost over one to five sites, compared with sloppy quorums?
 
 Each site has two simulated nodes and its own clients, which ask the nodes of their site. A single site has
 three nodes. Each key has three copies, spread over up to three sites. "plain" is the default bucket, whose
-requests wait for any two copies. In the "exact" bucket a request first travels to the owner of its key, and
-the owner then waits for its nearest follower.
+requests wait for any two copies. In the strongly consistent bucket, "exact", a request first travels to the
+leader of its key, and the leader then waits for its nearest follower.
 
 "stale" is the share of reads that miss an acknowledged write. Then the last site is cut off. "cut_failed" and
 "cut_stale" are the shares of failed requests and of stale reads at that site. "others_failed" is for all
@@ -23,7 +23,7 @@ from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study import sites
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import Estimate
-from sadik.study.load_figures import failed_share, failure_notes, latencies_ms, stale_share
+from sadik.study.load_statistics import failed_share, failure_notes, latencies_ms, stale_share
 from sadik.study.round_trips import RoundTrips, read_round_trips, skipped_lines
 
 SECONDS: Final = 90
@@ -99,7 +99,7 @@ def _measure(seed: str, item: tuple[RoundTrips, str, int]) -> _FaultMeasurement:
     case, bucket, requests = item
     count = len(case.names)
 
-    async def story(bed: Testbed) -> _FaultMeasurement:
+    async def scenario(bed: Testbed) -> _FaultMeasurement:
         async def everywhere(seconds: float) -> list[Load]:
             act = Mixed(keys=sites.KEYS, skew=1)
             return await bed.together(
@@ -120,4 +120,4 @@ def _measure(seed: str, item: tuple[RoundTrips, str, int]) -> _FaultMeasurement:
         return _FaultMeasurement(before, later[-1], Load.sum(first[:-1]), Load.sum(later[:-1]))
 
     shape = steady(nodes=max(3, sites.NODES * count), zones=count, sync="interval")
-    return measure(story, shape, link=case.links(), seed=seed)
+    return measure(scenario, shape, link=case.links(), seed=seed)

@@ -25,7 +25,7 @@ from sadik.study.intervals import (
     ratio_of,
     share_of,
 )
-from sadik.study.load_figures import failed_share, failure_notes, latency_ms, request_counts, stale_share
+from sadik.study.load_statistics import failed_share, failure_notes, latency_ms, request_counts, stale_share
 from sadik.study.setting import Outcome, Setting, run_setting
 
 Figure = Callable[[Sequence[Outcome]], Estimate]
@@ -90,7 +90,7 @@ def _mean_lag(name: str, runs: Sequence[Outcome]) -> Estimate:
     )
 
 
-FIGURES: Final[Mapping[str, Figure]] = {
+STATISTICS: Final[Mapping[str, Figure]] = {
     "mean_ms": _mean_latency,
     **{
         f"{side}_{name}_ms": partial(_from_loads, partial(latency_ms, f"{side}s", chance))
@@ -173,7 +173,7 @@ class Experiment:
         Args:
             figures: Further columns, each a function of the outcomes of a setting's repetitions.
         """
-        options, statistics = options or Options(), dict(FIGURES)
+        options, statistics = options or Options(), dict(STATISTICS)
         if any(setting.planned_faults() for setting in self.settings.values()):
             statistics["longest_ms"] = _longest_ms
         if any(str(setting.workload).lower() in APPLICATIONS for setting in self.settings.values()):
@@ -306,7 +306,9 @@ def _beats(
             return False
         if _MARGIN * own_value < other_value:
             better.append(name)
-    return any(_is_significant(difference_of({**FIGURES, **ANOMALIES}[name], runs, base)) for name in better)
+    return any(
+        _is_significant(difference_of({**STATISTICS, **ANOMALIES}[name], runs, base)) for name in better
+    )
 
 
 def _differences(runs_by_setting: Mapping[str, Sequence[Outcome]], statistics: Mapping[str, Figure]) -> Table:
@@ -334,7 +336,7 @@ def _grouped_table(
         for part in sorted({part for pair in sides for side in pair for part in side}):
             loads = [Load(*(side.get(part, Answers()) for side in pair)) for pair in sides]
             estimates = {
-                title: FIGURES[title]([Outcome(load, 0) for load in loads]) for title in _GROUP_STATISTICS
+                title: STATISTICS[title]([Outcome(load, 0) for load in loads]) for title in _GROUP_STATISTICS
             }
             rows.append((name, part, *estimates.values()))
     return Table(("setting", column, *_GROUP_STATISTICS), rows)

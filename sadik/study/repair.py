@@ -5,7 +5,7 @@ it: hints, read repair, and exchange, which compares Merkle trees every minute. 
 then all together as shipped. In the last case the node returns with an empty disk, which exchange fills.
 
 Five simulated nodes keep three copies of each key, and values have 500 bytes. The cases with read repair have
-120 reads of random keys a second. Time counts from the node's return until all copies are equal. "sent_part"
+120 reads of random keys per second. Time counts from the node's return until all copies match. "sent_part"
 is the repair traffic between nodes, as a multiple of the bytes that the node lacked. The usual traffic of the
 load is subtracted.
 
@@ -85,7 +85,7 @@ def _repair(seed: str, item: tuple[str, int, int]) -> tuple[float, int, int, int
     way = WAYS[name]
     keys = [b"key %d" % number for number in range(count)]
 
-    async def story(bed: Testbed) -> tuple[float, int, int, int]:
+    async def scenario(bed: Testbed) -> tuple[float, int, int, int]:
         # Timers count from the start of their node.
         starts_s = (bed.now_s + rng.random(len(bed.nodes)) * AWAY_S).tolist()
         for start_s, restarted in sorted(zip(starts_s, bed.nodes, strict=True), key=lambda pair: pair[0]):
@@ -119,4 +119,4 @@ def _repair(seed: str, item: tuple[str, int, int]) -> tuple[float, int, int, int
         sent = bed.traffic_bytes().sum() - before - usual_per_s * took_s
         return took_s, len(behind), lacked, int(sent)
 
-    return measure(story, steady(nodes=5, sync="interval", **way.shape), seed=seed)
+    return measure(scenario, steady(nodes=5, sync="interval", **way.shape), seed=seed)

@@ -23,10 +23,10 @@ from sadik.sim.load import Client, Load
 from sadik.sim.playback import Playback, Traced, fill
 from sadik.sim.testbed import Testbed
 from sadik.study.compare import experiment_of, values_of
-from sadik.study.experiment import FIGURES
+from sadik.study.experiment import STATISTICS
 from sadik.study.interface import Options, Plot, Table, random_of
 from sadik.study.intervals import Estimate, quantile_of, share_of
-from sadik.study.load_figures import failure_notes
+from sadik.study.load_statistics import failure_notes
 from sadik.study.round_trips import RoundTrips, skipped_lines
 from sadik.study.setting import Outcome, Setting, on_cluster
 from sadik.study.traces import Trace, TraceLine, read_trace
@@ -105,13 +105,13 @@ def run(options: Options) -> Table:
     notes = [*_notes(trace, times_s, count, parts[0].setting), *trace.notes, *skipped_lines(options.input)]
     for number, name in enumerate(experiment.settings):
         runs = played[number * count : (number + 1) * count]
-        estimates = figures_of(runs)
+        estimates = statistics_of(runs)
         rows.append((name, *experiment.cells[name], *estimates.values()))
         notes += failure_notes((run.outcome.load for run in runs), f"({name})")
     return Table(("setting", *experiment.varied, *estimates), rows, notes, varied=experiment.varied)
 
 
-def figures_of(parts: Sequence[Played]) -> dict[str, Estimate]:
+def statistics_of(parts: Sequence[Played]) -> dict[str, Estimate]:
     """Compute the columns of one setting from its repetitions."""
     runs = [part.outcome for part in parts]
     reads, writes = (
@@ -120,10 +120,10 @@ def figures_of(parts: Sequence[Played]) -> dict[str, Estimate]:
     both = [read_times + write_times for read_times, write_times in zip(reads, writes, strict=True)]
     return {
         "p999_ms": quantile_of(both, 0.999),
-        "stale": FIGURES["stale"](runs),
-        "siblings": share_of([part.with_siblings for part in parts], [one.load.reads.count for one in runs]),
-        "sent_bytes": FIGURES["sent_bytes"](runs),
-        "failed": FIGURES["failed"](runs),
+        "stale": STATISTICS["stale"](runs),
+        "siblings": share_of([part.with_siblings for part in parts], [run.load.reads.count for run in runs]),
+        "sent_bytes": STATISTICS["sent_bytes"](runs),
+        "failed": STATISTICS["failed"](runs),
         "p50_ms": quantile_of(both, 0.5),
         **{
             f"{side}_{name}_ms": quantile_of(times, chance)
@@ -136,7 +136,7 @@ def figures_of(parts: Sequence[Played]) -> dict[str, Estimate]:
 def play(part: ReplayRepetition) -> Played:
     """Replay one part of the trace on a new cluster."""
 
-    async def story(bed: Testbed) -> Played:
+    async def scenario(bed: Testbed) -> Played:
         load, with_siblings = Load(), 0
 
         def new_client(site: int, number: int) -> Client:
@@ -158,7 +158,7 @@ def play(part: ReplayRepetition) -> Played:
         await bed.together(*(bed.at_site(site, players[site].play(own[site], began_s)) for site in sites))
         return Played(Outcome(load, int(bed.traffic_bytes().sum() - before)), with_siblings)
 
-    return on_cluster(part.setting, story, part.seed)
+    return on_cluster(part.setting, scenario, part.seed)
 
 
 def _has_siblings(bed: Testbed, key: bytes) -> bool:

@@ -304,7 +304,7 @@ def run_setting(seed: str, point: tuple[Setting, str]) -> Outcome:
         else deepcopy(act)
     )
 
-    async def story(bed: Testbed) -> Outcome:
+    async def scenario(bed: Testbed) -> Outcome:
         await bed.client().fill([b"key %d" % number for number in range(setting.keys)], setting.value_bytes)
         if isinstance(act, CommandTemplate):
             await act.prepare(bed.client())
@@ -341,7 +341,7 @@ def run_setting(seed: str, point: tuple[Setting, str]) -> Outcome:
             await act.audit(bed.client(node=0), load := AuditedLoad(load.reads, load.writes))
         return Outcome(load, sent_bytes)
 
-    return on_cluster(setting, story, seed)
+    return on_cluster(setting, scenario, seed)
 
 
 async def _change_nodes(bed: Testbed, setting: Setting) -> None:

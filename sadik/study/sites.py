@@ -8,16 +8,16 @@ sends the request to the nearest site that has one.
 "stale" is the share of reads that miss an earlier acknowledged write from any site. "bytes_between" is the
 mean traffic between sites for one request. Then the last site is cut off, and nodes get time to notice.
 "cut_failed" and "cut_stale" are for that site's clients, and "others_failed" and "others_stale" for the rest.
-Both sides may go on with fallbacks, and merge their writes later. "pr=2 pw=2" forbids that: it is "r=2 w=2"
-with primaries only.
+Both sides may continue with fallbacks, and merge their writes later. "pr=2 pw=2" forbids that: it is
+"r=2 w=2" with primaries only.
 
 The latency distribution has several peaks, because only some keys have their quorum nearby. A median jumps
 between the peaks, so the table "distribution" has the whole curve. The table "by_nodes" gives each site one,
 two or three nodes. p99.9 needs 10,000 reads, and so --effort 3.5.
 
 Round trips are those of light in fibre between Amsterdam, Frankfurt, New York, San Francisco and Singapore,
-on routes of 1.4 times the direct distance. --input takes measured ones. The round trip within a site is 0.5
-ms.
+on routes of 1.4 times the direct distance. --input takes measured ones. The round trip within a site is
+0.4 ms. Each message also gets 0.05 ms of jitter on average, so a measured round trip there averages 0.5 ms.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import Estimate, ratio_of
-from sadik.study.load_figures import failed_share, failure_notes, latencies_ms, request_counts, stale_share
+from sadik.study.load_statistics import failed_share, failure_notes, latencies_ms, request_counts, stale_share
 from sadik.study.round_trips import RoundTrips, read_round_trips, skipped_lines
 
 SECONDS: Final = 200
@@ -189,7 +189,7 @@ def _measure(seed: str, item: tuple[RoundTrips, str, int, int]) -> _SiteMeasurem
     case, quorum, nodes, requests = item
     count = len(case.names)
 
-    async def story(bed: Testbed) -> _SiteMeasurement:
+    async def scenario(bed: Testbed) -> _SiteMeasurement:
         async def everywhere(seconds: float) -> list[Load]:
             act = Mixed(keys=KEYS, skew=1)
             sites = range(count)
@@ -210,7 +210,7 @@ def _measure(seed: str, item: tuple[RoundTrips, str, int, int]) -> _SiteMeasurem
         return _SiteMeasurement(loads, between, await everywhere(seconds / 2))
 
     shape = steady(nodes=nodes * count, zones=count, sync="interval")
-    return measure(story, shape, link=case.links(), seed=seed)
+    return measure(scenario, shape, link=case.links(), seed=seed)
 
 
 def _bytes_between_sites(bed: Testbed) -> int:

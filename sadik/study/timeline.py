@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple
 from sadik.errors import InvalidRequest
 from sadik.sim.clients.changes import TypedRequest, command_of
 from sadik.sim.clients.queues import QueueRequest
-from sadik.sim.exact.steps import EXACT
+from sadik.sim.exact.steps import STRONG_BUCKET
 from sadik.sim.history import Fault, History, Operation, Setup
 from sadik.sim.inner_records import Holding
 from sadik.sim.records.recording import key_in
 from sadik.sim.records.words import fault_words, text
-from sadik.study.histories import exact
+from sadik.study.histories import strong_requests
 from sadik.study.histories.accesses import Access, by_key, of_run
 from sadik.study.histories.reads import Lag, lags, unwritten
 
@@ -91,7 +91,11 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
     remarks = {
         key: f"Stale reads may lack their label: {gap.cause}." for gap in found.gaps for key in gap.keys
     }
-    strong_keys = {key_in(EXACT, key.encode()) for request in run.exact for key in exact.keys_of(request)}
+    strong_keys = {
+        key_in(STRONG_BUCKET, key.encode())
+        for request in run.exact
+        for key in strong_requests.keys_of(request)
+    }
     pages: list[dict[str, Any]] = []
     for key in keys or requests_by_key:
         own = accesses.get(key, [])
@@ -163,10 +167,12 @@ def _requests(run: History) -> Iterator[tuple[bytes, _TimelineRequest]]:
             strong_request.end_ms,
             strong_request.client,
             strong_request.node,
-            exact.told(strong_request),
-            exact.is_read(strong_request),
+            strong_requests.format_request(strong_request),
+            strong_requests.is_read(strong_request),
         )
-        yield from ((key_in(EXACT, key.encode()), request) for key in exact.keys_of(strong_request))
+        yield from (
+            (key_in(STRONG_BUCKET, key.encode()), request) for key in strong_requests.keys_of(strong_request)
+        )
     for change in run.changes:
         shown = [b" ".join(pair).strip() for pair in change.shown]
         words = f"{' '.join(map(text, command_of(change)))}: {_result(change, shown, change.verb == 'look')}"
@@ -238,7 +244,7 @@ def reason(
     }
     newer.difference_update(read.seen or (None,))
 
-    def news(holding: Holding) -> str:
+    def newer_write(holding: Holding) -> str:
         """Say whether a node holds the missed write ("it"), "a later write", or neither ("")."""
         found = newer.intersection(holding.values or (None,)) if holding.at_ms >= write.start else set()
         return "it" if write.value in found else "a later write" if found else ""
@@ -246,12 +252,12 @@ def reason(
     def named(node: str) -> str:
         return f"{node} at {sites[node]}" if sites and node in sites else node
 
-    has = {holding.node: news(holding) for holding in holdings if holding.at_ms <= read.start}
+    has = {holding.node: newer_write(holding) for holding in holdings if holding.at_ms <= read.start}
     for node in sorted({holding.node for holding in holdings}):
         later = (
             holding
             for holding in holdings
-            if holding.node == node and holding.at_ms > read.start and news(holding)
+            if holding.node == node and holding.at_ms > read.start and newer_write(holding)
         )
         if has.get(node):
             sentences.append(f"{named(node)} had {has[node]}.")
@@ -259,7 +265,7 @@ def reason(
             sentences.append(f"{named(node)} did not get it in this file.")
         else:
             sentences.append(
-                f"{named(node)} got {news(got)} {got.at_ms - read.start:.1f} ms after the read began."
+                f"{named(node)} got {newer_write(got)} {got.at_ms - read.start:.1f} ms after the read began."
             )
     sentences.append(f"The client asked {named(read.node)}.")
     sentences += [

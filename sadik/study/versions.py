@@ -7,12 +7,12 @@ ms.
 
 Five simulated nodes take 100 such changes in a second. The fewer carts there are, the more clients meet in
 one. With "split" two nodes and their clients are cut off from the other three for 20 s of each minute. Both
-sides go on, and a cart that both have changed has two versions afterwards.
+sides keep serving, and a cart that both have changed has two versions afterwards.
 
 Carts do not affect each other, so the cluster has at most 500 of them, with their part of the load. All carts
 begin with one version. Reads count only after each cart has been changed five times on average, because
-earlier reads see too few versions. "model" is the share "several" for a single cart without a network or a
-split.
+earlier reads see too few versions. "model" is the share "several" for a single cart without network delays
+or partitions.
 
 Dynamo's shopping carts had one version in 99.94 % of the reads. The paper gives neither the number of carts
 nor the time between read and write, and these two decide the share. Some number of carts always fits the
@@ -29,7 +29,7 @@ from sadik.sim.load import Answers, Chances, Client, Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table, random_of
 from sadik.study.intervals import share_of
-from sadik.study.load_figures import failure_notes
+from sadik.study.load_statistics import failure_notes
 
 SECONDS: Final = 420
 NODES: Final = 5
@@ -108,7 +108,7 @@ def _measure_reads(seed: str, item: tuple[str, int, int, int]) -> Answers:
     carts = min(all_carts, simulated_max)
     per_s = PER_S * carts / all_carts
 
-    async def story(bed: Testbed) -> Answers:
+    async def scenario(bed: Testbed) -> Answers:
         async def change(client: Client, rng: Chances) -> None:
             cart = b"cart %d" % rng.randrange(carts)
             thinks_s = rng.choice((PERSON_S, PROGRAM_S))
@@ -141,4 +141,4 @@ def _measure_reads(seed: str, item: tuple[str, int, int, int]) -> Answers:
         await everywhere(WARM_UP * carts / per_s)
         return await everywhere(seconds)
 
-    return measure(story, steady(nodes=NODES, zones=NODES, sync="interval"), seed=seed)
+    return measure(scenario, steady(nodes=NODES, zones=NODES, sync="interval"), seed=seed)

@@ -73,7 +73,7 @@ def fresh_reads(seed: str, item: tuple[float, float, int, int, int]) -> list[int
     """Count the fresh reads of a simulated cluster, for each of ``TIMES_MS``."""
     link_ms, disk_ms, r, w, writes = item
 
-    async def story(bed: Testbed) -> list[int]:
+    async def scenario(bed: Testbed) -> list[int]:
         await bed.set_properties(r=r, w=w)
         loads = [Load() for _ in TIMES_MS]
         writer, readers = bed.client(), []
@@ -89,7 +89,7 @@ def fresh_reads(seed: str, item: tuple[float, float, int, int, int]) -> list[int
         return [len(load.reads.times_ms) - load.reads.stale for load in loads]
 
     return measure(
-        story,
+        scenario,
         steady(
             nodes=3, sync="always" if disk_ms else "never", exchange_interval_ms=0, **_RARE_BACKGROUND_TRAFFIC
         ),

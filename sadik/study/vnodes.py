@@ -110,7 +110,7 @@ class Candidate(NamedTuple):
     group: PartGroup
 
 
-class Figures(NamedTuple):
+class LayoutStatistics(NamedTuple):
     """The statistics of one layout. The module's docstring defines them."""
 
     fullest: float
@@ -141,13 +141,13 @@ def run(options: Options) -> Table:
         rows.append([*size, label, placement.vnodes or None, *means])
         counts = [placement.vnodes] if placement.vnodes else [axis[0], axis[-1]]
         curves += [[_title(size, sizes), label, count, *means] for count in counts]
-    parts = {"curves": Table(("cluster", "placement", "vnodes", *Figures._fields), curves)}
-    return Table((*Size._fields, "placement", "vnodes", *Figures._fields), rows, parts=parts)
+    parts = {"curves": Table(("cluster", "placement", "vnodes", *LayoutStatistics._fields), curves)}
+    return Table((*Size._fields, "placement", "vnodes", *LayoutStatistics._fields), rows, parts=parts)
 
 
-def figures_of(
+def statistics_of(
     layout: Layout, dead: NodeId, new: LayoutNode, group: PartGroup = INSTALLED_PLACEMENTS
-) -> Figures:
+) -> LayoutStatistics:
     """Compute a layout's statistics, for the death of the node ``dead`` and the join of ``new``."""
     held = layout.held()[0]
     mean = float(held.mean())
@@ -157,7 +157,7 @@ def figures_of(
     sets, nodes = replica_sets(layout).tolist(), len(held)
     repair_minutes = max(work.values(), default=0) / mean * NODE_MINUTES
     exposed = DEATHS_A_YEAR * (NOTICE_MINUTES + repair_minutes) / (365 * 24 * 60)
-    return Figures(
+    return LayoutStatistics(
         fullest=int(held.max()) / mean,
         loss_chance=chance_of_loss(layout),
         loss_size=size_of_loss(layout),
@@ -192,7 +192,7 @@ def copies_of(
     return sum(asked.values(), Counter()), received
 
 
-def _layouts(seed: str, point: tuple[Size, Candidate, int]) -> list[Figures]:
+def _layouts(seed: str, point: tuple[Size, Candidate, int]) -> list[LayoutStatistics]:
     size, (_, placement, group), count = point
     found = []
     for trial in range(count):
@@ -204,7 +204,7 @@ def _layouts(seed: str, point: tuple[Size, Candidate, int]) -> list[Figures]:
         )
         joins = [LayoutChange("join", node.node, node.capacity, node.host, node.zone) for node in nodes]
         layout = next_layout(replace(Layout.empty(size.partitions, N), placement=placement), joins, group)
-        found.append(figures_of(layout, nodes[random.integers(size.nodes)].node, new, group))
+        found.append(statistics_of(layout, nodes[random.integers(size.nodes)].node, new, group))
     return found
 
 

@@ -50,9 +50,9 @@ class Peer(asyncio.Protocol):
 class Hosts:
     """Two hosts, and a connection that the first has opened to the second."""
 
-    def __init__(self, loop: VirtualLoop, weather: LinkConditions) -> None:
+    def __init__(self, loop: VirtualLoop, conditions: LinkConditions) -> None:
         self.loop = loop
-        self.network = Network(loop, random.Random(1), EventLog(loop.time), weather)
+        self.network = Network(loop, random.Random(1), EventLog(loop.time), conditions)
         self.processes = {host: Process(host, host) for host in (A, B)}
         self.served: list[Peer] = []
 
@@ -75,10 +75,12 @@ class Hosts:
         return near, self.served[-1]
 
 
-def hosts(story: Callable[[Hosts], Coroutine[Any, Any, None]], weather: LinkConditions | None = None) -> None:
+def hosts(
+    story: Callable[[Hosts], Coroutine[Any, Any, None]], conditions: LinkConditions | None = None
+) -> None:
     loop = VirtualLoop()
 
     async def whole() -> None:
-        await story(Hosts(loop, weather or LinkConditions(latency_s=0.01)))
+        await story(Hosts(loop, conditions or LinkConditions(latency_s=0.01)))
 
     run(whole(), lambda: loop)

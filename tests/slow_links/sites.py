@@ -163,7 +163,7 @@ def at_distance(round_trip_ms: float, story: Callable[[Sites], Awaitable[T]], **
         loop,
         trace,
         "sites",
-        weather=LinkConditions(latency_s=0, bytes_per_s=math.inf, torn=0),
+        conditions=LinkConditions(latency_s=0, bytes_per_s=math.inf, torn=0),
         sync_s=0,
         with_http=True,
         watched=False,

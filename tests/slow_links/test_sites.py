@@ -364,7 +364,7 @@ def test_a_thin_link_catches_up_with_a_value_that_takes_longer_than_the_peer_tim
         await asyncio.sleep(3)
         assert await (await sites.connect("n1"))("SET", "report", random.Random(1).randbytes(60_000)) == OK
         path = sites.cluster.network.path(near.host, far.host)
-        path.weather, before = replace(path.weather, bytes_per_s=10_000), path.sent_bytes
+        path.conditions, before = replace(path.conditions, bytes_per_s=10_000), path.sent_bytes
         far.start()
         await asyncio.sleep(15)
         assert (far.node.engine.statistics().keys, near.node.hints.statistics().present) == (1, 0)

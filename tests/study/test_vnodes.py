@@ -22,7 +22,7 @@ NODES = [LayoutNode(f"n{number:02}") for number in range(12)]
 def test_one_token_a_node_shares_keys_with_four_neighbours():
     """A ring of 12 tokens has 12 replica sets. Two nodes on each side share keys with a node."""
     layout = first_layout(NODES, partitions=16384, replicas=3, placement=Placement("tokens", 1))
-    figures = vnodes.figures_of(layout, "n05", LayoutNode("new"))
+    figures = vnodes.statistics_of(layout, "n05", LayoutNode("new"))
     assert figures.loss_chance == pytest.approx(12 / comb(12, 3))
     assert figures.loss_size == pytest.approx(1 / 12)
     # The third node clockwise shares no keys with the dead one, but takes over its last range.
@@ -32,7 +32,7 @@ def test_one_token_a_node_shares_keys_with_four_neighbours():
 
 def test_default_spreads_a_repair_over_all_nodes():
     """Each of eleven nodes sends an eleventh of the dead node's data, and receives as much."""
-    figures = vnodes.figures_of(first_layout(NODES, partitions=1024, replicas=3), "n05", LayoutNode("new"))
+    figures = vnodes.statistics_of(first_layout(NODES, partitions=1024, replicas=3), "n05", LayoutNode("new"))
     assert (figures.fullest, figures.repair_nodes, figures.join_sources) == (1, 11, 12)
     assert figures.repair_minutes == pytest.approx(2 / 11 * vnodes.NODE_MINUTES, rel=0.2)
     assert figures.refill_minutes == pytest.approx(vnodes.NODE_MINUTES)

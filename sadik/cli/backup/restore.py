@@ -44,7 +44,7 @@ from sadik.storage.engine import Engine
 _PACKETS_PER_NODE: Final = 2
 """The packets in flight to each node. With two, a node merges one while it receives the next."""
 _PLACEMENT_FLAGS: Final = tuple(name for name in PLACEMENT_PROPERTIES if name != "partition")
-_MOVES_TIMEOUT_S: Final = 60.0
+_REBALANCING_TIMEOUT_S: Final = 60.0
 """The longest wait for the rebalancing that a bucket's new N has started."""
 _POLL_S: Final = 0.1
 _WITHOUT_ORIGIN: Final = "no parameters"
@@ -440,7 +440,7 @@ def _change(
 
 
 async def _wait_for_moves(remote: Remote) -> None:
-    for _ in range(round(_MOVES_TIMEOUT_S / _POLL_S)):
+    for _ in range(round(_REBALANCING_TIMEOUT_S / _POLL_S)):
         if (await asyncio.to_thread(remote.get, "/v1/layout"))["step"] == "settled":
             return
         await asyncio.sleep(_POLL_S)

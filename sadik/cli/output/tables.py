@@ -109,7 +109,7 @@ def _processes(node: Document) -> str:
     return f"{up} of {len(states)}" if 0 < up < len(states) else str(len(states))
 
 
-def troubles(problems: Sequence[Mapping[str, str]], nodes: int) -> list[RenderableType]:
+def findings(problems: Sequence[Mapping[str, str]], nodes: int) -> list[RenderableType]:
     """The problems of the cluster, each with its advice."""
     if not problems:
         return [Text(f"no problems found on {counted(nodes, 'node')}", style="green")]

@@ -74,10 +74,10 @@ def history(
     history.
     """
     from sadik.sim.records.recording import encode_run
-    from sadik.study.histories import exact
+    from sadik.study.histories import strong_requests
     from sadik.study.histories.formats import read_history
     from sadik.study.histories.scenarios import scenario_of
-    from sadik.study.histories.verdicts import excerpt, judge, story
+    from sadik.study.histories.verdicts import excerpt, format_timeline, judge
 
     try:
         recorded = read_history(Path(path).read_bytes())
@@ -93,11 +93,15 @@ def history(
     if unknown := [name for name in required if name not in names]:
         raise click.UsageError(f"--require: unknown model {unknown[0]}; the models are {', '.join(names)}")
     timelines = {
-        verdict.model: story(verdict.example, is_timed=recorded.is_timed)
+        verdict.model: format_timeline(verdict.example, is_timed=recorded.is_timed)
         for verdict in verdicts
         if verdict.example
     }
-    timelines |= {verdict.model: exact.story(verdict.requests) for verdict in verdicts if verdict.requests}
+    timelines |= {
+        verdict.model: strong_requests.format_timeline(verdict.requests)
+        for verdict in verdicts
+        if verdict.requests
+    }
     scenarios: dict[str, str] = {}
     if out is not None and recorded.run is not None:
         try:
@@ -110,7 +114,7 @@ def history(
                         Path(scenarios[verdict.model]).write_text(text, "utf-8")
                 elif verdict.requests:
                     Path(out, f"{name}.jsonl").write_bytes(
-                        encode_run(exact.excerpt(recorded.run, verdict.requests))
+                        encode_run(strong_requests.excerpt(recorded.run, verdict.requests))
                     )
         except OSError as error:
             raise click.UsageError(f"--out: cannot write {error.filename}: {error.strerror}") from None

@@ -259,7 +259,7 @@ def visible_part(line: str, hidden: tuple[str, ...]) -> str:
 
 def plan(run_plan: Plan) -> list[RenderableType]:
     """A plan as tables: its sizes, and its faults in order."""
-    shape, weather = run_plan.shape, run_plan.weather
+    shape, links = run_plan.shape, run_plan.weather
     rows = Table.grid(padding=(0, 2))
     rows.add_column(style="dim", no_wrap=True)
     rows.add_column(overflow="fold")
@@ -279,7 +279,7 @@ def plan(run_plan: Plan) -> list[RenderableType]:
         rows.add_row(
             "exact", f"{counted(shape.exact_n, 'replica')}, {counted(len(run_plan.exact_steps), 'step')}"
         )
-    rows.add_row("network", f"{1000 * weather.latency_s:g} ms, {weather.bytes_per_s / 1e6:g} MB/s on average")
+    rows.add_row("network", f"{1000 * links.latency_s:g} ms, {links.bytes_per_s / 1e6:g} MB/s on average")
     return [rows, *_fault_tables(run_plan)]
 
 

@@ -190,7 +190,7 @@ class Ledger:
             return call.end_ms
         limit_ms = 1000 * self._trial.timeout_s(TIMEOUT_BEATS)
         until_ms = call.end_ms + limit_ms
-        for first_ms, last_ms in self._trial.troubled.spans:
+        for first_ms, last_ms in self._trial.fault_periods.spans:
             if first_ms <= until_ms:
                 until_ms = max(until_ms, last_ms + limit_ms)
         return until_ms

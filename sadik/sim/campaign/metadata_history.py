@@ -70,15 +70,17 @@ class MetadataHistory:
         call = change.call
         if not (call.done and -math.inf < call.end_ms < read.start_ms) or self._may_be_lost(call):
             return False
-        return is_final or not self._trial.troubled.overlaps(call.start_ms, read.end_ms)
+        return is_final or not self._trial.fault_periods.overlaps(call.start_ms, read.end_ms)
 
     def _may_be_lost(self, call: Call) -> bool:
-        return self._may_lose_changes and self._trial.troubled.overlaps(call.start_ms, call.end_ms + _SYNC_MS)
+        return self._may_lose_changes and self._trial.fault_periods.overlaps(
+            call.start_ms, call.end_ms + _SYNC_MS
+        )
 
     def _has_spread(self, call: Call) -> bool:
         """Return True if all nodes had a change when it was acknowledged."""
         return call.done and not (
-            self._trial.troubled.overlaps(call.start_ms, call.end_ms) or self._may_be_lost(call)
+            self._trial.fault_periods.overlaps(call.start_ms, call.end_ms) or self._may_be_lost(call)
         )
 
     def _replaces(self, later: Change, earlier: Change) -> bool:

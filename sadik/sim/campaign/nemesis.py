@@ -150,7 +150,7 @@ class Nemesis(Faults):
         trial, is_cut = self._trial, rng.random() < 0.25
         names = rng.sample(list(trial.ports), min(trial.plan.absent, len(trial.ports) - 1))
         await trial.wait(rng.uniform(0.5, 2))
-        trial.troubled.open(trial.now_ms())
+        trial.fault_periods.open(trial.now_ms())
         self._disruptive_acts.append("absence")
         paths = [path for name in names for path in self._paths_of(name) if not {*path} <= {*names}]
         async with self._reserving(*names):
@@ -203,7 +203,7 @@ class Nemesis(Faults):
             if (await self.operator.ask("GET", f"/v1/kv/{bucket}/key")).ok:
                 trial.report(Law.GONE, f"the removed bucket {bucket} still has its key")
         for periods in (
-            trial.troubled,
+            trial.fault_periods,
             trial.sloppy,
             trial.split,
             trial.events_unreliable,
@@ -223,7 +223,7 @@ class Nemesis(Faults):
     async def _prepare(self, episode: Episode, rng: random.Random) -> None:
         """Make the backups and snapshots that the episode restores, so clients can change keys meanwhile."""
         kinds = {act.kind for act in episode.acts}
-        if kinds & _EXCLUSIVE_ACTS and self._trial.troubled.is_open:
+        if kinds & _EXCLUSIVE_ACTS and self._trial.fault_periods.is_open:
             await self.recover()
         if kinds & {"back_up", "restore"} and self._backup is None:
             made_ms = self._trial.now_ms()
@@ -246,9 +246,9 @@ class Nemesis(Faults):
             if self._node_with_loss:
                 self._outages.note_loss()
         trial.site_cut_only.close(trial.now_ms())
-        if act.kind in ("cut_site", "lose_home") and not trial.troubled.is_open:
+        if act.kind in ("cut_site", "lose_home") and not trial.fault_periods.is_open:
             trial.site_cut_only.open(trial.now_ms())
-        trial.troubled.open(trial.now_ms())
+        trial.fault_periods.open(trial.now_ms())
         if act.kind in _EVENT_LOSING_ACTS:
             trial.events_unreliable.open(trial.now_ms())
         trial.wake_clients()

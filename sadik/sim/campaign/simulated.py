@@ -327,7 +327,7 @@ def simulate(
             trial.note(logging.Formatter().formatException(record.exc_info))
             trial.report(Law.NO_BUG, f"{record.getMessage()}: {record.exc_info[1]!r}")
 
-    async def story() -> None:
+    async def main() -> None:
         for name in machines.names[: plan.nodes]:
             machines.start(name)
             # Otherwise the periodic jobs of all nodes would run in lockstep.
@@ -346,7 +346,7 @@ def simulate(
         _without_host_statistics(),
     ):
         try:
-            run(story(), lambda: loop)
+            run(main(), lambda: loop)
         except SimulationError as error:
             trial.report(Law.NO_BUG, str(error))
     trial.verdict.hash = trace.hexdigest()

@@ -70,7 +70,7 @@ class Trial:
     Attributes:
         ports: The nodes that clients may contact, including those that are down.
         is_over: Whether the workloads should stop.
-        troubled: The fault periods, each from the start of an act until the cluster has recovered.
+        fault_periods: The fault periods, each from the start of an act until the cluster has recovered.
         sloppy: The periods in which two quorums of an eventually consistent bucket may not intersect, because
             a fallback may answer, or a replica has lost its data.
         split: The periods in which even an update may miss another one, because fallbacks may answer for a
@@ -105,7 +105,7 @@ class Trial:
         self.ports: dict[str, Ports] = {}
         self.is_over = self.holds_tickets = False
         self.slowest_ms = plan.link_ms
-        self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
+        self.fault_periods, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.events_unreliable, self.site_cut_only = Periods(), Periods()
         self.sloppy_local = {
             bucket.name: Periods() for bucket in plan.buckets if bucket.properties.get("r") == "local"

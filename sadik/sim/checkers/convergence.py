@@ -107,7 +107,7 @@ def _check_core_phase(oracle: Oracle, phase: Phase) -> list[Violation]:
 
 
 def _check_core_read(oracle: Oracle, phase: Phase, read: Operation) -> list[Violation]:
-    key_history = oracle.stories[read.key]
+    key_history = oracle.key_histories[read.key]
     wanted = 0
     for index, write in enumerate(key_history.writes):
         # A write is required only if every read quorum includes a replica that stored it (Q2).

@@ -17,7 +17,7 @@ def deleted_values_stay_deleted(oracle: Oracle) -> list[Violation]:
     destroyed all its copies. It is also skipped if an EXPIRE may have rewritten the value under a new dot.
     """
     violations: list[Violation] = []
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         deletes = [
             write
             for write in key_history.writes_in(key_history.deletes & key_history.done)
@@ -78,7 +78,7 @@ def flushed_writes_stay_hidden(oracle: Oracle) -> list[Violation]:
     for flush in history.flushes:
         if flush.outcome != "done" or flush.node in oracle.nodes_that_may_lose(flush):
             continue
-        for key_history in oracle.stories.values():
+        for key_history in oracle.key_histories.values():
             before = 0 if key_history.rewritten else _ended_before(key_history, oracle.flush_bounds(flush)[0])
             if not before:
                 continue
@@ -117,7 +117,7 @@ def values_expire_on_time(oracle: Oracle) -> list[Violation]:
     """
     skew_ms = oracle.setup.skew_ms
     violations: list[Violation] = []
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         first_expiries: dict[int, tuple[int, Operation]] = {}
         for read in key_history.reads:
             for value in read.values:

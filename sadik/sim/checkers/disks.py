@@ -23,14 +23,14 @@ def corrupt_data_is_not_served(oracle: Oracle) -> list[Violation]:
     lost writes.
     """
     violations: list[Violation] = []
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         for read in key_history.reads:
             for value in read.values:
                 if key_history.writer(value.value) is None and decode_value(value.value) is None:
                     text = f"{name(read)} returned a corrupt value: {value.value[:60]!r}"
                     violations.append(Violation("S4", text, (read.number,), key_history.key))
     for where, stored, _ in oracle.sets:
-        stored_history = oracle.story(stored.key)
+        stored_history = oracle.key_history(stored.key)
         for sibling in stored.values:
             issued = stored_history is not None and stored_history.writer(sibling.value) is not None
             if not sibling.tombstone and not issued and decode_value(sibling.value) is None:
@@ -75,7 +75,9 @@ def errors_are_not_absence(oracle: Oracle) -> list[Violation]:
                 f"{name(stale.read)} mistook a disk error on {', '.join(nodes)} for the absence of "
                 f"{name(stale.write)}"
             )
-            violations.append(Violation("S5", text, (stale.read.number, stale.write.number), stale.story.key))
+            violations.append(
+                Violation("S5", text, (stale.read.number, stale.write.number), stale.key_history.key)
+            )
     return violations
 
 
@@ -93,10 +95,10 @@ def _had_other_request(oracle: Oracle, write: Operation, read: Operation, since_
 def _was_repaired(oracle: Oracle, stale: StaleRead, nodes: Sequence[str]) -> bool:
     """Whether one of ``nodes`` is known to have replaced its record between the write and the read."""
     return any(
-        mended.key == stale.read.key
-        and mended.node in nodes
-        and stale.write.end_ms <= mended.at_ms <= stale.read.end_ms
-        for mended in oracle.history.mended
+        repaired.key == stale.read.key
+        and repaired.node in nodes
+        and stale.write.end_ms <= repaired.at_ms <= stale.read.end_ms
+        for repaired in oracle.history.repaired
     )
 
 

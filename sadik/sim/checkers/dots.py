@@ -32,7 +32,7 @@ def dots_are_unique(oracle: Oracle) -> list[Violation]:
 
 def _recorded_dots(oracle: Oracle) -> Iterator[tuple[bytes, Dot, bytes | None, str, tuple[int, ...]]]:
     """Yield each recorded dot as (key, dot, value or None for a delete, description, operation numbers)."""
-    for key, key_history in oracle.stories.items():
+    for key, key_history in oracle.key_histories.items():
         for index, write in enumerate(key_history.writes):
             if write.builds:
                 # Updates in one event loop turn share a dot. The loop over stored sets checks them.

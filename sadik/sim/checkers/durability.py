@@ -59,7 +59,7 @@ def _promised_writes(
         for previous in oracle.history.recoveries
         if previous.node == recovery.node and previous.at_ms < recovery.at_ms and previous.cause != "crash"
     ]
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         for index in range(len(key_history.writes)):
             write = key_history.writes[index]
             acked = (
@@ -116,7 +116,7 @@ def recovery_is_legal(oracle: Oracle) -> list[Violation]:
                 violations.append(Violation("S2", f"{where} has a duplicate key", (), stored.key))
             known.add(stored.key)
             for value in stored.values:
-                key_history = oracle.story(stored.key)
+                key_history = oracle.key_history(stored.key)
                 wrong = (
                     None
                     if value.tombstone

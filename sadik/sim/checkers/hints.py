@@ -34,7 +34,7 @@ def _hint_errors(oracle: Oracle, node: NodeEnd, hints: Hints) -> list[str]:
         errors.append(f"{hints.expired} hints expired too early")
     if (
         hints.dropped
-        and not (oracle.history.removed or oracle.moves)
+        and not (oracle.history.removed or oracle.has_rebalanced)
         and not any(_may_drop_hints(fault, node.node) for fault in oracle.history.faults)
     ):
         errors.append(f"{hints.dropped} hints were dropped, although the disk was never damaged or full")

@@ -9,6 +9,9 @@ never; doing so is a *guess*. A refused request is never linearized. Expiry is a
 key never comes back.
 
 Source: Wing and Gong (1993) for the search, and Lowe (2017) for memoizing the points that were tried.
+
+``study/histories/linearizability.py`` has a second search, for single registers. That one relies on register
+semantics to prune unknown writes, whereas this one handles multi-key commands, pipelines and expiry.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ class _FinalView(NamedTuple):
 
 
 class _LostWrite(NamedTuple):
-    story: KeyHistory
+    key_history: KeyHistory
     write: Operation
     view: _FinalView
 
@@ -39,7 +39,7 @@ def nothing_is_lost(oracle: Oracle) -> list[Violation]:
             f"{name(loss.write)} was acknowledged and is lost: "
             f"{loss.view.where} shows {_numbers_shown(loss)}",
             (loss.write.number, *loss.view.operations),
-            loss.story.key,
+            loss.key_history.key,
         )
         for loss in _losses(oracle)
     ]
@@ -71,7 +71,7 @@ def refused_writes_are_invisible(oracle: Oracle) -> list[Violation]:
     D2 checks acknowledged writes. A write with an unknown outcome may be present or absent.
     """
     violations: list[Violation] = []
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         if not key_history.refused:
             continue
         for read in key_history.reads:
@@ -79,7 +79,7 @@ def refused_writes_are_invisible(oracle: Oracle) -> list[Violation]:
                 text = f"{name(write)} was refused ({write.reason}), but {name(read)} shows it"
                 violations.append(Violation("D3", text, (write.number, read.number), key_history.key))
     for where, stored, _ in oracle.sets:
-        stored_history = oracle.story(stored.key)
+        stored_history = oracle.key_history(stored.key)
         if stored_history is None or not stored_history.refused:
             continue
         dots = {value.dot for value in stored.values}
@@ -92,7 +92,7 @@ def refused_writes_are_invisible(oracle: Oracle) -> list[Violation]:
 
 
 def _losses(oracle: Oracle) -> Iterator[_LostWrite]:
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         wanted = sum(
             1 << index
             for index, write in enumerate(key_history.writes)
@@ -132,5 +132,5 @@ def _final_views(oracle: Oracle, key_history: KeyHistory) -> Iterator[_FinalView
 
 
 def _numbers_shown(loss: _LostWrite) -> str:
-    shown = ", ".join(f"#{write.number}" for write in loss.story.writes_in(loss.view.shown))
+    shown = ", ".join(f"#{write.number}" for write in loss.key_history.writes_in(loss.view.shown))
     return shown or "nothing"

@@ -46,7 +46,7 @@ class Violation(NamedTuple):
 class StaleRead(NamedTuple):
     """A read that missed ``write``, although the write was acknowledged before the read began."""
 
-    story: KeyHistory
+    key_history: KeyHistory
     read: Operation
     write: Operation
 
@@ -65,7 +65,7 @@ class Oracle:
     """A history, with the queries that checkers share.
 
     Attributes:
-        stories: The ``KeyHistory`` of each key.
+        key_histories: The ``KeyHistory`` of each key.
         finals: The final phases of the run, after healing and convergence.
         undecided: The number of linearizability searches that gave up.
     """
@@ -82,7 +82,7 @@ class Oracle:
             for flush in history.flushes
             if flush.outcome != "refused"
         ]
-        self.stories = {
+        self.key_histories = {
             key: KeyHistory(key, key_operations, self.setup.skew_ms, flushes)
             for key, key_operations in sorted(operations.items())
         }
@@ -120,9 +120,9 @@ class Oracle:
             )
         return periods
 
-    def story(self, key: bytes) -> KeyHistory | None:
+    def key_history(self, key: bytes) -> KeyHistory | None:
         """The ``KeyHistory`` of a key; None if the history has no operation on it."""
-        return self.stories.get(key)
+        return self.key_histories.get(key)
 
     def is_final(self, operation: Operation | TypedRequest | QueueRequest) -> bool:
         """Whether an operation was sent in the final phase, after healing and convergence."""
@@ -155,7 +155,7 @@ class Oracle:
         return [(placement.start_ms, placement.end_ms, dict(placement.owners)) for placement in placements]
 
     @property
-    def moves(self) -> bool:
+    def has_rebalanced(self) -> bool:
         """Whether rebalancing may have happened: the run had more than one layout."""
         return len(self._layout_periods) > 1
 
@@ -203,7 +203,7 @@ class Oracle:
     def stale(self) -> list[StaleRead]:
         """Reads that did not show a write acknowledged before they were sent."""
         stale: list[StaleRead] = []
-        for key_history in self.stories.values():
+        for key_history in self.key_histories.values():
             acked = sorted(
                 (write.end_ms, 1 << index)
                 for index, write in enumerate(key_history.writes)

@@ -33,7 +33,7 @@ def strict_quorums_show_the_last_write(oracle: Oracle) -> list[Violation]:
             f"{name(stale.read)} does not show the earlier acknowledged {name(stale.write)}, although both "
             "used strict quorums",
             (stale.read.number, stale.write.number),
-            stale.story.key,
+            stale.key_history.key,
         )
         for stale in oracle.stale
         if is_strict(oracle, stale.write, stale.read)
@@ -43,7 +43,7 @@ def strict_quorums_show_the_last_write(oracle: Oracle) -> list[Violation]:
 
 def _reads_of_deleted_values(oracle: Oracle) -> Iterator[Violation]:
     """Find strict reads that show a value which an earlier delete covered."""
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         for delete in (
             [] if key_history.rewritten else key_history.writes_in(key_history.deletes & key_history.done)
         ):
@@ -105,7 +105,7 @@ def staleness(oracle: Oracle) -> StaleReadCounts:
     """
     stale = {entry.read.number for entry in oracle.stale if not is_strict(oracle, entry.write, entry.read)}
     reads = 0
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         acked = [write for write in key_history.writes if write.outcome == "done" and write.value is not None]
         first = min(acked, key=lambda write: write.end_ms, default=None)
         if first is not None:
@@ -161,7 +161,7 @@ def acknowledgements_are_of_different_nodes(oracle: Oracle) -> list[Violation]:
             continue
         need = max(write.w, write.pw) or min(oracle.setup.w, oracle.n)
         holders = (*write.primaries, *write.fallbacks)
-        if len(holders) >= need or oracle.stories[write.key].is_flushed(write):
+        if len(holders) >= need or oracle.key_histories[write.key].is_flushed(write):
             continue
         text = (
             f"{name(write)} was acknowledged when it was stored by {', '.join(holders) or 'no node'}, but it "

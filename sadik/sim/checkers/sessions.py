@@ -48,7 +48,7 @@ def sessions_keep_their_promises(oracle: Oracle) -> list[Violation]:
     ):
         if request.session not in sessions:
             continue
-        key_history = oracle.stories[request.key]
+        key_history = oracle.key_histories[request.key]
         state = states.setdefault((request.session, request.key), _SessionState())
         if state.after_ms <= request.start_ms:
             judge = _check_write if request.writes else _check_read

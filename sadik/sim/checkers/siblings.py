@@ -12,7 +12,7 @@ def siblings_are_concurrent(oracle: Oracle) -> list[Violation]:
     that no sibling is missing.
     """
     violations: list[Violation] = []
-    for history in oracle.stories.values():
+    for history in oracle.key_histories.values():
         for read in history.reads:
             obsolete = history.obsolete(history.shown[read.number])
             if obsolete:
@@ -30,7 +30,7 @@ def siblings_are_concurrent(oracle: Oracle) -> list[Violation]:
                     oracle, history.key, [value.value for value in read.values], name(read)
                 )
     for where, stored, _ in oracle.sets:
-        stored_history = oracle.story(stored.key)
+        stored_history = oracle.key_history(stored.key)
         if stored_history is None or len(stored.values) < 2:
             continue
         obsolete = stored_history.obsolete(stored_history.mask_of(stored))
@@ -48,7 +48,7 @@ def siblings_are_concurrent(oracle: Oracle) -> list[Violation]:
 
 
 def _duplicate_values(oracle: Oracle, key: bytes, values: list[bytes], where: str) -> list[Violation]:
-    key_history = oracle.story(key)
+    key_history = oracle.key_history(key)
     if key_history is None or key_history.rewritten or len(set(values)) == len(values):
         return []
     violations: list[Violation] = []
@@ -64,7 +64,7 @@ def _duplicate_values(oracle: Oracle, key: bytes, values: list[bytes], where: st
 def values_come_from_clients(oracle: Oracle) -> list[Violation]:
     """D5: every value that a read returns or a node holds is intact, and was written to that key."""
     violations: list[Violation] = []
-    for key_history in oracle.stories.values():
+    for key_history in oracle.key_histories.values():
         for read in key_history.reads:
             for value in read.values:
                 wrong = why_not_written(key_history, key_history.key, value.value, read.end_ms)
@@ -76,7 +76,7 @@ def values_come_from_clients(oracle: Oracle) -> list[Violation]:
             wrong = (
                 None
                 if sibling.tombstone
-                else why_not_written(oracle.story(stored.key), stored.key, sibling.value, at_ms)
+                else why_not_written(oracle.key_history(stored.key), stored.key, sibling.value, at_ms)
             )
             if wrong:
                 violations.append(Violation("D5", f"{where} holds a value that {wrong}", (), stored.key))

@@ -14,7 +14,7 @@ from sadik.sim.clients.client import OperationJournal, client_host
 from sadik.sim.clients.http_client import over_http
 from sadik.sim.clients.replies import TIMED_OUT, Connections
 from sadik.sim.exact.model import keys_of
-from sadik.sim.exact.steps import EXACT, SEEN, ExactRequest, StrongStep
+from sadik.sim.exact.steps import SEEN, STRONG_BUCKET, ExactRequest, StrongStep
 from sadik.sim.nodes.node import HTTP_PORT
 from sadik.sim.runtime.loop import Process
 
@@ -53,7 +53,7 @@ class StrongClient:
         self._addresses = addresses
         self._last_read_values = seen
         self._timeout_s = timeout_s
-        self._connections = Connections(EXACT)
+        self._connections = Connections(STRONG_BUCKET)
 
     async def run(self, steps: Sequence[StrongStep], within_s: float) -> None:
         """Run the steps, each at its scheduled time or later. None begins after ``within_s``."""
@@ -84,7 +84,7 @@ class StrongClient:
                 *map(str.encode, value),
             ]
             address = Address(self._addresses[node][1].host, HTTP_PORT)
-            reply = await over_http(address, EXACT, words, self._timeout_s)
+            reply = await over_http(address, STRONG_BUCKET, words, self._timeout_s)
             shown = [sibling[0] for sibling in reply[1]] or [None] if isinstance(reply, list) else None
             self._finish_request(requests[0], reply, shown)
         else:

@@ -19,7 +19,7 @@ from sadik.kernels import versions
 from sadik.sim.clients.client import OperationJournal
 from sadik.sim.exact.client import StrongClient
 from sadik.sim.exact.drawing import CLIENTS, keys_in
-from sadik.sim.exact.steps import EXACT, StrongStep
+from sadik.sim.exact.steps import STRONG_BUCKET, StrongStep
 from sadik.sim.nodes.cluster import SimCluster, entries_of
 from sadik.sim.nodes.node import SimNode
 from sadik.sim.profiles.run_plan import Plan
@@ -143,7 +143,7 @@ class StrongBucketChecks:
                 self._sometimes.see("watched key changed", int(request.reason.startswith("CHANGED")))
 
     def _buckets(self) -> dict[str, StrongBucket]:
-        buckets = {node.name: node.node.strong.buckets.get(EXACT) for node in self._cluster.up()}
+        buckets = {node.name: node.node.strong.buckets.get(STRONG_BUCKET) for node in self._cluster.up()}
         return {name: bucket for name, bucket in buckets.items() if bucket is not None}
 
     def _unsettled_reasons(self) -> Iterator[str]:

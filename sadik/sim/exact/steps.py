@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-EXACT: Final = b"exact"
+STRONG_BUCKET: Final = b"exact"
 """The name of the bucket."""
 SEEN: Final = "SEEN"
 """In a step, this word stands for the last value that any client has read of the command's key."""

@@ -27,7 +27,7 @@ from sadik.members.layout import REPLICAS_DEFAULT
 from sadik.members.layout_change import LayoutChange
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
-from sadik.sim.exact.steps import EXACT
+from sadik.sim.exact.steps import STRONG_BUCKET
 from sadik.sim.history import StoredSet
 from sadik.sim.nodes.elements import shown_elements
 from sadik.sim.nodes.node import SimNode
@@ -70,7 +70,7 @@ class SimCluster:
         trace: EventLog,
         seed: str,
         *,
-        weather: LinkConditions | None = None,
+        conditions: LinkConditions | None = None,
         disks: dict[str, SimFiles] | None = None,
         sync_s: float | Callable[[], float] = 0.001,
         with_http: bool = False,
@@ -80,7 +80,7 @@ class SimCluster:
         self.loop = loop
         self.trace = trace
         trace.names.hasher = shape.hasher
-        self.network = Network(loop, random.Random(f"{seed}/network"), trace, weather)
+        self.network = Network(loop, random.Random(f"{seed}/network"), trace, conditions)
         self.witness = Witness(lambda: true_ms(loop))
         syncs = _sync_time_source(sync_s, random.Random(f"{seed}/sync"))
         self.lost: list[str] = []
@@ -148,7 +148,7 @@ class SimCluster:
         partition = view.partition_of(self.shape.digest(key))
         return [str(node) for node in view.preference(partition, len(view.nodes))]
 
-    def holdings(self, node: FullNode) -> dict[bytes, bytes | None]:
+    def stored_sets(self, node: FullNode) -> dict[bytes, bytes | None]:
         """A node's version sets of bucket 0, by key; None for an unreadable record."""
         sets: dict[bytes, bytes | None] = {}
         bucket = node.buckets.get(BUCKET)
@@ -207,7 +207,7 @@ class SimCluster:
             rot: Whether an unreadable record counts as a difference. Nodes repair it only after a read.
         """
         up = self.up()
-        held = {machine.name: self.holdings(machine.node) for machine in up}
+        held = {machine.name: self.stored_sets(machine.node) for machine in up}
         view = up[0].node.members.view
         now_ms = min(machine.clock.wall_ms() for machine in up)
         differing = []
@@ -377,8 +377,8 @@ async def _join_all(node: FullNode, shape: Shape) -> None:
 async def _make_strong(node: FullNode, n: int) -> None:
     """Create the strongly consistent bucket, and wait until all of its partitions have leaders."""
     with suppress(Unavailable):
-        await node.bucket_changes.set_properties(EXACT, BucketProperties(n=n, consistent=True))
-    await node.strong_records.wait_until_open(EXACT, RequestOptions(timeout_ms=20_000))
+        await node.bucket_changes.set_properties(STRONG_BUCKET, BucketProperties(n=n, consistent=True))
+    await node.strong_records.wait_until_open(STRONG_BUCKET, RequestOptions(timeout_ms=20_000))
 
 
 async def _create_idle_buckets(node: FullNode, count: int) -> None:
@@ -447,7 +447,7 @@ def without_logs() -> Iterator[None]:
 def _form(shape: Shape) -> dict[str, SimFiles]:
     loop = VirtualLoop(random.Random("formation"))
 
-    async def story() -> dict[str, SimFiles]:
+    async def main() -> dict[str, SimFiles]:
         trace = EventLog(loop.time)
         cluster = SimCluster(shape, loop, trace, "formation")
         # These steps move data between nodes other than the founder.
@@ -457,4 +457,4 @@ def _form(shape: Shape) -> dict[str, SimFiles]:
         return {name: node.disk for name, node in cluster.nodes.items()}
 
     with without_logs():
-        return run(story(), lambda: loop)
+        return run(main(), lambda: loop)

@@ -197,10 +197,10 @@ class SimNode(Machine):
         self.watch_engine(self, engine)
         if witness is None:
             return engine
-        mend = partial(witness.mend, self.name)
+        on_repair = partial(witness.note_repair, self.name)
         keep = self._track_engine(witness, engine, hinted=False)
         see = partial(self._on_stored_set, witness)
-        return self.effort.watch(watch_data(engine, see, witness.attempt, mend, keep))
+        return self.effort.watch(watch_data(engine, see, witness.attempt, on_repair, keep))
 
     def _track_engine(self, witness: Witness, engine: Any, *, hinted: bool) -> OnStored:
         synced = self.config.storage.sync == "always"

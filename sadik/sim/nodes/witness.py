@@ -81,14 +81,14 @@ class Witness:
     Attributes:
         minted: All new dots, in order.
         by_value: The new dots by their values, without tombstones.
-        mended: The unreadable records that were replaced by a repair.
+        repaired: The unreadable records that were replaced by a repair.
         copies: The version sets that nodes have stored, by key, in order.
     """
 
     def __init__(self, now_ms: Callable[[], float]) -> None:
         self.minted: list[MintedDot] = []
         self.by_value: dict[bytes, list[MintedDot]] = {}
-        self.mended: list[Mended] = []
+        self.repaired: list[Mended] = []
         self.copies: dict[bytes, list[StoredVersions]] = {}
         self._now_ms = now_ms
         # The newest timestamp by actor and key. Those of different keys are not always stored in order.
@@ -180,9 +180,9 @@ class Witness:
                     found[copy.node] = None
         return list(own), [node for node in hinting if node not in own]
 
-    def mend(self, node: str, name: bytes) -> None:
+    def note_repair(self, node: str, name: bytes) -> None:
         """Record that a node has replaced an unreadable record."""
-        self.mended.append(Mended(node, address_of(name)[1], self._now_ms()))
+        self.repaired.append(Mended(node, address_of(name)[1], self._now_ms()))
 
     def _replaced_versions(
         self,
@@ -246,7 +246,7 @@ def watch_data(
     engine: Any,
     see: Callable[[bytes, Buffer, PreviousSet, bool], None],
     attempt: Attempt,
-    mend: Callable[[bytes], None],
+    on_repair: Callable[[bytes], None],
     keep: OnStored,
 ) -> Any:
     """Wrap the reads and writes of a data engine, so that the witness sees them. Returns the engine.
@@ -254,7 +254,7 @@ def watch_data(
     Args:
         see: Called before each write with the record's name, its new version set, a function that returns the
             previous one, and whether the record was ever unreadable.
-        mend: Called with the name of each record that replaces an unreadable one.
+        on_repair: Called with the name of each record that replaces an unreadable one.
         keep: Called for each record once it is written.
     """
     write, read = engine.write_batch, engine.read_batch
@@ -286,7 +286,7 @@ def watch_data(
     def write_batch(count: int, digests: Buffer, *arrays: Buffer) -> int:
         latest: dict[bytes, Buffer] = {}
         names: dict[bytes, bytes] = {}
-        mended: dict[bytes, bytes] = {}
+        repaired: dict[bytes, bytes] = {}
         keys = memoryview(digests).cast("B")
         with attempt(in_vain=engine.refuses_writes):
             for index, name, encoded in written_sets(count, *arrays[:5]):
@@ -296,16 +296,16 @@ def watch_data(
                 see(name, encoded, held, key in once_unreadable)
                 latest[key], names[key] = encoded, name
                 if key in unreadable:
-                    mended[key] = name
+                    repaired[key] = name
             before = {key: bytes(stored(key)) for key in latest if key not in written}
             ticket: int = write(count, digests, *arrays)
         for key, newest in latest.items():
             stored_now = bytes(newest)
             written.setdefault(key, [(0, before.get(key, b""))]).append((ticket, stored_now))
             keep(ticket, names[key], stored_now)
-        unreadable.difference_update(mended)
-        for name in mended.values():
-            mend(name)
+        unreadable.difference_update(repaired)
+        for name in repaired.values():
+            on_repair(name)
         return ticket
 
     engine.read_batch, engine.write_batch, engine.on_disk = read_batch, write_batch, on_disk

@@ -55,15 +55,15 @@ class Profile:
         nodes: Numbers of nodes that there may be; empty for the shape's number.
         quorums: R and W that the clients' bucket may have; empty for majorities.
         horizons_ms: Ages at which tombstones may be purged; empty for the shape's age.
-        calm: Share of runs without any fault.
+        fault_free: Share of runs without any fault.
         zones: Share of runs whose nodes are in three zones.
         sessions: Whether clients may use sessions.
         core: Share of runs in which a node never comes back.
         clients: Number of clients.
-        everybody: Share of power cuts that hit all nodes at once, in runs where every acknowledged write is
-            durable.
+        full_outage: Share of power cuts that hit all nodes at once, in runs where every acknowledged write
+            is durable.
         partial: Share of network partitions in which some node still reaches both sides.
-        camp: Numbers of the machines that are cut off together from all others; empty to draw them.
+        isolated: Numbers of the machines that are cut off together from all others; empty to draw them.
         flaps: How often a network partition recurs between the same nodes.
         rots: How often bits flip on the damaged disk.
         night_s: Latest second at which a night begins, in which wall clocks skip eight hours
@@ -71,7 +71,7 @@ class Profile:
         proof_pause_s: As in ``Plan``.
         rearrangements: The most changes of the layout that operators make.
         placements: Placements that a cluster may begin with and change to; empty for the shape's.
-        exact: Numbers of replicas that a strongly consistent bucket may have; empty for no such bucket.
+        strong_copies: Possible replica counts of a strongly consistent bucket; empty for no such bucket.
         reaches: Rare states that a thousand seeds reach.
     """
 
@@ -83,22 +83,22 @@ class Profile:
     nodes: tuple[int, ...] = ()
     quorums: tuple[tuple[int, int], ...] = ()
     horizons_ms: tuple[int, ...] = ()
-    calm: float = 0.05
+    fault_free: float = 0.05
     horizon_s: float = 2.0
     clients: int = 5
     zones: float = 0.2
     sessions: bool = True
     core: float = 0.1
-    everybody: float = 0.2
+    full_outage: float = 0.2
     partial: float = 0.0
-    camp: tuple[int, ...] = ()
+    isolated: tuple[int, ...] = ()
     flaps: int = 1
     rots: int = 1
     night_s: float = 0.0
     proof_pause_s: float = 0.0
     rearrangements: int = 0
     placements: tuple[Placement, ...] = ()
-    exact: tuple[int, ...] = ()
+    strong_copies: tuple[int, ...] = ()
     reaches: tuple[str, ...] = ()
 
     @property
@@ -108,8 +108,8 @@ class Profile:
 
     @property
     def nodes_min(self) -> int:
-        """The smallest cluster for this profile: two nodes or more, including those of ``camp``."""
-        return max(self.camp, default=1) + 1
+        """The smallest cluster for this profile: two nodes or more, including those of ``isolated``."""
+        return max(self.isolated, default=1) + 1
 
     @property
     def wanted(self) -> tuple[str, ...]:
@@ -122,16 +122,16 @@ PROFILES: Final[dict[str, Profile]] = {
         workloads=(*DEFAULT_WORKLOADS, "claims", "wide", "flushes", "types"),
         reaches=tuple(name for name in RARE if name not in _UNREACHED_BY_DEFAULT and "layout" not in name),
     ),
-    "calm": Profile(faults=(), calm=1.0),
+    "calm": Profile(faults=(), fault_free=1.0),
     "counts": Profile(
         # Without faults, no two increments may get the same reply.
         faults=(),
         workloads=("counts",),
         nodes=(3, 5, 7),
-        calm=1.0,
+        fault_free=1.0,
         horizon_s=0.2,
     ),
-    "light": Profile(faults=(), calm=1.0, shape=shipped(), horizon_s=60.0),
+    "light": Profile(faults=(), fault_free=1.0, shape=shipped(), horizon_s=60.0),
     "network": Profile(faults=NETWORK, partial=0.3),
     "crashes": Profile(faults=(*PROCESS, "power_cut")),
     "disks": Profile(faults=(*DISK, *LOSSES, "crash")),
@@ -144,7 +144,7 @@ PROFILES: Final[dict[str, Profile]] = {
         faults=("split", "slow"),
         shape=Shape(nodes=3, exchange_interval_ms=3000),
         workloads=("updates", "updates", "renewals"),
-        calm=0.0,
+        fault_free=0.0,
         zones=0,
         sessions=False,
         partial=0.7,
@@ -157,7 +157,7 @@ PROFILES: Final[dict[str, Profile]] = {
         zones=0,
     ),
     "hints": Profile(
-        faults=("split", "flip"), workloads=("blind", "skewed", "batches"), zones=0, calm=0.0, flaps=3
+        faults=("split", "flip"), workloads=("blind", "skewed", "batches"), zones=0, fault_free=0.0, flaps=3
     ),
     "handoff": Profile(
         # Anti-entropy runs only after a lost hint. So a replica stays behind if it gets neither a write nor a
@@ -167,12 +167,12 @@ PROFILES: Final[dict[str, Profile]] = {
         workloads=("updates", "blind", "recreation", "contention", "batches", "wide", "flushes", "types"),
         copies=(3, 4, 5),
         nodes=(3, 5, 6),
-        calm=0.1,
+        fault_free=0.1,
         zones=0.5,
         partial=0.3,
         flaps=3,
     ),
-    "powercuts": Profile(faults=("power_cut", "crash"), sync=("always",), everybody=0.6),
+    "powercuts": Profile(faults=("power_cut", "crash"), sync=("always",), full_outage=0.6),
     "blackouts": Profile(
         # Nodes that are cut off from all primaries keep acknowledged writes only as hints.
         faults=("power_cut", "split"),
@@ -180,11 +180,11 @@ PROFILES: Final[dict[str, Profile]] = {
         shape=Shape(partitions=1, heartbeat_interval_ms=100, peer_timeout_ms=300, sync_interval_ms=500),
         workloads=("skewed", "blind", "register", "recreation"),
         horizon_s=6.0,
-        calm=0.0,
+        fault_free=0.0,
         zones=0,
         core=0.0,
-        everybody=1.0,
-        camp=(1, 3),
+        full_outage=1.0,
+        isolated=(1, 3),
         flaps=3,
     ),
     "syncs": Profile(
@@ -196,7 +196,7 @@ PROFILES: Final[dict[str, Profile]] = {
         shape=Shape(nodes=3, exchange_interval_ms=3000),
         sync=("always",),
         workloads=("overwrites", "overwrites", "blind", "contention"),
-        calm=0.0,
+        fault_free=0.0,
         zones=0,
         partial=0.7,
         flaps=3,
@@ -208,7 +208,7 @@ PROFILES: Final[dict[str, Profile]] = {
         shape=Shape(heartbeat_interval_ms=60, peer_timeout_ms=200, gossip_interval_ms=200),
         workloads=("batches", "skewed", "blind"),
         horizon_s=3.0,
-        calm=0.0,
+        fault_free=0.0,
         zones=0,
         partial=0.3,
         flaps=4,
@@ -219,9 +219,9 @@ PROFILES: Final[dict[str, Profile]] = {
         shape=Shape(partitions=1, heartbeat_interval_ms=100, peer_timeout_ms=300),
         workloads=("batches", "skewed", "blind"),
         horizon_s=3.0,
-        calm=0.0,
+        fault_free=0.0,
         zones=0,
-        camp=(1, 3),
+        isolated=(1, 3),
         flaps=4,
     ),
     "absence": Profile(
@@ -235,7 +235,7 @@ PROFILES: Final[dict[str, Profile]] = {
         ),
         workloads=("recreation",),
         horizon_s=100.0,
-        calm=0.0,
+        fault_free=0.0,
         zones=0,
     ),
     "nights": Profile(
@@ -297,7 +297,7 @@ PROFILES: Final[dict[str, Profile]] = {
         shape=Shape(nodes=7),
         workloads=("wide", "wide", "batches", "mixed"),
         nodes=(6, 7, 8),
-        calm=0.5,
+        fault_free=0.5,
         zones=0,
         sessions=False,
         horizon_s=1.0,
@@ -306,7 +306,7 @@ PROFILES: Final[dict[str, Profile]] = {
         # Flushes and writes come within milliseconds of each other, at nodes with skewed clocks.
         faults=("clock",),
         workloads=("flushes",),
-        calm=0.0,
+        fault_free=0.0,
         zones=0,
         horizon_s=0.5,
     ),
@@ -327,7 +327,7 @@ PROFILES: Final[dict[str, Profile]] = {
         nodes=(3, 4, 5),
         horizon_s=4.0,
         # In runs without faults, each read must show the last write.
-        calm=0.4,
+        fault_free=0.4,
         zones=0,
         partial=0.2,
         rearrangements=4,
@@ -337,7 +337,7 @@ PROFILES: Final[dict[str, Profile]] = {
         # Nodes come and go under each placement. When it changes, all replicas of a key may move.
         shape=Shape(spares=2),
         horizon_s=4.0,
-        calm=0.4,
+        fault_free=0.4,
         zones=0,
         rearrangements=2,
         placements=(Placement(), Placement("tokens", 1), Placement("tokens", 16), Placement("copysets", 2)),
@@ -362,7 +362,7 @@ PROFILES: Final[dict[str, Profile]] = {
         horizon_s=6.0,
         clients=2,
         zones=0,
-        exact=(1, 2, 3, 3, 3, 3, 3, 3, 4, 5),
+        strong_copies=(1, 2, 3, 3, 3, 3, 3, 3, 4, 5),
         reaches=(*STRONG_RARE_STATES, "layout changed", "layout reverted", "node lost for good"),
     ),
     "crowd": Profile(
@@ -427,22 +427,22 @@ def draw_plan(
         shape = replace(shape, r=r, w=w)
     if chosen.horizons_ms:
         shape = replace(shape, horizon_ms=rng.choice(chosen.horizons_ms))
-    if chosen.exact:
-        shape = replace(shape, exact_n=rng.choice(chosen.exact))
+    if chosen.strong_copies:
+        shape = replace(shape, exact_n=rng.choice(chosen.strong_copies))
     if placement := placement or (rng.choice(chosen.placements) if chosen.placements else None):
         shape = replace(shape, placement=placement.name, vnodes=placement.vnodes)
     workload = WORKLOADS[rng.choice(chosen.workloads)]
-    is_fault_free = not faults or rng.random() < chosen.calm
+    is_fault_free = not faults or rng.random() < chosen.fault_free
     skew_ms = 100 if "clock" in chosen.faults and not is_fault_free else 0
     machines = len(shape.names)
-    eventual_operations = -(-operations // 5) if chosen.exact else operations
+    eventual_operations = -(-operations // 5) if chosen.strong_copies else operations
     steps = workload.draw(
         rng, eventual_operations, clients=chosen.clients, nodes=machines, horizon_s=chosen.busy_s
     )
     # Only this node may lose acknowledged data.
     lossy_node = rng.randrange(machines)
     disturbances: tuple[Disturbance, ...] = ()
-    if not is_fault_free and not chosen.exact:
+    if not is_fault_free and not chosen.strong_copies:
         disturbances = _draw_faults(rng, chosen, shape, lossy_node, skew_ms)
     sessions = rng.choice((0, 1, 2, chosen.clients)) if chosen.sessions else 0
     loses = not is_fault_free and "crash" in chosen.faults and rng.random() < chosen.core
@@ -464,7 +464,7 @@ def draw_plan(
         rhythms=tuple(rng.choice(_GC_INTERVALS) for _ in range(machines)) if chosen.horizons_ms else (),
         lost=(lossy_node,) if loses and shape.nodes >= _NODES_FOR_LOSSES else (),
     )
-    if chosen.exact:
+    if chosen.strong_copies:
         # Leaders change only if nodes or links fail, so most runs have such faults besides the others.
         kinds = [
             *_draw_fault_kinds(rng, chosen.faults),
@@ -541,9 +541,9 @@ def _draw_fault(
         nodes = (lossy_node,)
     elif kind == "copied":
         nodes, others = (lossy_node,), ((lossy_node + rng.randrange(1, len(all_nodes))) % len(all_nodes),)
-    elif kind in LOSSES or (kind == "power_cut" and shape.sync != "always" and profile.everybody < 1):
+    elif kind in LOSSES or (kind == "power_cut" and shape.sync != "always" and profile.full_outage < 1):
         nodes = (lossy_node,)
-    elif kind == "power_cut" and rng.random() < profile.everybody:
+    elif kind == "power_cut" and rng.random() < profile.full_outage:
         nodes = tuple(all_nodes)
     return Disturbance(kind, at_s, lasts_s, nodes, others, amount)
 
@@ -566,8 +566,8 @@ def _draw_sides(
 
     The sides are two nodes, one node and the rest, or two groups. A partial partition leaves one node out.
     """
-    if profile.camp:
-        return profile.camp, tuple(number for number in all_nodes if number not in profile.camp)
+    if profile.isolated:
+        return profile.isolated, tuple(number for number in all_nodes if number not in profile.isolated)
     shuffled = rng.sample(all_nodes, len(all_nodes))
     if profile.partial and rng.random() < profile.partial:
         shuffled = shuffled[: max(2, len(shuffled) - 1)]

@@ -145,14 +145,14 @@ class Nemesis:
     def _begin_slow(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
         for sender, receiver in self._paths(names, others):
             path = self._cluster.network.path(sender, receiver)
-            usual = self._cluster.network.weather
-            path.weather = LinkConditions(
+            usual = self._cluster.network.conditions
+            path.conditions = LinkConditions(
                 usual.latency_s * _SLOW_PATH_FACTOR, 0.05, usual.bytes_per_s / 100, 0.2
             )
 
     def _end_slow(self, planned: Disturbance, fault: Fault) -> None:
         for sender, receiver in self._paths(fault.nodes, fault.others):
-            self._cluster.network.path(sender, receiver).weather = self._cluster.network.weather
+            self._cluster.network.path(sender, receiver).conditions = self._cluster.network.conditions
 
     def _begin_clog(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
         for sender, receiver in self._paths(names, others):

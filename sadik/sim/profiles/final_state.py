@@ -27,7 +27,7 @@ def stored_sets(cluster: SimCluster, node: SimNode) -> list[StoredSet]:
     """Decode the version sets that a node stores, ordered by key."""
     return [
         StoredSet.decode(key, encoded)
-        for key, encoded in sorted(cluster.holdings(node.node).items())
+        for key, encoded in sorted(cluster.stored_sets(node.node).items())
         # The values of counters and collections name no writer, so their checkers use only replies.
         if not key.startswith(PREFIX)
     ]

@@ -15,7 +15,7 @@ from sadik.ids import NodeId
 from sadik.members.layout import COPYING
 from sadik.members.placements import Placement
 from sadik.node.buckets.registry import BucketProperties
-from sadik.sim.exact.steps import EXACT
+from sadik.sim.exact.steps import STRONG_BUCKET
 from sadik.sim.history import History, LayoutChange, Outcome, Removed
 from sadik.sim.nodes.cluster import NotInTime, SimCluster
 from sadik.sim.nodes.node import SimNode
@@ -215,7 +215,7 @@ class Operators:
         try:
             if planned.action == "resize":
                 await node.bucket_changes.set_properties(
-                    EXACT, BucketProperties(n=planned.copies, consistent=True)
+                    STRONG_BUCKET, BucketProperties(n=planned.copies, consistent=True)
                 )
                 return "done", "", 0
             document = await change_layout(node.administration, change, commits=planned.commits)

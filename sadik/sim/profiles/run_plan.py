@@ -114,6 +114,7 @@ class Plan:
     Attributes:
         seed: Decides all that the plan leaves open: delays, the order of turns, and actors.
         profile: The name of the profile that the plan was drawn from.
+        weather: The link conditions of the network. The field's name is stored in saved plans.
         clients: The number of clients.
         horizon_s: The length of the first phase, in which clients work and faults strike.
         sync_s: The mean time of a sync.

@@ -108,7 +108,7 @@ class World:
             loop,
             trace,
             str(plan.seed),
-            weather=plan.weather,
+            conditions=plan.weather,
             disks=disks,
             sync_s=plan.sync_s,
             with_http=plan.http > 0 or plan.shape.exact_n > 0,
@@ -511,7 +511,7 @@ class World:
     def _record_final_state(self, end: End) -> None:
         cluster = self.cluster
         fill_in_dots(self.history, cluster.witness)
-        self.history.mended += cluster.witness.mended
+        self.history.repaired += cluster.witness.repaired
         for node in cluster.up():
             tasks = sum(task.process is node.process for task in asyncio.all_tasks(self.loop))  # type: ignore[attr-defined]
             self.history.add(Bound("tasks at rest", tasks, _TASKS_MAX, node.name))

@@ -187,7 +187,7 @@ def record_recovery(history: History, cluster: SimCluster, node: SimNode) -> Non
         fault for fault in history.faults if fault.nodes == (node.name,) and fault.kind in _CAUSES_OF_RESTARTS
     ]
     if ends:
-        sets = [StoredSet.decode(*held) for held in cluster.holdings(node.node).items()]
+        sets = [StoredSet.decode(*held) for held in cluster.stored_sets(node.node).items()]
         history.add(Recovery(node.name, node.now_ms(), ends[-1].kind, ends[-1].start_ms, sets))
 
 

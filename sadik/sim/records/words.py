@@ -133,10 +133,10 @@ class DisplayNames:
 
     def mint(self, key: bytes, actor: int, timestamp: int) -> None:
         """Remember a dot, so that it gets a number among its actor's writes of the key."""
-        stamps = self._timestamps.setdefault((actor, key), [])
-        index = bisect_left(stamps, timestamp)
-        if index == len(stamps) or stamps[index] != timestamp:
-            insort(stamps, timestamp)
+        timestamps = self._timestamps.setdefault((actor, key), [])
+        index = bisect_left(timestamps, timestamp)
+        if index == len(timestamps) or timestamps[index] != timestamp:
+            insort(timestamps, timestamp)
 
     def _format_dot(self, key: bytes, actor: int, timestamp: int) -> str:
         number = bisect_right(self._timestamps.get((actor, key), ()), timestamp)
@@ -353,15 +353,14 @@ def _describe_strong(message: Message) -> str:
                 for copy in copies
             )
         case Join(_, number, position, origins):
-            return (
-                f"join {[one.partition for one in origins]} at {_format_position(position)}, round {number}"
-            )
+            joining = [origin.partition for origin in origins]
+            return f"join {joining} at {_format_position(position)}, round {number}"
         case Round(number, entries):
             return f"round {number}, {len(entries)} entries"
         case Confirm(number, _, is_whole):
             return f"confirm {number}" + ("" if is_whole else ", not whole")
         case Compare(_, ranges):
-            return f"compare {[one.partition for one in ranges]}"
+            return f"compare {[compared.partition for compared in ranges]}"
         case End(reason):
             return f"end: {reason}"
         case NoLeader(_, partitions):

@@ -287,8 +287,8 @@ def in_steps(factory: Callable[[], VirtualLoop] = VirtualLoop) -> Iterator[Calla
             loop.close()
 
 
-def run(story: Coroutine[Any, Any, T], factory: Callable[[], VirtualLoop] = VirtualLoop) -> T:
+def run(main: Coroutine[Any, Any, T], factory: Callable[[], VirtualLoop] = VirtualLoop) -> T:
     """Run a coroutine in virtual time, and abandon the tasks that remain."""
     with in_steps(factory) as step:
-        result: T = step(story)
+        result: T = step(main)
         return result

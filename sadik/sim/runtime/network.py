@@ -58,7 +58,7 @@ class Network:
     """Connects the processes of one loop.
 
     Args:
-        weather: The initial conditions of every path.
+        conditions: The initial conditions of every path.
 
     Attributes:
         unplugged: Hosts without power. They send nothing, not even a reset.
@@ -70,12 +70,12 @@ class Network:
     """
 
     def __init__(
-        self, loop: VirtualLoop, rng: random.Random, trace: EventLog, weather: LinkConditions | None = None
+        self, loop: VirtualLoop, rng: random.Random, trace: EventLog, conditions: LinkConditions | None = None
     ) -> None:
         self.loop = loop
         self.trace = trace
         self.rng = rng
-        self.weather = weather or LinkConditions()
+        self.conditions = conditions or LinkConditions()
         self.unplugged: set[str] = set()
         self.names: dict[str, str] = {}
         self.last_reply_s: dict[str, float] = {}
@@ -93,7 +93,7 @@ class Network:
         """Return the path from one host to another. It is created on first use."""
         path = self._paths.get((sender, receiver))
         if path is None:
-            path = self._paths[sender, receiver] = NetworkPath(self.weather, self.rng.random)
+            path = self._paths[sender, receiver] = NetworkPath(self.conditions, self.rng.random)
             path.draw_s = self.draws_of(sender, receiver)
         return path
 
@@ -130,9 +130,9 @@ class Network:
 
     def reset_link_conditions(self) -> None:
         """Give all paths the initial link conditions again, without their very slow packets."""
-        self.weather = replace(self.weather, slow=0.0)
+        self.conditions = replace(self.conditions, slow=0.0)
         for path in self._paths.values():
-            path.weather = self.weather
+            path.conditions = self.conditions
 
     def power_off(self, process: Process) -> None:
         """Unplug the host of a process. Its peers get no reset."""

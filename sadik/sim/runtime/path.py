@@ -31,15 +31,15 @@ class NetworkPath:
         random: Draws a uniform number in [0, 1).
 
     Attributes:
-        weather: The present conditions.
+        conditions: The current latency, bandwidth and fault rates.
         closed: The number of faults that keep the path closed.
         clogged_until_s: Packets that are sent earlier leave only at this time.
         draw_s: Draws the latency of the next packet; with None it follows from the link conditions.
         sent_bytes: The bytes sent so far.
     """
 
-    def __init__(self, weather: LinkConditions, random: Callable[[], float]) -> None:
-        self.weather = weather
+    def __init__(self, conditions: LinkConditions, random: Callable[[], float]) -> None:
+        self.conditions = conditions
         self.closed = 0
         self.clogged_until_s = 0.0
         self.draw_s: Callable[[], float] | None = None
@@ -51,15 +51,15 @@ class NetworkPath:
         """Draw the latency of one packet."""
         if self.draw_s is not None:
             return self.draw_s()
-        mean_s = self.weather.latency_s
-        if self.weather.slow and self._random() < self.weather.slow:
+        mean_s = self.conditions.latency_s
+        if self.conditions.slow and self._random() < self.conditions.slow:
             mean_s *= 100
         return -mean_s * log(1.0 - self._random())
 
     def arrival_s(self, now_s: float, length: int) -> float:
         """Queue ``length`` bytes behind the earlier ones, and return the time of their arrival."""
         sent_s = self._busy_until_s if self._busy_until_s > now_s else now_s
-        self._busy_until_s = sent_s = sent_s + length / self.weather.bytes_per_s
+        self._busy_until_s = sent_s = sent_s + length / self.conditions.bytes_per_s
         self.sent_bytes += length
         if self.clogged_until_s > sent_s:
             sent_s = self.clogged_until_s
@@ -71,16 +71,16 @@ class NetworkPath:
         Returns:
             A function that maps the arrival time of queued bytes to their new one.
         """
-        saved = max(0.0, 1 - self.weather.bytes_per_s / bytes_per_s)
+        saved = max(0.0, 1 - self.conditions.bytes_per_s / bytes_per_s)
         busy_until_s = self._busy_until_s
 
         def retime(time_s: float) -> float:
             return time_s - saved * max(0.0, min(time_s, busy_until_s) - now_s)
 
-        self.weather = replace(self.weather, bytes_per_s=bytes_per_s)
+        self.conditions = replace(self.conditions, bytes_per_s=bytes_per_s)
         self._busy_until_s = retime(busy_until_s)
         return retime
 
     def tears_write(self) -> bool:
         """Draw whether the next write arrives in two pieces."""
-        return self.weather.torn > 0 and self._random() < self.weather.torn
+        return self.conditions.torn > 0 and self._random() < self.conditions.torn

@@ -178,7 +178,7 @@ class SimulatedStream:
     def _send(self, data: bytes) -> None:
         if self.is_gone:
             return
-        if len(data) > (most := self._path.weather.bytes_per_s * _PIECE_S) + 1:
+        if len(data) > (most := self._path.conditions.bytes_per_s * _PIECE_S) + 1:
             for first in range(0, len(data), int(most) + 1):
                 self._send(data[first : first + int(most) + 1])
             return

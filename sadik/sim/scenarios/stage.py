@@ -196,9 +196,9 @@ class Stage:
         self._aliases, self._names.hasher = names, shape.hasher
         self._trace = _FrameListener(loop.time)
         self._trace.on_frame = self._on_frame
-        weather = LinkConditions(latency_s=LATENCY_S, bytes_per_s=1e12, torn=0.0)
+        conditions = LinkConditions(latency_s=LATENCY_S, bytes_per_s=1e12, torn=0.0)
         self._cluster = SimCluster(
-            shape, loop, self._trace, "scenario", weather=weather, disks=formed_disks(shape), sync_s=0.0
+            shape, loop, self._trace, "scenario", conditions=conditions, disks=formed_disks(shape), sync_s=0.0
         )
         self._cluster.network.rng = _ConstantRandom(0)
         self._cluster.witness.look = self._on_stored  # type: ignore[assignment]
@@ -493,7 +493,7 @@ class Stage:
                 self._cluster.nodes, key=lambda name: self._aliases.index(self._names.node(name))
             ):
                 node = self._cluster.nodes[name]
-                held = self._cluster.holdings(node.node) if node.up else {}
+                held = self._cluster.stored_sets(node.node) if node.up else {}
                 if name in primaries or key in held:
                     what = self._format_stored(key, held.get(key, b"")) if node.up else "down"
                     of = f" {word}" if len(words) > 1 else ""

@@ -169,13 +169,13 @@ def of_run(history: History) -> Accesses:
         accesses, _separate_equal_times([(it.start, it.end) for it in accesses]), strict=True
     ):
         one_access.start, one_access.end = start, end
-    exact = _strong_requests(history)
-    idle = len(history.operations) - len(effective) + len(history.exact) - len(exact)
+    strong = _strong_requests(history)
+    idle = len(history.operations) - len(effective) + len(history.exact) - len(strong)
     return Accesses(
         accesses,
         left_out=len(non_registers | retried),
         run=history,
-        exact=exact,
+        exact=strong,
         gaps=[
             UnjudgedPart(cause, sum(is_read for _, is_read in some), frozenset(key for key, _ in some))
             for cause, some in missing.items()

@@ -3,6 +3,9 @@
 If all written values are distinct, a write and the reads that return its value must be adjacent in the
 linearization, and the check compares these groups in O(n log n). Otherwise the problem is NP-complete, and a
 depth-first search with a step limit decides it. ``verdicts.py`` is the caller.
+
+A key is a register here, which allows shortcuts that the general search over Redis commands
+(``sim/checkers/linearizability.py``) cannot take.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from sadik.sim.history import History
 from sadik.sim.scenarios.scenario import NODES_MAX, ScenarioError, parse
 from sadik.sim.scenarios.stage import play
 from sadik.study.histories.accesses import Access, Accesses
-from sadik.study.histories.verdicts import Verdict, judge, story
+from sadik.study.histories.verdicts import Verdict, format_timeline, judge
 
 STEPS_MAX: Final = 8
 PLAYS_MAX: Final = 16
@@ -79,7 +79,7 @@ def scenario_of(run: History, verdict: Verdict, *, versions: int = 1, age_ms: fl
     head = [
         f'# A counter-example against "{verdict.model}". The run had these requests, with times in ms:',
         "#",
-        *(f"# {line}" for line in story(verdict.example)),
+        *(f"# {line}" for line in format_timeline(verdict.example)),
         "#",
         "# Here they follow each other, with the simplest fault that gives the reads the same answers.",
         "",

@@ -12,7 +12,7 @@ from typing import Final
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History
 from sadik.sim.records.words import text
-from sadik.study.histories import exact
+from sadik.study.histories import strong_requests
 from sadik.study.histories.accesses import Access, Accesses, by_key, is_distinct, is_register
 from sadik.study.histories.linearizability import is_linearizable
 from sadik.study.histories.reads import GUARANTEES, broken_guarantees, lags, unwritten
@@ -75,7 +75,7 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
     """
     keys = by_key(history.accesses)
     linearizable = {key: is_linearizable(own) for key, own in keys.items()}
-    groups = exact.judged(history.exact, history.run.setup.skew_ms if history.run else 0)
+    groups = strong_requests.judged(history.exact, history.run.setup.skew_ms if history.run else 0)
     distinct = {key for key, own in keys.items() if is_distinct(own)}
     distinct_accesses = [access for access in history.accesses if access.key in distinct]
     reads = [access for access in history.accesses if access.kind == "read"]
@@ -147,7 +147,9 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
 
 
 def _linearizability_verdict(
-    history: Accesses, linearizable: Mapping[bytes, bool | None], groups: Sequence[exact.RequestGroup]
+    history: Accesses,
+    linearizable: Mapping[bytes, bool | None],
+    groups: Sequence[strong_requests.RequestGroup],
 ) -> Verdict:
     keys = by_key(history.accesses)
     failing = sorted(
@@ -164,7 +166,11 @@ def _linearizability_verdict(
     total = len(keys.keys() | open_keys.keys()) + sum(group.keys for group in groups)
     disordered = [group for group in groups if group.is_linearizable is False]
     example = min(map(_linearizability_example, failing[:_EXAMPLES_TRIED]), key=len, default=[])
-    requests = [] if example else min(map(exact.example, disordered[:_EXAMPLES_TRIED]), key=len, default=[])
+    requests = (
+        []
+        if example
+        else min(map(strong_requests.example, disordered[:_EXAMPLES_TRIED]), key=len, default=[])
+    )
     broken = len(failing) + sum(group.keys for group in disordered)
     return Verdict(
         "linearizable",
@@ -264,7 +270,7 @@ def _linearizability_example(accesses: Sequence[Access]) -> list[Access]:
     return _shrunk(until(ends[high]), breaks, reads_only=True)
 
 
-def story(example: Sequence[Access], *, is_timed: bool = True) -> list[str]:
+def format_timeline(example: Sequence[Access], *, is_timed: bool = True) -> list[str]:
     """Format accesses as lines in the style of a scenario. Times count from the first access."""
     began = min(access.start for access in example)
     lines = []

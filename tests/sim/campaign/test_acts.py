@@ -135,7 +135,7 @@ async def test_only_a_cut_without_another_fault_severs_sites(kinds, is_severed):
 async def test_the_cluster_recovers_before_an_act_that_must_be_alone(kind, is_troubled):
     stage = Stage()
     if is_troubled:
-        stage.trial.troubled.open(0)
+        stage.trial.fault_periods.open(0)
     await stage.nemesis._prepare(Episode((Act(kind),)), random.Random(1))
     assert stage.operator.wait_recovered.called == (is_troubled and kind != "kill")
     assert not stage.machines.back_up.called

@@ -179,7 +179,7 @@ async def test_all_nodes_must_agree_in_the_end(monkeypatch, fault, laws, ends):
 async def test_only_the_final_read_must_show_a_change_made_during_a_fault(monkeypatch):
     Metadata(monkeypatch, "add")
     workload = workload_of("administration")
-    workload.trial.troubled.open(workload.trial.now_ms())
+    workload.trial.fault_periods.open(workload.trial.now_ms())
     await workload.prepare()
     await asyncio.sleep(1)
     workload._reads.append(await workload._read_user(workload.auditor, "n1"))

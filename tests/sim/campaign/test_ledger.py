@@ -13,7 +13,7 @@ from sadik.sim.campaign.verdict import Law
 TTL_MS = 1000
 
 
-def judged(story: str, *, skew_ms=0, sloppy=(), split=(), troubled=(), properties=None, may_evict=False):
+def judged(story: str, *, skew_ms=0, sloppy=(), split=(), fault_periods=(), properties=None, may_evict=False):
     """The violated and the counted laws. A step is ``VERB START[-END] [VALUES]``.
 
     A verb that ends in ``?`` has an unknown outcome, and one that ends in ``!`` was refused. With ``~``
@@ -24,7 +24,7 @@ def judged(story: str, *, skew_ms=0, sloppy=(), split=(), troubled=(), propertie
     )
     trial.sloppy.spans += map(list, sloppy)
     trial.split.spans += map(list, split)
-    trial.troubled.spans += map(list, troubled)
+    trial.fault_periods.spans += map(list, fault_periods)
     ledger = Ledger(trial, "b", "key", ttl_ms=TTL_MS, may_evict=may_evict)
     for verb, times, *values in map(str.split, story.split(",")):
         start, _, end = times.partition("-")
@@ -111,8 +111,8 @@ def test_a_renewal_in_a_split_is_lost_only_if_the_expired_key_is_written_anew():
 
 def test_a_failed_delete_cannot_remove_what_was_written_after_the_recovery():
     story = "deleted? 0, added 60000 a, read 61000"
-    assert judged(story, troubled=[(0, 59000)]) == [set(), set()]
-    assert judged(story, troubled=[(0, 1000), (50000, 70000)]) == [{Law.KEPT}, set()]
+    assert judged(story, fault_periods=[(0, 59000)]) == [set(), set()]
+    assert judged(story, fault_periods=[(0, 1000), (50000, 70000)]) == [{Law.KEPT}, set()]
 
 
 def test_a_cache_may_lose_a_value_but_may_not_bring_one_back():

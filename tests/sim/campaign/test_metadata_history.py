@@ -8,10 +8,10 @@ from sadik.sim.campaign.metadata_history import MetadataHistory
 from tests.sim.campaign.scripted import steps_of, trial_of
 
 
-def violations(story, *, troubled=(), **options):
+def violations(story, *, fault_periods=(), **options):
     """Check the read at the end. ``new`` begins an incarnation, and ``other`` sets another field."""
     trial = trial_of(**options)
-    trial.troubled.spans += map(list, troubled)
+    trial.fault_periods.spans += map(list, fault_periods)
     history = MetadataHistory(trial, {"field": "default"})
     history.add_initial({"field": "restored"})
     *changes, (kind, read, (shown,)) = steps_of(story)
@@ -57,7 +57,7 @@ def test_a_read_shows_a_change_that_no_acknowledged_one_has_replaced(story, is_w
 
 
 @pytest.mark.parametrize(
-    ("story", "troubled", "options", "is_wrong"),
+    ("story", "fault_periods", "options", "is_wrong"),
     [
         ("set 10 a, read 30 default", (0, 9), {}, True),
         ("set 10 a, read 30 default", (0, 10), {}, False),
@@ -77,8 +77,10 @@ def test_a_read_shows_a_change_that_no_acknowledged_one_has_replaced(story, is_w
         ("new 0 a, set 700 b, final 900 a", (500, 600), {"acts": ["wipe"]}, False),
     ],
 )
-def test_a_fault_excuses_only_the_changes_that_it_can_delay_or_destroy(story, troubled, options, is_wrong):
-    assert bool(violations(story, troubled=[troubled], **options)) == is_wrong
+def test_a_fault_excuses_only_the_changes_that_it_can_delay_or_destroy(
+    story, fault_periods, options, is_wrong
+):
+    assert bool(violations(story, fault_periods=[fault_periods], **options)) == is_wrong
 
 
 def test_a_violation_names_its_cause():

@@ -94,7 +94,7 @@ async def collect(monkeypatch, taken, kept, *, increment=1, period="", **options
         ("1", "0", {"increment": REFUSED}, False),
         ("1", "0", {"skew_ms": 400}, True),
         ("1", "0", {"skew_ms": 500}, False),
-        ("1", "0", {"period": "troubled"}, False),
+        ("1", "0", {"period": "fault_periods"}, False),
         ("1", "0", {"period": "sloppy"}, False),
     ],
 )

@@ -12,12 +12,14 @@ from tests.sim.checkers.model_store import KEY, WALL_MS, ModelStore, found
 from tests.sim.checkers.random_steps import STEP, run
 
 
-def story_of(store: ModelStore) -> KeyHistory:
-    return Oracle(store.history).stories[KEY]
+def key_history_of(store: ModelStore) -> KeyHistory:
+    return Oracle(store.history).key_histories[KEY]
 
 
-def below(story: KeyHistory, write: Operation) -> list[int]:
-    return [story.writes[place].number for place in bits(story.below[story.bit[write.number]])]
+def below(key_history: KeyHistory, write: Operation) -> list[int]:
+    return [
+        key_history.writes[place].number for place in bits(key_history.below[key_history.bit[write.number]])
+    ]
 
 
 def test_a_write_is_above_what_its_context_has_shown_and_what_that_was_above() -> None:
@@ -27,10 +29,10 @@ def test_a_write_is_above_what_its_context_has_shown_and_what_that_was_above() -
     other = store.write(client=2)
     second = store.write(after=store.read())
     third = store.write(after=second)
-    story = story_of(store)
-    assert below(story, first) == below(story, other) == []
-    assert below(story, second) == [first.number, other.number]
-    assert below(story, third) == [first.number, other.number, second.number]
+    key_history = key_history_of(store)
+    assert below(key_history, first) == below(key_history, other) == []
+    assert below(key_history, second) == [first.number, other.number]
+    assert below(key_history, third) == [first.number, other.number, second.number]
 
 
 def test_a_context_is_recognised_by_its_text_where_nobody_says_whose_it_is() -> None:
@@ -38,7 +40,7 @@ def test_a_context_is_recognised_by_its_text_where_nobody_says_whose_it_is() -> 
     store = ModelStore()
     first = store.write()
     second = store.write(after=store.read(), context_of=-1)
-    assert below(story_of(store), second) == [first.number]
+    assert below(key_history_of(store), second) == [first.number]
 
 
 def test_a_blind_write_is_above_what_its_coordinator_held() -> None:
@@ -47,9 +49,9 @@ def test_a_blind_write_is_above_what_its_coordinator_held() -> None:
     first = store.write()
     blind = store.blind()
     blind.covered = ()
-    assert below(story_of(store), blind) == []
+    assert below(key_history_of(store), blind) == []
     blind.covered = first.dots
-    assert below(story_of(store), blind) == [first.number]
+    assert below(key_history_of(store), blind) == [first.number]
 
 
 def test_a_blind_write_may_be_above_a_write_of_which_it_held_one_event() -> None:
@@ -59,11 +61,11 @@ def test_a_blind_write_may_be_above_a_write_of_which_it_held_one_event() -> None
     blind = store.blind()
     blind.covered = first.dots
     first.dots = ((first.dots[0][0] + 1, 1), *first.dots)
-    story = story_of(store)
-    assert below(story, blind) == []
-    assert story.maybe_replaces[story.bit[blind.number]] == 1 << story.bit[first.number]
+    key_history = key_history_of(store)
+    assert below(key_history, blind) == []
+    assert key_history.maybe_replaces[key_history.bit[blind.number]] == 1 << key_history.bit[first.number]
     blind.covered = ()
-    assert story_of(store).maybe_replaces[story.bit[blind.number]] == 0
+    assert key_history_of(store).maybe_replaces[key_history.bit[blind.number]] == 0
 
 
 def test_a_blind_write_that_tells_nothing_may_be_above_all_before_its_end() -> None:
@@ -73,22 +75,22 @@ def test_a_blind_write_that_tells_nothing_may_be_above_all_before_its_end() -> N
     blind = store.blind(outcome="unknown")
     blind.covered = None
     later = store.write()
-    story = story_of(store)
-    assert below(story, blind) == []
+    key_history = key_history_of(store)
+    assert below(key_history, blind) == []
     assert (
-        story.maybe_replaces[story.bit[blind.number]]
-        == 1 << story.bit[first.number] | 1 << story.bit[later.number]
+        key_history.maybe_replaces[key_history.bit[blind.number]]
+        == 1 << key_history.bit[first.number] | 1 << key_history.bit[later.number]
     )
     blind.outcome = "done"
-    story = story_of(store)
-    assert story.maybe_replaces[story.bit[blind.number]] == 1 << story.bit[first.number]
+    key_history = key_history_of(store)
+    assert key_history.maybe_replaces[key_history.bit[blind.number]] == 1 << key_history.bit[first.number]
 
 
 def test_a_refused_write_is_above_nothing() -> None:
     store = ModelStore()
     store.write()
     refused = store.write(after=store.read(), outcome="refused")
-    assert below(story_of(store), refused) == []
+    assert below(key_history_of(store), refused) == []
 
 
 def test_a_value_may_be_gone_in_the_last_millisecond_of_its_time_and_not_before() -> None:

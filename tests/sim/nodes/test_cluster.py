@@ -51,7 +51,7 @@ def test_a_key_is_held_by_the_first_nodes_of_its_order() -> None:
         await cluster.wait_until(lambda: not cluster.in_flight(), "all is written", 60)
         order = cluster.preference(b"k1")
         assert sorted(order) == sorted(cluster.nodes)
-        holders = {node.name for node in cluster.up() if b"k1" in cluster.holdings(node.node)}
+        holders = {node.name for node in cluster.up() if b"k1" in cluster.stored_sets(node.node)}
         assert holders == set(order[:3])
 
     play(Shape(nodes=4), story)
@@ -86,7 +86,7 @@ def test_a_large_cluster_is_planned_once_and_builds_its_mesh_only_in_the_run(mon
         one = client(cluster)
         await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
         await cluster.wait_until(lambda: not cluster.in_flight(), "all is written", 60)
-        holders = {node.name for node in cluster.up() if b"k1" in cluster.holdings(node.node)}
+        holders = {node.name for node in cluster.up() if b"k1" in cluster.stored_sets(node.node)}
         assert holders == set(cluster.preference(b"k1")[:3])
 
     monkeypatch.setattr(Network, "_new_stream_pair", note_pair)

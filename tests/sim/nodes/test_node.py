@@ -31,7 +31,7 @@ def test_a_killed_process_loses_nothing_that_it_wrote_and_a_machine_without_powe
         assert not node.alive
         node.start()
         await cluster.wait_until(lambda: node.up, "it serves again", 60)
-        return set(cluster.holdings(node.node))
+        return set(cluster.stored_sets(node.node))
 
     assert play(LAZY, story) == left
 

@@ -108,7 +108,9 @@ def test_a_copy_counts_once_the_disk_has_it_where_acknowledgements_wait_for_that
 def test_what_replaces_a_record_that_could_not_be_read_is_told() -> None:
     """Once; and not where the disk has given the record after all."""
     disk, witness, name = Disk(), Witness(lambda: 5.0), digest.address_name(BUCKET, b"k")
-    engine = watch_data(disk, lambda *_: None, witness.attempt, partial(witness.mend, "n1"), lambda *_: None)
+    engine = watch_data(
+        disk, lambda *_: None, witness.attempt, partial(witness.note_repair, "n1"), lambda *_: None
+    )
     key = bytes(DIGEST_BYTES)
 
     def write() -> None:
@@ -118,9 +120,9 @@ def test_what_replaces_a_record_that_could_not_be_read_is_told() -> None:
     disk.status = ABSENT
     engine.read_batch(1, key, 100)
     write()
-    assert witness.mended == []
+    assert witness.repaired == []
     disk.status = ERROR
     engine.read_batch(1, key, 100)
     write()
     write()
-    assert [(one.node, one.key, one.at_ms) for one in witness.mended] == [("n1", b"k", 5.0)]
+    assert [(one.node, one.key, one.at_ms) for one in witness.repaired] == [("n1", b"k", 5.0)]

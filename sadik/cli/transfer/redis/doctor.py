@@ -112,10 +112,10 @@ def check_redis(url: str, *, as_json: bool, reads_data: bool = True) -> int:
 def _examine(url: RedisUrl) -> tuple[str, Counter[str], list[Diagnosis]]:
     """The server's name and version, the calls of each command, and the findings."""
     with closing(RedisSource(url)) as redis:
-        info, calls = redis.facts(), Counter[str]()
+        info, calls = redis.info(), Counter[str]()
         for address in redis.primaries() if info.get("cluster_enabled") == "1" else [url.address]:
             with closing(RedisSource(url, address)) as primary:
-                for name, statistics in primary.facts(b"commandstats").items():
+                for name, statistics in primary.info(b"commandstats").items():
                     calls[name.removeprefix("cmdstat_")] += info_number(statistics, "calls")
         if not (calls := +calls):
             raise redis.failure("reports no command statistics in INFO commandstats")

@@ -35,14 +35,14 @@ class RedisScan:
 
     def __iter__(self) -> Iterator[RdbKey | RdbSkipped]:
         with closing(RedisSource(self._url)) as redis:
-            slots = redis.primaries() if redis.facts().get("cluster_enabled") == "1" else None
+            slots = redis.primaries() if redis.info().get("cluster_enabled") == "1" else None
             if slots is not None and sum(map(len, slots.values())) < _SLOTS:
                 raise redis.failure("is in a Redis Cluster that does not serve all slots")
             yield from _functions(redis)
         databases = []
         for address in slots or [self._url.address]:
             with closing(RedisSource(self._url, address)) as primary:
-                info = primary.facts()
+                info = primary.info()
                 if info.get("loading") == "1" or info.get("master_link_status") == "down":
                     raise primary.failure(
                         "may be missing keys: it is still loading, or is a replica that has lost its primary"
@@ -61,7 +61,7 @@ class RedisScan:
         if database:
             redis.run(b"SELECT", b"%d" % database)
         cursor, count, before = b"", 16, set[bytes]()
-        is_relative = int(redis.facts(b"server").get("redis_version", "7").partition(".")[0]) < 7
+        is_relative = int(redis.info(b"server").get("redis_version", "7").partition(".")[0]) < 7
         while cursor != b"0":
             cursor, page = redis.run(b"SCAN", cursor or b"0", b"COUNT", b"%d" % count)
             # SCAN repeats keys if the table shrinks between two pages.
@@ -105,7 +105,7 @@ def _read(
 
 def _functions(redis: RedisSource) -> Iterator[RdbSkipped]:
     # Avoid FUNCTION LIST if possible: ``sadik doctor --redis`` would count it as an application's command.
-    if (count := redis.facts().get("number_of_libraries")) == "0":
+    if (count := redis.info().get("number_of_libraries")) == "0":
         return
     libraries: Any = redis.reply_to(b"FUNCTION", b"LIST")
     if isinstance(libraries, list):

@@ -155,7 +155,7 @@ class RedisSource:
             raise self.failure(f"refuses {words[0].decode()}: {reply.text}")
         return reply
 
-    def facts(self, *section: bytes) -> dict[str, str]:
+    def info(self, *section: bytes) -> dict[str, str]:
         """Run INFO, and return its fields by name."""
         lines = self.run(b"INFO", *section).decode(errors="replace").splitlines()
         info = dict(line.split(":", 1) for line in lines if ":" in line)

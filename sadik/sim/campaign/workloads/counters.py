@@ -49,7 +49,7 @@ class Counters(Workload):
     async def _reset(self, client: Client) -> None:
         """Race the first increment of a key or field against a blind write, while no takeover is likely."""
         key = self.unique("reset:")
-        if self.trial.troubled.is_open:
+        if self.trial.fault_periods.is_open:
             return
         prefix, *names = self.rng.choice([("", key), ("H", key, "field")])
         write, increment = await self.race(
@@ -64,7 +64,7 @@ class Counters(Workload):
     async def _collect(self, client: Client) -> None:
         """Race a blind write against an increment and a reset, which must either return or keep its value."""
         rng, key = self.rng, self.unique("collect:")
-        if self.trial.troubled.is_open:
+        if self.trial.fault_periods.is_open:
             return
         prefix, *names = rng.choice([("", key), ("H", key, "field")])
         updates: list[Words] = [(prefix + "INCRBY", *names, 1)]
@@ -100,7 +100,7 @@ class Counters(Workload):
         return (
             all(call.done for call in (write, update, read))
             and update.end_ms - times[0] < stamp_ms(SERIES_REACH)
-            and not (trial.troubled.overlaps(*times) or trial.is_sloppy(self.bucket, *times))
+            and not (trial.fault_periods.overlaps(*times) or trial.is_sloppy(self.bucket, *times))
         )
 
     async def _count_everywhere(self, client: Client) -> None:

@@ -124,7 +124,7 @@ class Logins(Workload):
         trial, times = self.trial, (read.start_ms, read.end_ms)
         trial.verdict.counts["stale reads"] += 1
         may_be_stale = trial.is_sloppy(self.bucket, *times) or (
-            not is_quorum and trial.troubled.overlaps(*times)
+            not is_quorum and trial.fault_periods.overlaps(*times)
         )
         if not (may_be_stale or any(write.unknown for write in self._writes[key])):
             self._report(Law.ENDS, f"{read} raised StaleRead, although a quorum had all writes of the key")

@@ -66,7 +66,7 @@ class Queue(Workload):
                 text = f"{job} is delivered by {first}, and again by {again}"
                 if self.may_be_duplicated(job):
                     self.report(Law.ORDER, text)
-                elif first.end_ms < again.start_ms and not self.trial.troubled.overlaps(
+                elif first.end_ms < again.start_ms and not self.trial.fault_periods.overlaps(
                     again.start_ms, again.end_ms
                 ):
                     self.report(Law.GONE, text)
@@ -272,7 +272,9 @@ class ConsumerGroup(Queue):
             if push.done and job not in pending and job not in self._seen:
                 self.report(Law.KEPT, f"the consumer group never received the entry of {push}")
             elif job in pending and job in self._acknowledged:
-                is_unordered = self.trial.troubled.overlaps(push.start_ms, self._acknowledged[job].end_ms)
+                is_unordered = self.trial.fault_periods.overlaps(
+                    push.start_ms, self._acknowledged[job].end_ms
+                )
                 # A second delivery that has missed the XACK makes the entry pending for its own consumer.
                 law = Law.ORDER if is_unordered else self.unless_sloppy(Law.GONE, *self.takes[job][1:])
                 self.report(

@@ -81,7 +81,7 @@ def example(group: RequestGroup) -> list[ExactRequest]:
     return list(group.requests)
 
 
-def told(request: ExactRequest) -> str:
+def format_request(request: ExactRequest) -> str:
     """Format the commands of a request with its replies or its outcome."""
     answer: str
     if request.replies is None:
@@ -95,15 +95,14 @@ def told(request: ExactRequest) -> str:
     return f"{watch}{'; '.join(request.commands)}: {answer}"
 
 
-def story(requests: Sequence[ExactRequest]) -> list[str]:
-    """Format requests as lines, like those of ``verdicts.story``."""
+def format_timeline(requests: Sequence[ExactRequest]) -> list[str]:
+    """Format requests as lines, like those of ``verdicts.format_timeline``."""
     began = min(request.start_ms for request in requests)
     lines = []
     for request in requests:
         end = f"{request.end_ms - began:.1f}" if request.outcome == "done" else "?"
-        lines.append(
-            f"{request.start_ms - began:8.1f} to {end:<8} c{request.client}@{request.node}> {told(request)}"
-        )
+        times = f"{request.start_ms - began:8.1f} to {end:<8}"
+        lines.append(f"{times} c{request.client}@{request.node}> {format_request(request)}")
     return lines
 
 

@@ -13,7 +13,7 @@ from sadik.sim.history import History
 from sadik.sim.profiles.catalogue import draw_plan
 from sadik.sim.profiles.run import run_seed
 from sadik.sim.records.recording import encode_run
-from sadik.study.histories import exact
+from sadik.study.histories import strong_requests
 from sadik.study.histories.formats import read_history
 from sadik.study.histories.verdicts import judge
 
@@ -39,8 +39,8 @@ def test_the_shipped_code_keeps_all_models(run):
     assert {one.word for one in verdicts} == {"kept"}
     assert verdicts[0].judged > 10
     checked = [one for one in run.exact if one.outcome == "done"]
-    checked += [one for one in run.exact if one.outcome == "unknown" and not exact.is_read(one)]
-    assert verdicts[-1].judged == len({key for one in checked for key in exact.keys_of(one)})
+    checked += [one for one in run.exact if one.outcome == "unknown" and not strong_requests.is_read(one)]
+    assert verdicts[-1].judged == len({key for one in checked for key in strong_requests.keys_of(one)})
 
 
 def test_a_wrong_reply_breaks_linearizability_and_its_counter_example_does_so_again(run):
@@ -51,9 +51,9 @@ def test_a_wrong_reply_breaks_linearizability_and_its_counter_example_does_so_ag
     *others, last = verdicts_of(wrong)
     assert last.word == "broken"
     assert {one.word for one in others} == {"partly judged"}
-    assert any(line.endswith(": wrong") for line in exact.story(last.requests))
+    assert any(line.endswith(": wrong") for line in strong_requests.format_timeline(last.requests))
     assert len(last.requests) <= read.number + 1
-    assert verdicts_of(exact.excerpt(wrong, last.requests))[-1].word == "broken"
+    assert verdicts_of(strong_requests.excerpt(wrong, last.requests))[-1].word == "broken"
 
 
 @pytest.mark.parametrize(
@@ -66,8 +66,8 @@ def test_a_request_precedes_those_that_begin_at_its_end(write_ms, read_ms, word)
 
 
 def test_a_search_that_gives_up_keeps_nothing(monkeypatch):
-    search = exact.search
-    monkeypatch.setattr(exact, "search", lambda requests, skew_ms: search(requests, skew_ms, 1))
+    search = strong_requests.search
+    monkeypatch.setattr(strong_requests, "search", lambda requests, skew_ms: search(requests, skew_ms, 1))
     requests = [request(0, 0, 1, "SET {0}a v", "OK"), request(1, 2, 3, "GET {0}a", "v")]
     assert {one.word for one in verdicts_of(History(exact=requests))} == {"not judged"}
 
