@@ -46,7 +46,7 @@ from sadik.env.entropy import SystemEntropy
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, SadikError, WrongFormat
 from sadik.ids import NodeId
 from sadik.kernels import frames, hyperloglog, typed, versions
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run_plan import decode_plan, encode_plan
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.scenarios.scenario import ScenarioError, parse

@@ -12,7 +12,7 @@ import sys
 from math import exp
 
 from sadik.sim.latency import Exponential
-from sadik.sim.load import Load
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study import mean_of, share_of, visibility
 

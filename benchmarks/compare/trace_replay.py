@@ -28,7 +28,8 @@ from pathlib import Path
 from typing import Any
 
 from sadik.settings import Address
-from sadik.sim.load import Client, Ledger, Load
+from sadik.sim.load import Client, Ledger
+from sadik.sim.measurements import Load
 from sadik.sim.playback import Playback, Traced, fill
 from sadik.study import Options, replay
 from sadik.study.cells import shown

@@ -36,7 +36,8 @@ from sadik.settings import Address
 from sadik.sim.clients.routed_client import RoutedClient
 from sadik.sim.history import Fault, History, Setup
 from sadik.sim.latency import Draws, Exponential, Latency
-from sadik.sim.load import Act, Client, Journal, Ledger, Load, Pool, Rate
+from sadik.sim.load import Act, Client, Journal, Ledger, Pool, Rate
+from sadik.sim.measurements import Load
 from sadik.sim.nodes.balancer import balance
 from sadik.sim.nodes.cluster import FORMED_S, SimCluster, formed_disks, without_logs
 from sadik.sim.nodes.node import RESP_PORT, SimNode

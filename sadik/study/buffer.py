@@ -19,7 +19,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from sadik.sim.load import Answers, Chances, Client, Load, Mixed
+from sadik.sim.load import Chances, Client, Mixed
+from sadik.sim.measurements import Answers, Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table, random_of
 from sadik.study.intervals import Estimate, factor_of, mean_of, quantile_of, share_of

@@ -15,7 +15,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from sadik.sim.load import Load, Mixed
+from sadik.sim.load import Mixed
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, Through, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table
 from sadik.study.intervals import factor_of

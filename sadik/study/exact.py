@@ -18,7 +18,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from sadik.sim.load import Load, Mixed
+from sadik.sim.load import Mixed
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study import sites
 from sadik.study.interface import Cell, Options, Plot, Table

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from sadik.errors import InvalidRequest
 from sadik.sim.clients.applications import APPLICATIONS, AuditedLoad
-from sadik.sim.load import Answers, Load
+from sadik.sim.measurements import Answers, Load
 from sadik.study.effects import why_not_comparable
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import (

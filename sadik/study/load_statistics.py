@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from sadik.sim.load import Load
+from sadik.sim.measurements import Load
 from sadik.study.intervals import Estimate, mean_of, quantile_of, share_of
 
 _CAUSES_MAX: Final = 4

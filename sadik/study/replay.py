@@ -19,7 +19,8 @@ from typing import Final, NamedTuple
 
 from sadik.errors import InvalidRequest
 from sadik.kernels import versions
-from sadik.sim.load import Client, Load
+from sadik.sim.load import Client
+from sadik.sim.measurements import Load
 from sadik.sim.playback import Playback, Traced, fill
 from sadik.sim.testbed import Testbed
 from sadik.study.compare import experiment_of, values_of

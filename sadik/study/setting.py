@@ -21,7 +21,8 @@ from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.policies import KINDS, FailureDetector, Policies, ReadRepair, ReplicaSelection, load_policy
 from sadik.sim.clients.applications import APPLICATIONS, Application, AuditedLoad
 from sadik.sim.latency import Exponential, Latency, Shifted
-from sadik.sim.load import Act, Load, Rate
+from sadik.sim.load import Act, Rate
+from sadik.sim.measurements import Load
 from sadik.sim.policy import Policy
 from sadik.sim.runtime.bottlenecks import Bottleneck
 from sadik.sim.runtime.guest_engine import check_engine

@@ -26,7 +26,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from sadik.node.buckets.quorum_names import Quorum
-from sadik.sim.load import Load, Mixed
+from sadik.sim.load import Mixed
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import Estimate, ratio_of

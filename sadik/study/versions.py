@@ -25,7 +25,8 @@ from heapq import heappop, heappush
 from math import inf
 from typing import Final
 
-from sadik.sim.load import Answers, Chances, Client, Load
+from sadik.sim.load import Chances, Client
+from sadik.sim.measurements import Answers, Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table, random_of
 from sadik.study.intervals import share_of

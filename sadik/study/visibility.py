@@ -18,7 +18,7 @@ from typing import Final
 import numpy as np
 
 from sadik.sim.latency import Constant, Exponential, Latency
-from sadik.sim.load import Load
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Options, Plot, Random, Table, random_of
 from sadik.study.intervals import share_of

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from sadik.cli import launcher
-from sadik.cli.demo import Demo
+from sadik.cli.demo_cluster import Demo
 from sadik.cli.remote import Remote
 from sadik.env.imports import PYTHON
 from sadik.settings import Address
@@ -25,7 +25,7 @@ from sadik.settings import Address
 NODE = str(Path(__file__).with_name("scripted_demo_node.py"))
 RUN = (
     "import asyncio, sys\n"
-    "from sadik.cli.demo import Demo\n"
+    "from sadik.cli.demo_cluster import Demo\n"
     "demo = Demo(3, sys.argv[1], int(sys.argv[2]), 'interval', (), program=(sys.executable, sys.argv[3]))\n"
     "sys.exit(asyncio.run(demo.run()))\n"
 )

@@ -13,7 +13,8 @@ from rich.text import Text
 
 from sadik.cli.output.tables import table
 from sadik.cli.session import people
-from sadik.cli.sim.commands import play_file, progress_bar
+from sadik.cli.sim.command_io import progress_bar
+from sadik.cli.sim.commands import play_file
 from sadik.plurals import counted
 from sadik.sim.scenarios.scenario import parse
 from tests.mutants.catalogue import MUTANTS, WITHOUT, by_name, chosen

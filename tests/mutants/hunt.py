@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from sadik.sim.checkers import Violation
 from sadik.sim.nodes.cluster import formed_disks
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import Result, run_plan
 from tests.mutants.catalogue import by_name
 from tests.mutants.mutant import Mutant

@@ -26,7 +26,8 @@ import pytest
 from hypothesis import Phase, settings
 
 from sadik.sim.nodes.cluster import formed_disks
-from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.catalogue import PROFILES
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from tests.mutants.mutation import Mutation, are_apart, planted_together
 from tests.mutants.planting import Loaded, listen, probed

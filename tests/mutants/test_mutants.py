@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from tests.mutants.catalogue import MUTANTS, ROWS, WITHOUT, by_name, chosen
 from tests.mutants.claims import STORIES, broken_claims

@@ -7,7 +7,8 @@ import random
 import pytest
 
 from sadik.members.placements import Placement
-from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.catalogue import PROFILES
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.operators import with_placement_changes
 from sadik.sim.profiles.run import run_plan
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.sim.latency import Constant
-from sadik.sim.load import Load
+from sadik.sim.measurements import Load
 from sadik.sim.playback import Playback, Traced, fill
 from sadik.sim.testbed import Testbed, measure, recording, steady
 

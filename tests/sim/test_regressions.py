@@ -18,7 +18,8 @@ from pathlib import Path
 import pytest
 
 from sadik.sim.checkers import CHECKERS
-from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.catalogue import PROFILES
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from sadik.sim.profiles.run_plan import Plan, decode_plan
 

@@ -8,7 +8,8 @@ import pytest
 
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.sim.latency import Constant
-from sadik.sim.load import Load, Mixed
+from sadik.sim.load import Mixed
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, measure, steady
 
 

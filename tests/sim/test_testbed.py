@@ -9,7 +9,8 @@ import pytest
 from sadik.config import NodeConfig
 from sadik.errors import InvalidRequest
 from sadik.sim.latency import Constant, Exponential
-from sadik.sim.load import Chances, Client, Load, Mixed
+from sadik.sim.load import Chances, Client, Mixed
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, Through, measure, recording, steady
 
 FAR = [[Constant(0.5), Constant(40)], [Constant(40), Constant(0.5)]]

@@ -8,7 +8,8 @@ import pytest
 
 from sadik.errors import InvalidRequest
 from sadik.sim.latency import Constant
-from sadik.sim.load import Client, Load, Mixed
+from sadik.sim.load import Client, Mixed
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.sim.work import Costs
 from sadik.study import Options

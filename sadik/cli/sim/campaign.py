@@ -14,7 +14,7 @@ import click
 import msgspec
 
 from sadik.cli.session import PROGRAM
-from sadik.cli.sim.commands import (
+from sadik.cli.sim.command_io import (
     EXIT_FAILED,
     EXIT_OK,
     JOBS_MAX,

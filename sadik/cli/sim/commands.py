@@ -6,27 +6,27 @@ because it imports the whole server.
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
-import signal
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
-from rich.console import Console, RenderableType
-from rich.progress import (
-    BarColumn,
-    MofNCompleteColumn,
-    Progress,
-    TextColumn,
-    TimeElapsedColumn,
-    TimeRemainingColumn,
-)
 
 from sadik.cli.session import PROGRAM, people
 from sadik.cli.sim import tables as sim_tables
+from sadik.cli.sim.command_io import (
+    EXIT_FAILED,
+    EXIT_OK,
+    JOBS_MAX,
+    JSON_OPTION,
+    asked_for_json,
+    interruptible,
+    print_result,
+    progress_bar,
+    read_text,
+    write_file,
+)
 from sadik.decoding import text_of
 from sadik.env.clock import SystemClock
 from sadik.errors import InvalidRequest
@@ -38,9 +38,6 @@ if TYPE_CHECKING:
     from sadik.sim.profiles.sweep import CampaignOptions
     from sadik.sim.scenarios.scenario import Scenario
 
-EXIT_OK: Final = 0
-EXIT_FAILED: Final = 1
-JOBS_MAX: Final = 256
 _CAMPAIGN_RUNS: Final = 100
 """The runs that a campaign spends on shrinking its first failing seed, about a minute."""
 _FAILURES_SHOWN: Final = 10
@@ -84,9 +81,6 @@ def _run_options(function: _Decorated) -> _Decorated:
     ):
         function = option(function)
     return function
-
-
-JSON_OPTION: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 class _Simulator(click.Group):
@@ -196,7 +190,7 @@ def run(
     )
     for failure in document["failed"]:
         failure["replay"] = replay_command(failure["seed"], options)
-    _show(as_json, document, sim_tables.campaign(document))
+    print_result(as_json, document, sim_tables.campaign(document))
     if interrupted:
         raise click.Abort
     if summary.failed and (shrinks if shrinks is not None else not as_json):
@@ -264,7 +258,7 @@ def replay(
     if unwritten:
         raise unwritten[0]
     document = sim_tables.result_document(result)
-    _show(as_json, document, sim_tables.verdict(result))
+    print_result(as_json, document, sim_tables.verdict(result))
     return EXIT_OK if result.clean else EXIT_FAILED
 
 
@@ -321,7 +315,7 @@ def _shrink(plan: Plan, runs: int, output: str | None, as_json: bool) -> bool:
     write_file("--output", path, encode_plan(small))
     document = sim_tables.shrunk_document(plan, small, shrinker.result, runs=shrinker.runs, path=path)
     command = shlex.join([PROGRAM, "sim", "replay", "--plan", path])
-    _show(as_json, document, sim_tables.shrunk(plan, small, shrinker.result, command))
+    print_result(as_json, document, sim_tables.shrunk(plan, small, shrinker.result, command))
     return True
 
 
@@ -368,7 +362,7 @@ def scenario(
                 "updated": bool(update and difference),
             }
         )
-    _show(as_json, document, sim_tables.scenarios(document))
+    print_result(as_json, document, sim_tables.scenarios(document))
     return EXIT_FAILED if any(outcome["difference"] and not update for outcome in document) else EXIT_OK
 
 
@@ -434,23 +428,7 @@ def profiles(context: click.Context, /, as_json: bool) -> None:
     from sadik.sim.profiles.catalogue import PROFILES
 
     document = sim_tables.profiles_document(PROFILES)
-    _show(as_json or asked_for_json(context), document, sim_tables.profiles(document))
-
-
-@contextmanager
-def interruptible() -> Iterator[list[int]]:
-    """Collect the first Ctrl-C in a list, so the caller can print its results. A second one exits."""
-    signals: list[int] = []
-
-    def on_signal(number: int, frame: object) -> None:
-        signals.append(number)
-        signal.signal(signal.SIGINT, before)
-
-    before = signal.signal(signal.SIGINT, on_signal)
-    try:
-        yield signals
-    finally:
-        signal.signal(signal.SIGINT, before)
+    print_result(as_json or asked_for_json(context), document, sim_tables.profiles(document))
 
 
 def replay_command(seed: int, options: CampaignOptions) -> str:
@@ -501,7 +479,7 @@ def _options(world: dict[str, Any]) -> CampaignOptions:
 
 
 def _plan(seed: int | None, plan_file: str | None, world: dict[str, Any]) -> Plan:
-    from sadik.sim.profiles.catalogue import draw_plan
+    from sadik.sim.profiles.drawing import draw_plan
     from sadik.sim.profiles.run_plan import decode_plan
 
     if (seed is None) == (plan_file is None):
@@ -541,58 +519,7 @@ def _scenario_files(paths: Sequence[str]) -> list[str]:
     return files
 
 
-def read_text(path: str) -> str:
-    try:
-        with open(path, "rb") as source:
-            return text_of(source.read()).replace("\r\n", "\n")
-    except OSError as error:
-        raise click.UsageError(f"cannot read {path}: {error.strerror}") from None
-    except InvalidRequest as error:
-        raise click.UsageError(f"{path} {error}") from None
-
-
-def write_file(option: str, path: str, content: bytes) -> None:
-    try:
-        with open(path, "wb") as sink:
-            sink.write(content)
-    except OSError as error:
-        raise click.UsageError(f"{option}: cannot write {path}: {error.strerror}") from None
-
-
-def asked_for_json(context: click.Context) -> bool:
-    return bool(context.find_root().params.get("as_json"))
-
-
-def progress_bar(as_json: bool = False) -> Progress:
-    """A progress bar on standard error, whose tasks have a field ``note``.
-
-    It has no refresh thread, because no other thread may run beside the simulator.
-    """
-    console: Console = people(stderr=True)
-    return Progress(
-        TextColumn("{task.description}"),
-        BarColumn(),
-        MofNCompleteColumn(),
-        TimeElapsedColumn(),
-        TimeRemainingColumn(),
-        TextColumn("{task.fields[note]}"),
-        console=console,
-        transient=True,
-        auto_refresh=False,
-        disable=as_json or not console.is_terminal,
-    )
-
-
 def _print_plan(plan: Plan) -> None:
     console = people()
     for part in sim_tables.plan(plan):
-        console.print(part)
-
-
-def _show(as_json: bool, document: object, parts: list[RenderableType]) -> None:
-    if as_json:
-        print(json.dumps(document, indent=2))
-        return
-    console = people()
-    for part in parts:
         console.print(part)

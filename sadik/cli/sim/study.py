@@ -18,7 +18,7 @@ from rich.text import Text
 
 from sadik.cli.output.fitting import FittingTable
 from sadik.cli.session import CliSession, people
-from sadik.cli.sim.commands import progress_bar
+from sadik.cli.sim.command_io import progress_bar
 from sadik.cli.sim.provenance import version
 from sadik.env.clock import SystemClock
 from sadik.errors import InvalidRequest

@@ -17,7 +17,8 @@ from typing import Final
 
 from sadik.client.answers import read_reply
 from sadik.sim.clients.replies import outcome_of
-from sadik.sim.load import Client, Lag, Load
+from sadik.sim.load import Client, Lag
+from sadik.sim.measurements import Load
 from sadik.sim.runtime.loop import SimulationError
 from sadik.sim.traffic import KeyChoice
 

@@ -15,7 +15,7 @@ from sadik.members.placements import Placement
 from sadik.sim.checkers import Oracle, Violation, examine, staleness
 from sadik.sim.history import History
 from sadik.sim.nodes.cluster import FORMED_S, formed_disks
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.final_state import count_client_states
 from sadik.sim.profiles.run_plan import Plan
 from sadik.sim.profiles.world import World

@@ -20,7 +20,8 @@ from sadik.sim.checkers import Violation
 from sadik.sim.exact.steps import StrongStep, Way
 from sadik.sim.history import FaultKind
 from sadik.sim.profiles import sweep as campaign
-from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.catalogue import PROFILES
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import Result
 from sadik.sim.profiles.run_plan import Disturbance, Rearrangement, Rearranging, Step, Verb, decode_plan
 from sadik.sim.profiles.shrink import PlanShrinker

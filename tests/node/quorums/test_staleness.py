@@ -7,7 +7,7 @@ import pytest
 from sadik.node.instruments import REPLICA_SECONDS
 from sadik.node.quorums.staleness import LastHour, QuorumPrediction, TimeHistogram, predict
 from sadik.sim.latency import Constant, Exponential
-from sadik.sim.load import Load
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, measure, steady
 
 NONE = TimeHistogram([1.0], [0, 0])

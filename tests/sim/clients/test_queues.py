@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from sadik.sim.clients.queues import QUEUES
 from sadik.sim.nodes.cluster import SimCluster
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from sadik.sim.shape import Shape
 from tests.sim.machines import ask, client, play

@@ -7,7 +7,8 @@ from typing import get_args
 from sadik.sim.exact.drawing import LOSSES
 from sadik.sim.exact.model import keys_of
 from sadik.sim.exact.steps import Way
-from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.catalogue import PROFILES
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run_plan import decode_plan, encode_plan
 
 SEEDS = range(120)

@@ -11,7 +11,7 @@ import pytest
 from sadik.commands.handlers import sadik_commands
 from sadik.sim.nodes import effort
 from sadik.sim.nodes.effort import KEYS_PER_ITEM, KEYS_READ, TOUCHED_MAX, CountingDict, TurnCounter
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from sadik.sim.runtime.loop import Process, VirtualLoop
 

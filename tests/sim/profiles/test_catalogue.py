@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 
 
 def test_a_profile_needs_the_machines_that_it_cuts_off() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from sadik.sim.profiles.run_plan import Disturbance, Step
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from sadik.sim.nodes.cluster import SimCluster
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.operators import draw_rearrangements
 from sadik.sim.profiles.run import Result, run_plan
 from sadik.sim.profiles.run_plan import Disturbance, Rearrangement

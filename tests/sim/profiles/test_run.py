@@ -9,7 +9,8 @@ import sys
 import pytest
 
 from sadik.sim.history import History
-from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.catalogue import PROFILES
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import replay, run_plan, run_seed
 from sadik.sim.profiles.sweep import CampaignOptions, run_campaign
 

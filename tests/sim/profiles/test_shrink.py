@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from sadik.sim.checkers import Violation
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import Result, run_plan
 from sadik.sim.profiles.run_plan import Plan, Rearrangement
 from sadik.sim.profiles.shrink import PlanShrinker

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from sadik.sim.profiles.run_plan import Disturbance
 from sadik.sim.runtime.files import SimFiles

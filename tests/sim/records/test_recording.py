@@ -7,7 +7,7 @@ import pytest
 from sadik.sim.history import History, decode_lines
 from sadik.sim.latency import Constant
 from sadik.sim.load import Mixed
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from sadik.sim.records.recording import encode_run
 from sadik.sim.testbed import Testbed, measure, recording, steady

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from sadik.sim.latency import Constant
-from sadik.sim.load import Load
+from sadik.sim.measurements import Load
 from sadik.sim.runtime.bottlenecks import Bottleneck, BottleneckLatency
 from sadik.sim.runtime.path import LinkConditions, NetworkPath
 from sadik.sim.testbed import Testbed, measure, steady

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.sim.history import History, Operation, Seen, Setup
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_plan
 from sadik.sim.scenarios.scenario import parse
 from sadik.sim.scenarios.stage import play

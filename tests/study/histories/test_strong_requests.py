@@ -10,7 +10,7 @@ from sadik.errors import InvalidRequest
 from sadik.sim.exact import model
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History
-from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.drawing import draw_plan
 from sadik.sim.profiles.run import run_seed
 from sadik.sim.records.recording import encode_run
 from sadik.study.histories import strong_requests

@@ -10,7 +10,8 @@ import pytest
 from sadik.api.resp.batching import batch_window as gathering
 from sadik.kernels import resp
 from sadik.sim.latency import Constant
-from sadik.sim.load import Load, Mixed
+from sadik.sim.load import Mixed
+from sadik.sim.measurements import Load
 from sadik.sim.testbed import Testbed, measure, steady
 from tests.api.held_answers import running_held
 from tests.api.resp_node import command, turns
