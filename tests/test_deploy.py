@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import pytest
 
-from sadik.api.http.protocol.paths import Route
+from sadik.api.http.endpoints import Route
 from sadik.cli.options import collect
 from sadik.config import build
 from tests.system.conftest import needs

@@ -15,7 +15,7 @@ import pytest
 
 import sadik.client
 from docs import generated
-from sadik.api.http.protocol.paths import Route
+from sadik.api.http.endpoints import Route
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.cli import main, node
 from sadik.cli.sim import commands as sim

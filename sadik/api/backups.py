@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 from sadik.api.full_node import FullNode
-from sadik.api.http.routes.backup_routes import Backups
 from sadik.api.http.routes.line_export import Lines
+from sadik.api.http.routes.services import Backups
 from sadik.api.resp.server import RespServer
 from sadik.env.entropy import Entropy
 from sadik.env.files import Files

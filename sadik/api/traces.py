@@ -12,8 +12,8 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, ExitStack
 from typing import Annotated, Final, Literal, NamedTuple, TypedDict
 
 import msgspec
@@ -91,16 +91,6 @@ class TracedRequest(NamedTuple):
 Note = Callable[[Iterable[TracedRequest]], None]
 Tap = Callable[[Note], AbstractContextManager[object]]
 """A hook that passes a server's requests to a trace while its context is open."""
-
-
-@contextmanager
-def overriding_method(owner: object, name: str, replacement: object) -> Iterator[None]:
-    """Replace a method of one object for the duration of a ``with`` block."""
-    setattr(owner, name, replacement)
-    try:
-        yield
-    finally:
-        delattr(owner, name)
 
 
 class TraceBuffer:

@@ -14,7 +14,6 @@ from typing import Final
 import click
 import msgspec
 
-from sadik.api.http.protocol.paths import Route
 from sadik.api.traces import BYTES_MAX, HEADER, TIME_MS_MAX, TraceOrder
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand
@@ -24,7 +23,7 @@ from sadik.features.processes import whole_nodes
 from sadik.plurals import counted
 from sadik.settings import Setting
 
-_PATH: Final = Route.TRACE.template
+_PATH: Final = "/v1/trace"
 _PAUSE_S: Final = 0.25
 _ANSWER_S: Final = 5.0
 """The timeout for each node. It is short, so a hanging node cannot make the others' traces expire."""

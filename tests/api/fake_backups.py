@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import Mock
 
-from sadik.api.http.routes.backup_routes import Backups
+from sadik.api.http.routes.services import Backups
 from sadik.errors import InvalidRequest
 from sadik.features.backups.config_restore import RestoredConfig
 from sadik.features.backups.relay import BackupRelay

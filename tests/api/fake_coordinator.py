@@ -55,7 +55,7 @@ class FakeCoordinator:
         )
         self.about = self.bucket_changes = self.buckets = self.conversions = self
         self.keyspace = self.listing = self.readiness = self
-        self.trouble = ""
+        self.write_error = ""
         self.calls: list[tuple[object, ...]] = []
         self.facts: dict[str, object] = {"node_id": "n1", "engine": {"keys": 3}}
         self._timestamp = timestamp_at(WALL_MS)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from sadik.api.http import HttpLimits, HttpServer
-from sadik.api.http.routes.backup_routes import Backups
+from sadik.api.http.routes.services import Backups
 from sadik.api.logins import Logins
 from sadik.api.traces import Tracer
 from sadik.config import HttpConfig, NodeConfig

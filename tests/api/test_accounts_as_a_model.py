@@ -59,7 +59,7 @@ class Story:
     async def order(self, entry: str, **members: object) -> dict[str, str]:
         server = self.one.lives[entry].server
         assert server is not None
-        answer = await user_routes.answer(server.logins, msgspec.json.encode(members))
+        answer = await user_routes.apply_order(server.logins, msgspec.convert(members, user_routes.UserOrder))
         drawn = {answer[kind] for kind in ("password", "token") if kind in answer}
         assert not drawn & self.drawn, "two users would have one credential"
         self.drawn |= drawn

@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
+from sadik.api.http.endpoints import Route
 from sadik.api.http.openapi import document as openapi
-from sadik.api.http.protocol.paths import Route
 from sadik.api.http.server import HttpServer
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.core.command import Command

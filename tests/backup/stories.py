@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 from sadik.api.backups import backups_of
-from sadik.api.http.routes.backup_routes import Backups
+from sadik.api.http.routes.services import Backups
 from sadik.backup.directory import LOGS
 from sadik.backup.merging import Merged
 from sadik.env.clock import SystemClock

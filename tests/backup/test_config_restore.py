@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from sadik.api import logins
-from sadik.api.http.protocol import paths
+from sadik.api.http import routing
 from sadik.errors import StorageFull
 from sadik.features.access.users import Account, UserRegistry
 from sadik.sim.runtime.loop import in_steps
@@ -130,7 +130,7 @@ def test_users_that_are_left_out_are_named_with_the_remedy(site, backups):
     with site(1, 2, has_secret=False) as new:
         assert "users prometheus, shop left out: the cluster has no secret" in new("restore", tuesday).err
     with site(1, 3) as new:
-        with patch.dict(paths._FIXED_ROUTES) as routes:
+        with patch.dict(routing._FIXED_ROUTES) as routes:
             del routes[b"/v1/restore/config"]
             assert f"setting {EVENTS} left out: the node runs an older" in new("restore", tuesday).err
         assert "left out: --no-users" in new("restore", tuesday, "--no-users").err

@@ -10,7 +10,8 @@ import msgspec
 import pytest
 
 from sadik.api import logins
-from sadik.api.http.protocol.paths import Route, resolve
+from sadik.api.http.endpoints import Route
+from sadik.api.http.routing import resolve
 from tests.slow_links.sites import ROUND_TRIPS_MS, Response, Sites, at_distance
 
 _STEP_S = 0.02

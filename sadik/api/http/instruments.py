@@ -7,7 +7,7 @@ from typing import Final
 
 from aiohttp import web
 
-from sadik.api.http.protocol.paths import DATA_ROUTES, Route
+from sadik.api.http.endpoints import DATA_ROUTES, Route
 from sadik.api.http.protocol.problems import ProblemError
 from sadik.api.http.protocol.transfers import body_bytes
 from sadik.commands.monitoring.client_errors import ClientErrors

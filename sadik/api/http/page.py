@@ -45,15 +45,15 @@ FILES: Final = _files()
 """The dashboard's files by name. They contain no data, so they are served without a log-in."""
 PAGE: Final = "index.html"
 
-_LINKS: Final = {
-    "/v1/status": "status",
-    "/v1/members": "members",
-    "/v1/layout": "layout",
-    "/v1/moves": "moves",
-    "/v1/buckets": "buckets",
-    "/metrics": "metrics",
-    "/openapi.json": "OpenAPI document",
-}
+_LINKS: Final = (
+    "/v1/status",
+    "/v1/members",
+    "/v1/layout",
+    "/v1/moves",
+    "/v1/buckets",
+    "/metrics",
+    "/openapi.json",
+)
 _AUTHORITY: Final = re.compile(r"[\w.:\[\]-]{1,255}\Z", re.ASCII)
 
 

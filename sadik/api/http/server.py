@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
 from sadik.api.full_node import FullNode
 from sadik.api.http.application import Application
+from sadik.api.http.endpoints import PATHS_BY_TYPE
 from sadik.api.http.instruments import HttpInstruments
+from sadik.api.http.openapi import document as openapi
 from sadik.api.http.protocol.connection import ConnectionSet, HttpConnection
 from sadik.api.http.protocol.limits import HttpLimits
 from sadik.api.http.protocol.probes import ProbeConnection, Probes
 from sadik.api.http.protocol.problems import ProblemError, busy, raw_response
-from sadik.api.http.routes.backup_routes import Backups
-from sadik.api.http.routes.typed_routes import CommandRunner
+from sadik.api.http.routes.commands import CommandRunner
+from sadik.api.http.routes.services import Backups, Services
 from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
 from sadik.api.traces import Tracer
@@ -92,29 +95,25 @@ class HttpServer:
         self._probes = Probes(node.readiness.ready, only_probes, lambda: None, self._limits.linger_s)
         self.connections = ConnectionSet(self._limits, probes, self.instruments, node.resume_guard, node.load)
         self.probe_address: Address | None = None
-        self.application = Application(
-            node.about,
-            node.bucket_changes,
-            node.buckets,
-            node.conversions,
-            node.keyspace,
-            node.listing,
-            node.readiness,
-            administration,
-            overview,
-            registry=registry,
-            instruments=self.instruments,
-            clock=clock or SystemClock(),
-            limits=self._limits,
-            logins=logins,
+        services = Services(
+            node=node,
             run=run,
             values=values,
+            logins=logins,
+            registry=registry,
+            clock=clock or SystemClock(),
+            limits=self._limits,
+            paths_by_type=PATHS_BY_TYPE,
+            encoded_openapi=partial(openapi.encoded, self._limits),
+            administration=administration,
+            overview=overview,
             backups=backups,
             quotas=quotas,
             tracer=tracer,
         )
+        self.application = Application(services, self.instruments)
         if tracer is not None:
-            tracer.taps.append(self.application.tap)
+            tracer.taps.append(services.tap)
         self._handler: web.Server | None = None
         self._listeners: list[Listener] = []
         self._head_timer: asyncio.TimerHandle | None = None

@@ -133,7 +133,7 @@ class RestoreService:
         Args:
             cluster_id, made_ms: The cluster and the time of the backup.
         Returns:
-            The document ``Restored`` (``api/http/openapi/documents.py``).
+            The document ``Restored`` (``api/http/documents/backups.py``).
         Raises:
             InvalidRequest: The data is not a packet of version sets.
             Unavailable: Too few replicas can be reached. The call may be repeated.

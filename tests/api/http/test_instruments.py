@@ -5,8 +5,8 @@ from __future__ import annotations
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
+from sadik.api.http.endpoints import Route
 from sadik.api.http.instruments import _CLASSES, _METHODS
-from sadik.api.http.protocol.paths import Route
 from sadik.metrics.instruments import CHILDREN_MAX
 from tests.api.http_harness import Harness, run
 

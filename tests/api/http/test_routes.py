@@ -7,7 +7,7 @@ from urllib.parse import unquote_to_bytes
 
 import pytest
 
-from sadik.api.http.protocol.paths import Route
+from sadik.api.http.endpoints import Route
 from tests.api.http_harness import Harness, run
 
 SECRET = b"correct horse battery"

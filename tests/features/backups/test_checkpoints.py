@@ -6,7 +6,7 @@ import base64
 
 import pytest
 
-from sadik.api.http.routes.backup_routes import Backups
+from sadik.api.http.routes.services import Backups
 from sadik.errors import InvalidRequest, StorageFailed, Unavailable
 from sadik.features.backups import checkpoints
 from sadik.features.backups.checkpoints import PIECE_BYTES, NodeLog

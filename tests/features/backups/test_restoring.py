@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.api.http.routes.backup_routes import Backups
+from sadik.api.http.routes.services import Backups
 from sadik.errors import InvalidRequest
 from sadik.ids import timestamp_at
 from sadik.kernels import digest, versions

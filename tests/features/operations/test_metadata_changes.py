@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import json
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -34,8 +34,8 @@ def properties(one, bucket=BUCKET):
 
 
 def user(one, node, action, **fields):
-    order = json.dumps({"action": action, "name": "ann", **fields}).encode()
-    return user_routes.answer(logins(b"secret", node=one.node(node)), order)
+    order = msgspec.convert({"action": action, "name": "ann", **fields}, user_routes.UserOrder)
+    return user_routes.apply_order(logins(b"secret", node=one.node(node)), order)
 
 
 def account(one):
@@ -206,7 +206,7 @@ def test_a_removal_during_the_hashing_of_a_password_refuses_the_change():
 
             slow.hash_password = hash_password
             with pytest.raises(ProblemError, match="no user"):
-                await user_routes.answer(slow, b'{"action": "set", "name": "ann", "new_password": true}')
+                await user_routes.apply_order(slow, user_routes.UserOrder("set", "ann", new_password=True))
             assert account(one) is None
 
     run(story())

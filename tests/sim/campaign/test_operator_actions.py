@@ -8,7 +8,7 @@ from typing import get_args
 import pytest
 
 from sadik.api.http.application import Application
-from sadik.api.http.protocol.paths import DATA_ROUTES, Route
+from sadik.api.http.endpoints import DATA_ROUTES, Route
 from sadik.members.layout_change import Action
 from sadik.sim.campaign.nemesis import ACTS
 from sadik.sim.campaign.plan import Act, BucketPlan, Episode, TrialPlan

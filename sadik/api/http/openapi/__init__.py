@@ -1,1 +1,1 @@
-"""The OpenAPI document, and the types of the JSON documents that it describes."""
+"""Generates the OpenAPI document from the table in ``endpoints.py``."""

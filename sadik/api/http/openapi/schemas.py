@@ -11,12 +11,19 @@ from typing import Any, Final
 
 import msgspec
 
+JsonObject = dict[str, Any]
+
 PLACE: Final = "#/components/schemas/"
 _ATTRIBUTES: Final = "\n\nAttributes:\n"
 _ATTRIBUTE: Final = re.compile(r"^    (\w[\w, ]*): (.+(?:\n {8}.+)*)", re.MULTILINE)
 
 
-def schemas(types: Sequence[type]) -> dict[str, Any]:
+def reference(document: type) -> JsonObject:
+    """A reference to the schema of a type."""
+    return {"$ref": PLACE + document.__name__}
+
+
+def schemas(types: Sequence[type]) -> JsonObject:
     """A schema for each of the types, and for all that they contain, by name."""
     _, found = msgspec.json.schema_components(types, ref_template=PLACE + "{name}")
     for schema in found.values():
@@ -24,15 +31,16 @@ def schemas(types: Sequence[type]) -> dict[str, Any]:
     return found
 
 
-def _describe(schema: dict[str, Any]) -> None:
+def _describe(schema: JsonObject) -> None:
     del schema["title"]
     text, _, attributes = schema.pop("description", "").partition(_ATTRIBUTES)
     if text:
-        schema["description"] = _markdown(text)
+        schema["description"] = markdown(text)
     for names, meaning in _ATTRIBUTE.findall(attributes):
         for name in names.split(", "):
-            schema["properties"][name]["description"] = _markdown(meaning)
+            schema["properties"][name]["description"] = markdown(meaning)
 
 
-def _markdown(text: str) -> str:
+def markdown(text: str) -> str:
+    """Convert the text of a docstring to one line of Markdown."""
     return " ".join(text.replace("``", "`").split())

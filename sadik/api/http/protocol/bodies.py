@@ -27,7 +27,10 @@ from sadik.node.buckets.property_documents import properties_document as propert
 if TYPE_CHECKING:
     from sadik.kernels import versions
 
-CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"
+JSON: Final = "application/json"
+BYTES: Final = "application/octet-stream"
+LINES: Final = "application/x-ndjson"
+CONTENT_TYPE_DEFAULT: Final = BYTES
 CONTEXT_HEADER: Final = "X-Sadik-Context"
 TIMESTAMP_HEADER: Final = "X-Sadik-Stamp-Ms"
 EXPIRES_HEADER: Final = "X-Sadik-Expires-At-Ms"

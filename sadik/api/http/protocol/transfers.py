@@ -30,18 +30,13 @@ class ByteBudget:
 
 
 class Reservation:
-    """One request's share of the budget, which is released at the end of its ``with`` block.
+    """One request's share of the budget, which is released at the end of its ``with`` block."""
 
-    Attributes:
-        document: The request's body, if that is a small document.
-    """
-
-    __slots__ = ("_budget", "_taken", "document")
+    __slots__ = ("_budget", "_taken")
 
     def __init__(self, budget: ByteBudget) -> None:
         self._budget = budget
         self._taken = 0
-        self.document = b""
 
     def take(self, count: int) -> bool:
         """Reserve ``count`` more bytes. Returns False, and reserves none, if the budget is used up.

@@ -6,63 +6,26 @@ They serve this node's files, restore version sets and users, and read and write
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
+from typing import Annotated, Any, Final
 
 import msgspec
 from aiohttp import web
 
-from sadik.api.http.protocol.paths import Route, Target, parse_query
+from sadik.api.http.documents.backups import Imported
+from sadik.api.http.protocol.bodies import BYTES, LINES
+from sadik.api.http.protocol.paths import parse_number, parse_query
 from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.routes.endpoint import Body, Request, RequestBody, json_response
 from sadik.api.http.routes.line_format import LINE_BYTES_MAX
-from sadik.api.http.routes.operator_routes import RequestBody, decode
+from sadik.api.http.routes.services import Backups, Services
 from sadik.errors import InvalidRequest
 from sadik.features.backups import relay
+from sadik.features.backups.config_restore import RestoredConfig
 
-if TYPE_CHECKING:
-    from sadik.api.http.routes.line_export import Lines
-    from sadik.features.backups.checkpoints import Checkpoints
-    from sadik.features.backups.config_restore import ConfigRestorer
-    from sadik.features.backups.restoring import RestoreService
-    from sadik.features.processes.local_processes import LocalProcesses
-    from sadik.node.data.memory import MemoryLimit
-
-ROUTES: Final = (Route.CHECKPOINTS, Route.RESTORE, Route.RESTORE_CONFIG, Route.LINES)
 CURSOR_HEADER: Final = "X-Sadik-Cursor"
 """The header with the cursor of the next page, if there is one."""
 ORDER_HEADER: Final = "X-Sadik-Order"
 """The header with ``Lines.key_order``."""
-_LINES_BYTES_MIN: Final = 16 << 20
-"""An import body of this size is accepted however little memory is free."""
-_JSON: Final = "application/json"
-_BYTES: Final = "application/octet-stream"
-_LINES: Final = "application/x-ndjson"
-_TYPES: Final = {
-    Route.CHECKPOINTS: _JSON,
-    Route.RESTORE: _BYTES,
-    Route.RESTORE_CONFIG: _JSON,
-    Route.LINES: _LINES,
-}
-"""The content type of each route's POST. Browsers send none of these across sites without a preflight."""
-
-
-class Backups(NamedTuple):
-    """The parts of a node that answer these routes."""
-
-    checkpoints: Checkpoints
-    restoring: RestoreService
-    lines: Lines
-    siblings: LocalProcesses
-    relay: relay.BackupRelay
-    config: ConfigRestorer
-    memory: MemoryLimit | None = None
-
-    def lines_bytes_max(self, transfer_bytes_max: int) -> int:
-        """The largest import body or line. Receiving it takes twice its size of the free memory."""
-        if self.memory is None or not self.memory.bytes_max:
-            return transfer_bytes_max
-        free = self.memory.bytes_max - self.memory.used_bytes
-        return min(transfer_bytes_max, max(_LINES_BYTES_MIN, free // 2))
 
 
 class CheckpointOrder(RequestBody, frozen=True):
@@ -93,124 +56,145 @@ class ConfigOrder(RequestBody, frozen=True):
     adds_users: bool | None = None
 
 
-async def answer(backups: Backups | None, target: Target, method: str, body: bytes) -> web.Response:
-    """Answer a request for one of the routes.
+def _transfer_bytes_max(services: Services) -> int:
+    return services.limits.transfer_bytes_max
 
-    Raises:
-        ProblemError: 404 without backups.
-        SadikError: Any error of ``Checkpoints`` or ``RestoreService``.
+
+def _import_bytes_max(services: Services) -> int:
+    bytes_max = services.limits.transfer_bytes_max
+    return bytes_max if services.backups is None else services.backups.lines_bytes_max(bytes_max)
+
+
+CHECKPOINT_ORDER: Final = Body(CheckpointOrder, bytes_max=_transfer_bytes_max, is_audited=False)
+CONFIG_ORDER: Final = Body(ConfigOrder, bytes_max=_transfer_bytes_max, is_audited=False)
+PACKET: Final[Body[None]] = Body(None, BYTES, _transfer_bytes_max)
+JSON_LINES: Final[Body[None]] = Body(
+    None, LINES, _import_bytes_max, lambda body: (body.count(b"\n") + 1, True)
+)
+
+
+# Checkpoints.
+
+
+async def hold_checkpoint(request: Request[CheckpointOrder]) -> web.Response:
+    """Hold the files that have all that this node has now.
+
+    They stay as they are until the DELETE, or until nobody reads them for ten minutes.
     """
-    if backups is None:
-        raise ProblemError(404, "NOCLUSTER", "this server has no files to back up")
-    if target.route is Route.LINES:
-        return await _lines(backups, target, method, body)
-    if target.route is Route.RESTORE:
-        return await _restore(backups, target, body)
-    if target.route is Route.RESTORE_CONFIG:
-        _query(target)
-        order = decode(body, ConfigOrder)
-        return _document(await backups.config.restore(order.users, order.settings, order.adds_users))
-    if method == "POST":
-        return _json(await _checkpoint(backups, target, body))
-    if method == "DELETE":
-        given = _query(target, "checkpoint", optional="process")
-        await backups.relay.run(given["process"], relay.ReleaseCheckpoint(given["checkpoint"]))
-        return web.Response(status=204)
-    given = _query(target, "checkpoint", "file", "offset", optional="process")
-    step = relay.ReadCheckpoint(given["checkpoint"], given["file"], _number(given["offset"], "offset"))
-    piece = await backups.relay.run(given["process"], step)
-    return web.Response(body=piece, headers={"Content-Type": _BYTES})
-
-
-async def _checkpoint(backups: Backups, target: Target, body: bytes) -> bytes:
-    _query(target)
-    order = decode(body, CheckpointOrder)
-    if order.checkpoint:
-        return await backups.relay.run(order.process, relay.AwaitCheckpoint(order.checkpoint))
-    if not order.process and backups.siblings.names():
+    backups = _backups(request)
+    request.parameters()
+    order = request.document()
+    if not order.checkpoint and not order.process and backups.siblings.names():
         raise InvalidRequest(
             "this node has several processes, and each has its own logs: name the process, or use the "
             "`sadik backup` of this version"
         )
-    return await backups.relay.run(order.process, relay.MakeCheckpoint(order.of))
+    step = relay.AwaitCheckpoint(order.checkpoint) if order.checkpoint else relay.MakeCheckpoint(order.of)
+    return json_response(await backups.relay.run(order.process, step), no_cache=False)
 
 
-async def _restore(backups: Backups, target: Target, body: bytes) -> web.Response:
-    given = dict(parse_query(target.query))
+async def read_checkpoint(request: Request[None]) -> web.Response:
+    """Read a file of a checkpoint."""
+    backups, given = _backups(request), request.parameters("checkpoint", "file", "offset", optional="process")
+    step = relay.ReadCheckpoint(given["checkpoint"], given["file"], parse_number(given["offset"], "offset"))
+    return web.Response(body=await backups.relay.run(given["process"], step), headers={"Content-Type": BYTES})
+
+
+async def release_checkpoint(request: Request[None]) -> None:
+    """Let go of the files."""
+    backups, given = _backups(request), request.parameters("checkpoint", optional="process")
+    await backups.relay.run(given["process"], relay.ReleaseCheckpoint(given["checkpoint"]))
+
+
+# Restores.
+
+
+async def restore(request: Request[None]) -> web.Response:
+    """Merge version sets of a backup on all replicas of their keys.
+
+    The body is a packet as nodes send them to each other. It may be repeated. A request with cluster_id and
+    no body begins a restore, and gets its warnings.
+    """
+    return json_response(await _restore(_backups(request), request), no_cache=False)
+
+
+async def _restore(backups: Backups, request: Request[None]) -> bytes:
+    """Run a step of a restore, and return the encoded document ``Restored``."""
+    given, body = dict(parse_query(request.query)), request.body
     if given == {"exact": "1"}:
-        return _document(await backups.restoring.write_strong(body))
+        return msgspec.json.encode(await backups.restoring.write_strong(body))
     process = "" if body else given.pop("process", "")
     if given.keys() - {"cluster_id", "made_ms"}:
-        raise InvalidRequest(f"{target.route.template} takes exact=1, or cluster_id and made_ms")
-    cluster_id, made_ms = given.get("cluster_id", ""), _number(given.get("made_ms", "0"), "made_ms")
+        raise InvalidRequest(f"{request.template} takes exact=1, or cluster_id and made_ms")
+    cluster_id, made_ms = given.get("cluster_id", ""), parse_number(given.get("made_ms", "0"), "made_ms")
     if given and not body:
-        return _json(await backups.relay.run(process, relay.BeginRestore(cluster_id, made_ms)))
-    return _document(await backups.restoring.merge(body, cluster_id, made_ms))
+        return await backups.relay.run(process, relay.BeginRestore(cluster_id, made_ms))
+    return msgspec.json.encode(await backups.restoring.merge(body, cluster_id, made_ms))
 
 
-async def _lines(backups: Backups, target: Target, method: str, body: bytes) -> web.Response:
-    lines = backups.lines
-    if method == "POST":
-        return _document(
-            await (_upload(backups, target, body) if target.query else lines.write(target.bucket, body))
-        )
-    if method == "DELETE":
-        await lines.importer.upload(target.bucket, _query(target, "upload")["upload"]).delete()
-        return web.Response(status=204)
-    cursor = _query(target, "cursor")["cursor"] if target.query else "0"
+async def restore_config(request: Request[ConfigOrder]) -> RestoredConfig:
+    """Add the users and cluster settings of a backup.
+
+    Existing and removed users stay as they are, and so do existing settings.
+    """
+    backups = _backups(request)
+    request.parameters()
+    order = request.document()
+    restored = await backups.config.restore(order.users, order.settings, order.adds_users)
+    # The audit log gets the names of restored users, and not the hashes in the request.
+    request.audited = msgspec.json.encode(restored)
+    return restored
+
+
+# Exports and imports.
+
+
+async def export_keys(request: Request[None]) -> web.Response:
+    """Keys with all that they hold, as lines of JSON."""
+    lines, bucket = _backups(request).lines, request.bucket
+    cursor = request.parameters("cursor")["cursor"] if request.query else "0"
+    # A cursor with a colon comes from a client that accepts pages which end inside a collection.
     number, takes_parts, within = cursor.partition(":")
     if not takes_parts:
-        found, following = await lines.page(target.bucket, _number(number, "cursor"))
+        found, following = await lines.page(bucket, parse_number(number, "cursor"))
     elif re.fullmatch("([0-9a-f]{2})*", within):
         found, following, place = await lines.part(
-            target.bucket, _number(number, "cursor"), bytes.fromhex(within)
+            bucket, parse_number(number, "cursor"), bytes.fromhex(within)
         )
         within = place.hex()
     else:
         raise InvalidRequest("this is no cursor of an export")
-    headers = {"Content-Type": _LINES, ORDER_HEADER: lines.key_order(target.bucket)}
+    headers = {"Content-Type": LINES, ORDER_HEADER: lines.key_order(bucket)}
     if following or within:
         headers[CURSOR_HEADER] = f"{following}{takes_parts}{within}"
     return web.Response(body=found, headers=headers)
 
 
-async def _upload(backups: Backups, target: Target, body: bytes) -> dict[str, int]:
-    """Store a part of an upload, or import the whole upload if this part is its last."""
-    given, importer = _query(target, "upload", "offset", optional="last"), backups.lines.importer
-    upload, offset = importer.upload(target.bucket, given["upload"]), _number(given["offset"], "offset")
-    if _number(given["last"] or "0", "last"):
-        return await importer.write(
-            target.bucket, body, upload, offset, backups.lines_bytes_max(LINE_BYTES_MAX)
-        )
+async def import_keys(request: Request[None]) -> Imported:
+    """Write such lines.
+
+    A line replaces the values of its key, or adds elements to a collection. A problem names its ``line``,
+    from 1: earlier keys are written, and later keys may be. Consecutive lines of a collection are written
+    together. A body may be sent in parts, as an upload.
+    """
+    backups, bucket, body = _backups(request), request.bucket, request.body
+    if not request.query:
+        return await backups.lines.write(bucket, body)
+    given, importer = request.parameters("upload", "offset", optional="last"), backups.lines.importer
+    upload, offset = importer.upload(bucket, given["upload"]), parse_number(given["offset"], "offset")
+    if parse_number(given["last"] or "0", "last"):
+        return await importer.write(bucket, body, upload, offset, backups.lines_bytes_max(LINE_BYTES_MAX))
     await upload.store(offset, body, importer.clock.wall_ms())
     return {"lines": 0, "expired": 0}
 
 
-def check_type(request: web.BaseRequest, route: Route) -> None:
-    """Raise ``ProblemError`` if a body has the wrong content type for its route."""
-    if request.content_type != _TYPES[route] or "Content-Type" not in request.headers:
-        detail = f"POST takes Content-Type: {_TYPES[route]}"
-        raise ProblemError(415, "ERR", detail, close=request.can_read_body)
+async def delete_upload(request: Request[None]) -> None:
+    """Delete the stored parts of an upload, which otherwise expire after five minutes."""
+    importer = _backups(request).lines.importer
+    await importer.upload(request.bucket, request.parameters("upload")["upload"]).delete()
 
 
-def _query(target: Target, *names: str, optional: str = "") -> dict[str, str]:
-    """Parse the query, which must have the parameters ``names``. The ``optional`` one is empty by default."""
-    defaults = {optional: ""} if optional else {}
-    given = defaults | dict(parse_query(target.query))
-    if set(given) != {*names, *defaults}:
-        raise InvalidRequest(f"{target.route.template} takes {', '.join(names) or 'no parameters'} here")
-    return given
-
-
-def _number(text: str, name: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) < 19):
-        raise InvalidRequest(f"{name} is a whole number")
-    return int(text)
-
-
-def _document(document: Mapping[str, object]) -> web.Response:
-    return _json(msgspec.json.encode(document))
-
-
-def _json(body: bytes) -> web.Response:
-    return web.Response(body=body, headers={"Content-Type": _JSON})
+def _backups(request: Request[Any]) -> Backups:
+    if request.services.backups is None:
+        raise ProblemError(404, "NOCLUSTER", "this server has no files to back up")
+    return request.services.backups

@@ -5,20 +5,27 @@ Ids and timestamps are hexadecimal strings, because many JSON parsers cannot rep
 
 from __future__ import annotations
 
+from typing import Any, cast
+
+from sadik.api.http.documents import keys
 from sadik.api.http.protocol.paths import escape
 from sadik.features.consistent.voting import Ballot
 from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 
 
-def document(explanation: KeyExplanation) -> dict[str, object]:
+def document(explanation: KeyExplanation) -> keys.Explanation:
     """Convert the explanation to JSON. The member "exact" exists only in strongly consistent buckets."""
-    result: dict[str, object] = explanation._asdict() | {
+    result: keys.Explanation = {
         "bucket": escape(explanation.bucket),
         "key": escape(explanation.key),
+        "digest": explanation.digest,
         "token": f"{explanation.token:016x}",
+        "partition": explanation.partition,
+        "n": explanation.n,
+        "r": explanation.r,
+        "w": explanation.w,
         "replicas": [_replica(replica) for replica in explanation.replicas],
     }
-    del result["exact"]
     if (leadership := explanation.exact) is not None:
         result["exact"] = {
             "owner": leadership.owner or None,
@@ -28,19 +35,28 @@ def document(explanation: KeyExplanation) -> dict[str, object]:
     return result
 
 
-def _replica(replica: ReplicaView) -> dict[str, object]:
-    entries = [
-        {"actor": f"{actor:016x}", "stamp": f"{timestamp:016x}"} for actor, timestamp in replica.entries
-    ]
-    result: dict[str, object] = replica._asdict() | {"entries": entries}
-    del result["exact"]
+def _replica(replica: ReplicaView) -> keys.Replica:
+    # The casts are for members that are ``str`` in ``ReplicaView``, and list their values in the document.
+    result: keys.Replica = {
+        "node": replica.node,
+        "role": cast(Any, replica.role),
+        "up": replica.up,
+        "state": cast(Any, replica.state),
+        "entries": [{"actor": f"{actor:016x}", "stamp": f"{stamp:016x}"} for actor, stamp in replica.entries],
+        "siblings": replica.siblings,
+        "bytes": replica.bytes,
+        "holds": cast(Any, replica.holds),
+    }
     if (state := replica.exact) is not None:
-        result["exact"] = state._asdict() | {
+        result["exact"] = {
+            "role": state.role,
             "promised": _ballot(state.promised),
             "position": {"ballot": _ballot(state.position.ballot), "stamp": f"{state.position.stamp:016x}"},
+            "condition": cast(Any, state.condition),
+            "is_voter": state.is_voter,
         }
     return result
 
 
-def _ballot(ballot: Ballot) -> dict[str, object]:
+def _ballot(ballot: Ballot) -> keys.Ballot:
     return {"number": ballot.number, "node": ballot.node}

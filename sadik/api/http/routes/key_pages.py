@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from sadik.api.http.protocol.paths import Target, escape, parse_query
-from sadik.api.http.routes.typed_routes import CommandRunner, run_or_raise
+from sadik.api.http.documents.keys import KeyDetails, KeyPage
+from sadik.api.http.protocol.paths import escape, parse_query
+from sadik.api.http.routes.commands import CommandRunner, run_or_raise
+from sadik.api.http.routes.endpoint import Request
 from sadik.errors import InvalidRequest
-from sadik.node.keyspace.listing import BucketLister
-
-if TYPE_CHECKING:
-    pass
 
 COUNT_DEFAULT: Final = 100
 COUNT_MAX: Final = 1000
@@ -27,18 +25,17 @@ _SIZE_COMMANDS: Final = {
 }
 
 
-async def answer(listing: BucketLister, run: CommandRunner, target: Target) -> dict[str, object]:
-    """Build the JSON response to a request that lists keys.
+async def list_keys(request: Request[None]) -> KeyPage:
+    """List keys of a bucket.
 
-    Raises:
-        InvalidRequest: The query is invalid.
-        SadikError: The listing has failed, or a command that reads a key's details.
+    Keys in digest order. A page may have fewer than ``count``, with a rare prefix none, and is the last only
+    when its cursor is null. Keys that are there all the time are listed exactly once.
     """
-    cursor, count, prefix, has_details = _query(target.query)
+    cursor, count, prefix, has_details = _query(request.query)
     keys: list[bytes] = []
     scanned, scan_count = 0, count
     while True:
-        page = await listing.page(target.bucket, cursor, scan_count)
+        page = await request.services.node.listing.page(request.bucket, cursor, scan_count)
         keys += [key for key in page.keys if key.startswith(prefix)]
         cursor, scanned = page.cursor, scanned + max(len(page.keys), 1)
         if not prefix or not cursor or len(keys) >= count or scanned >= SEARCHED_KEYS_MAX:
@@ -50,12 +47,16 @@ async def answer(listing: BucketLister, run: CommandRunner, target: Target) -> d
             2 * scan_count,
             int((count - len(keys)) / match_rate) + 1 if match_rate else _SCANNED_MAX,
         )
-    document: dict[str, object] = {"cursor": str(cursor) if cursor else None}
-    if has_details:
-        details = await _details(run, target.bucket, keys)
-        keys = [key for key in keys if key in details]
-        document["details"] = [details[key] for key in keys]
-    return {"keys": [escape(key) for key in keys]} | document
+    next_cursor = str(cursor) if cursor else None
+    if not has_details:
+        return {"keys": [escape(key) for key in keys], "cursor": next_cursor}
+    details = await _details(request.services.run, request.bucket, keys)
+    keys = [key for key in keys if key in details]
+    return {
+        "keys": [escape(key) for key in keys],
+        "cursor": next_cursor,
+        "details": [details[key] for key in keys],
+    }
 
 
 def _query(query: bytes) -> tuple[int, int, bytes, bool]:
@@ -78,7 +79,7 @@ def _query(query: bytes) -> tuple[int, int, bytes, bool]:
     return int(parameters["cursor"]), count, parameters["prefix"].encode(), parameters["details"] == "1"
 
 
-async def _details(run: CommandRunner, bucket: bytes, keys: list[bytes]) -> dict[bytes, dict[str, object]]:
+async def _details(run: CommandRunner, bucket: bytes, keys: list[bytes]) -> dict[bytes, KeyDetails]:
     """Redis type, size and expiry of each key. Keys that no longer exist are left out."""
     replies = await run_or_raise(
         run, bucket, [[name, key] for key in keys for name in (b"TYPE", b"PEXPIRETIME")]

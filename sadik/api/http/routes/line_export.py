@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from sadik.api.http.documents.backups import Imported
 from sadik.api.http.protocol.bodies import CONTENT_TYPE_DEFAULT, decode_metadata
 from sadik.api.http.protocol.paths import escape
+from sadik.api.http.routes.commands import CommandRunner, run_or_raise
 from sadik.api.http.routes.line_format import (
     ELEMENTS,
     ExportedValue,
@@ -22,7 +24,6 @@ from sadik.api.http.routes.line_format import (
     score_of,
 )
 from sadik.api.http.routes.line_import import FindRefused, LineImporter
-from sadik.api.http.routes.typed_routes import CommandRunner, run_or_raise
 from sadik.commands.core.replies import texts_of
 from sadik.commands.execution.sibling_values import Entries, SiblingValues
 from sadik.errors import LimitReached, SadikError
@@ -84,7 +85,7 @@ class Lines:
         self._run = run
         self.importer = LineImporter(buckets, values, run, find_refused, clock, value_bytes_max)
 
-    async def write(self, bucket: bytes, body: bytes) -> dict[str, int]:
+    async def write(self, bucket: bytes, body: bytes) -> Imported:
         """Import a body (``LineImporter.write``)."""
         return await self.importer.write(bucket, body)
 

@@ -33,8 +33,8 @@ from typing import Final, Literal
 
 import msgspec
 
+from sadik.api.http.documents.typed import Score
 from sadik.api.http.protocol.limits import KEY_BYTES_MAX
-from sadik.api.http.routes.typed_routes import Score
 from sadik.commands.core.call import ELEMENT_BYTES_MAX
 from sadik.commands.handlers.datatypes.list_positions import pushed
 from sadik.commands.handlers.datatypes.list_writes import is_element

@@ -17,8 +17,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from sadik.api.http.documents.backups import Imported
 from sadik.api.http.protocol.bodies import encode_metadata
 from sadik.api.http.protocol.problems import ProblemError, from_error
+from sadik.api.http.routes.commands import CommandRunner
 from sadik.api.http.routes.line_format import (
     LINE_BYTES_MAX,
     NO_EXPIRY,
@@ -33,7 +35,6 @@ from sadik.api.http.routes.line_format import (
     stored_elements,
     strings_in,
 )
-from sadik.api.http.routes.typed_routes import CommandRunner
 from sadik.api.http.routes.uploads import Upload
 from sadik.client.answers import failure_of
 from sadik.client.replies import ErrorReply
@@ -86,11 +87,9 @@ class LineImporter:
         upload: Upload | None = None,
         offset: int = 0,
         line_bytes_max: int = LINE_BYTES_MAX,
-    ) -> dict[str, int]:
+    ) -> Imported:
         """Write the keys of a body, which may follow the first ``offset`` bytes of an upload.
 
-        Returns:
-            The document ``Imported``.
         Raises:
             ProblemError: A line has failed; ``line`` is its number, from 1. Earlier keys are written, and
                 later keys may be.
@@ -165,11 +164,11 @@ class _Import:
         self._now_ms = importer.clock.wall_ms()
         ttl_ms = importer.buckets.properties(bucket).ttl_ms
         self._default_expiry_ms = self._now_ms + ttl_ms if ttl_ms else -1
-        self._counts = {"lines": 0, "expired": 0}
+        self._counts: Imported = {"lines": 0, "expired": 0}
         self._batch = _Batch()
         self._collection: _Collection | None = None
 
-    async def run(self) -> dict[str, int]:
+    async def run(self) -> Imported:
         try:
             async with aclosing(self._read()) as lines:
                 async for number, text in lines:

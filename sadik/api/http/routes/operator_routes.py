@@ -1,27 +1,29 @@
-"""Operator commands over HTTP: members, layout, rebalancing, hints and repair, as JSON documents.
+"""Handlers for operator commands: members, layout, rebalancing, hints and repair.
 
-``application.py`` dispatches to this module. The routes work even before the node is ready to serve data.
-
-A body must be declared as JSON, which prevents cross-site request forgery: any web page can make a browser
-send other content types to this node, but JSON requires a CORS preflight request.
+They work even before the node is ready to serve data. ``Administration`` and ``OverviewService`` build their
+documents as plain dicts, some in another process of the node (``whole_node.py``). So the handlers cast them,
+and tests check their members against the OpenAPI document.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, cast
 
 import msgspec
 
-from sadik.api.http.protocol.bodies import decode_document
-from sadik.api.http.protocol.paths import Route
+from sadik.api.http.documents.cluster import CanStop, Hints, Members, Moves, RepairStatus
+from sadik.api.http.documents.layout import Layout, Plan, Tokens
+from sadik.api.http.documents.overview import History, Links, Overview
+from sadik.api.http.protocol.paths import parse_query
 from sadik.api.http.protocol.problems import ProblemError
 from sadik.api.http.routes import whole_node
+from sadik.api.http.routes.endpoint import Request, RequestBody
+from sadik.api.http.routes.whole_node import run_at_first_process
 from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
-from sadik.features.access.permissions import Permission, User
+from sadik.features.access.permissions import Permission
 from sadik.features.operations.stop_check import UnsafeStop
 
 if TYPE_CHECKING:
@@ -30,10 +32,6 @@ if TYPE_CHECKING:
 
 WAIT_MS_DEFAULT: Final = 60_000
 WAIT_MS_MAX: Final = 24 * 3600 * 1000
-
-
-class RequestBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A posted document; unknown members are refused, because they would be ignored otherwise."""
 
 
 class Change(RequestBody, frozen=True):
@@ -103,97 +101,38 @@ class Nothing(RequestBody, frozen=True):
     """A request body without members."""
 
 
-_BodyT = TypeVar("_BodyT", bound=RequestBody)
+# The overview.
 
 
-async def answer(
-    administration: Administration | None,
-    overview: OverviewService | None,
-    route: Route,
-    method: str,
-    body: bytes,
-    user: User,
-    query: bytes = b"",
-) -> Mapping[str, Any]:
-    """Run the request for an operator route, and return the JSON response.
+async def overview(request: Request[None]) -> Overview:
+    """The whole cluster: a report of every node.
 
-    Raises:
-        ProblemError: 404 without an administration, 409 for a command that the state of the cluster forbids.
-        InvalidRequest: A body that the route does not take.
+    The node asks all others, and answers within about a second. A node that takes longer counts as one that
+    does not answer. Requests within a second of each other get the same answer.
     """
-    if administration is None:
-        raise _no_cluster()
-    run_at_first_process = partial(whole_node.run_at_first_process, administration)
-    match route:
-        case Route.OVERVIEW | Route.HISTORY:
-            if overview is None:
-                raise _no_cluster()
-            return await overview.shared() if route is Route.OVERVIEW else overview.history.document()
-        case Route.MEMBERS:
-            return await run_at_first_process("members")
-        case Route.REMOVE:
-            removal = decode(body, Removal)
-            with conflicts():
-                return await run_at_first_process("remove", removal.node)
-        case Route.LAYOUT:
-            return await run_at_first_process("layout")
-        case Route.TOKENS:
-            return await administration.tokens()
-        case Route.PLAN:
-            return await run_at_first_process("plan", user.may(Permission.READ_ALL))
-        case Route.STAGE if query and (method, query) != ("DELETE", b"force=1"):
-            raise InvalidRequest(f"{route.template} takes no query parameters, except force=1 with DELETE")
-        case Route.STAGE if method == "DELETE":
-            with conflicts():
-                return await run_at_first_process("revert", bool(query))
-        case Route.STAGE:
-            return await run_at_first_process("stage", msgspec.to_builtins(decode(body, Change)))
-        case Route.COMMIT:
-            order = decode(body, CommitOrder)
-            with conflicts():
-                return await run_at_first_process("commit", order.version, order.force, order.plan)
-        case Route.MOVES if method == "POST":
-            return await run_at_first_process("limit_moves", decode(body, MovesOrder).bytes_per_second_max)
-        case Route.MOVES:
-            return await run_at_first_process("moves")
-        case Route.HINTS:
-            return await whole_node.hints(administration)
-        case Route.HINTS_WAIT:
-            return await whole_node.wait_hints(administration, decode(body, WaitOrder).timeout_ms)
-        case Route.REPAIR if method == "POST":
-            return await whole_node.repair(administration, decode(body, RepairOrder).partition)
-        case Route.REPAIR:
-            return await whole_node.repair_status(administration)
-        case Route.LINKS:
-            sites = decode(body, LinksOrder).cut
-            with conflicts():
-                return administration.cut_sites(sites)
-        case Route.LEAVE:
-            decode(body, Nothing)
-            with conflicts():
-                return await whole_node.leave(administration)
-    raise AssertionError(f"{route} is no operator route")
+    return cast(Overview, await _overview(request).shared())
 
 
-async def can_stop(
-    administration: Administration | None,
-    overview: OverviewService | None,
-    query: Sequence[tuple[str, str]],
-    user: User,
-) -> Mapping[str, Any]:
-    """Answer whether the node in the query may stop now. The default is this node.
+async def history(request: Request[None]) -> History:
+    """The last hour of the whole cluster, in steps of ten seconds.
 
-    Raises:
-        ProblemError: 503 if the node must not stop now, 403 if the user may not announce a stop, and 404
-            without an administration.
-        InvalidRequest: The query is invalid, or names no member.
+    Every node keeps it. Lists have a value for each step, the oldest first, and null for an unknown value.
     """
-    if administration is None or overview is None:
-        raise _no_cluster()
+    return cast(History, _overview(request).history.document())
+
+
+async def can_stop(request: Request[None]) -> CanStop:
+    """Whether a node may be stopped now.
+
+    200: no bucket loses a quorum of any partition. 503: one would, and ``detail`` says which, and why; try
+    again later, unless ``permanent`` is true.
+    """
+    query, user = parse_query(request.query), request.user
+    administration, overview = _administration(request), _overview(request)
     names = [text for name, text in query if name == "node"]
     is_terminating = ("terminating", "1") in query
     if len(names) + is_terminating != len(query) or len(names) > 1:
-        raise InvalidRequest(f"{Route.CAN_STOP.template} takes node=NAME and terminating=1, and nothing else")
+        raise InvalidRequest(f"{request.template} takes node=NAME and terminating=1, and nothing else")
     node, document = "".join(names), await overview.shared()
     if is_terminating:
         if not user.may(Permission.OPERATE):
@@ -202,20 +141,162 @@ async def can_stop(
             raise InvalidRequest(f"this is {document['node']}: ask {node} itself when it is terminating")
         overview.note_terminating()
     try:
-        return await administration.can_stop(
+        verdict = await administration.can_stop(
             node, document, user.may(Permission.READ_ALL), is_terminating=is_terminating
         )
     except UnsafeStop as error:
         members = {"outcome": "refused", "permanent": error.is_permanent}
         raise ProblemError(503, error.code, str(error), members=members) from None
+    return cast(CanStop, verdict)
+
+
+# Members.
+
+
+async def members(request: Request[None]) -> Members:
+    """Everybody the cluster knows of."""
+    return cast(Members, await run_at_first_process(_administration(request), "members"))
+
+
+async def remove_member(request: Request[Removal]) -> Members:
+    """End the membership of a node that will not come back.
+
+    Neither may the layout have it, nor may it be up.
+    """
+    administration, removal = _administration(request), request.document()
+    with conflicts():
+        return cast(Members, await run_at_first_process(administration, "remove", removal.node))
+
+
+async def leave(request: Request[Nothing]) -> Members:
+    """Leave the cluster for good.
+
+    The layout must not have this node any more.
+    """
+    administration = _administration(request)
+    request.document()
+    with conflicts():
+        return cast(Members, await whole_node.leave(administration))
+
+
+async def cut_sites(request: Request[LinksOrder]) -> Links:
+    """Split or heal a demo."""
+    administration, order = _administration(request), request.document()
+    with conflicts():
+        return cast(Links, administration.cut_sites(order.cut))
+
+
+# The layout and rebalancing.
+
+
+async def layout(request: Request[None]) -> Layout:
+    """Which node holds what, and the planned changes."""
+    return cast(Layout, await run_at_first_process(_administration(request), "layout"))
+
+
+async def tokens(request: Request[None]) -> Tokens:
+    """The tokens of all nodes on the ring."""
+    return cast(Tokens, await _administration(request).tokens())
+
+
+async def plan(request: Request[None]) -> Plan:
+    """What a commit would do now."""
+    may_see_buckets = request.user.may(Permission.READ_ALL)
+    return cast(Plan, await run_at_first_process(_administration(request), "plan", may_see_buckets))
+
+
+async def stage(request: Request[Change]) -> Plan:
+    """Plan a change of the layout."""
+    administration = _administration(request)
+    if request.query:
+        raise _bad_stage_query(request)
+    change = msgspec.to_builtins(request.document())
+    return cast(Plan, await run_at_first_process(administration, "stage", change))
+
+
+async def revert(request: Request[None]) -> Plan:
+    """Drop the planned changes, or take back the last commit.
+
+    If no change is planned, and the data of the last commit is still being copied, the layout before it
+    counts again. Nothing is lost.
+    """
+    administration = _administration(request)
+    if request.query not in (b"", b"force=1"):
+        raise _bad_stage_query(request)
+    with conflicts():
+        return cast(Plan, await run_at_first_process(administration, "revert", bool(request.query)))
+
+
+async def commit(request: Request[CommitOrder]) -> Layout:
+    """Make the plan the layout.
+
+    ``version`` names the plan that the operator has seen. A commit needs a majority of the current layout's
+    nodes, or ``force``. It answers before the data has moved. ``/v1/moves`` shows the progress.
+    """
+    administration, order = _administration(request), request.document()
+    with conflicts():
+        result = await run_at_first_process(administration, "commit", order.version, order.force, order.plan)
+    return cast(Layout, result)
+
+
+async def moves(request: Request[None]) -> Moves:
+    """How far the data has moved to where the layout wants it."""
+    return cast(Moves, await run_at_first_process(_administration(request), "moves"))
+
+
+async def limit_moves(request: Request[MovesOrder]) -> Moves:
+    """Limit what each node copies in a second, from now on.
+
+    Holds on every node that is up, until its process ends. 0: no limit.
+    """
+    administration, order = _administration(request), request.document()
+    return cast(Moves, await run_at_first_process(administration, "limit_moves", order.bytes_per_second_max))
+
+
+# Hints and repair.
+
+
+async def hints(request: Request[None]) -> Hints:
+    """Hints that this node keeps for others."""
+    return cast(Hints, await whole_node.hints(_administration(request)))
+
+
+async def wait_for_hints(request: Request[WaitOrder]) -> Hints:
+    """Wait until the hints of now are delivered.
+
+    503 when the time is over and some are not.
+    """
+    return cast(Hints, await whole_node.wait_hints(_administration(request), request.document().timeout_ms))
+
+
+async def repair_status(request: Request[None]) -> RepairStatus:
+    """How far the comparison with other replicas is."""
+    return cast(RepairStatus, await whole_node.repair_status(_administration(request)))
+
+
+async def repair(request: Request[RepairOrder]) -> RepairStatus:
+    """Compare with the other replicas now, and repair."""
+    return cast(RepairStatus, await whole_node.repair(_administration(request), request.document().partition))
+
+
+def _administration(request: Request[Any]) -> Administration:
+    if request.services.administration is None:
+        raise _no_cluster()
+    return request.services.administration
+
+
+def _overview(request: Request[None]) -> OverviewService:
+    if request.services.administration is None or request.services.overview is None:
+        raise _no_cluster()
+    return request.services.overview
+
+
+def _bad_stage_query(request: Request[Any]) -> InvalidRequest:
+    return InvalidRequest(f"{request.template} takes no query parameters, except force=1 with DELETE")
 
 
 def _no_cluster() -> ProblemError:
     return ProblemError(404, "NOCLUSTER", "this server knows nothing of a cluster")
-
-
-def decode(body: bytes, kind: type[_BodyT]) -> _BodyT:
-    return decode_document(body or b"{}", kind, "this is not what is taken here")
 
 
 @contextmanager

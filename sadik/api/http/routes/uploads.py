@@ -10,7 +10,7 @@ import re
 from collections.abc import AsyncIterator
 from typing import Final
 
-from sadik.api.http.routes.typed_routes import CommandRunner, run_or_raise
+from sadik.api.http.routes.commands import CommandRunner, run_or_raise
 from sadik.commands.execution.sibling_values import SiblingValues
 from sadik.commands.handlers.keyspace.dumps import Dump
 from sadik.commands.handlers.keyspace.imports import ImportStep

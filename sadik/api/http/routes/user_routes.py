@@ -6,13 +6,16 @@ appears only in the response to the request that creates it.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, cast
 from urllib.parse import quote_from_bytes
 
 import msgspec
 
+from sadik.api.http.documents.keys import Use
+from sadik.api.http.documents.users import User, Users
 from sadik.api.http.protocol.paths import unescape
-from sadik.api.http.routes.operator_routes import RequestBody, conflicts, decode
+from sadik.api.http.routes.endpoint import Request, RequestBody
+from sadik.api.http.routes.operator_routes import conflicts
 from sadik.api.logins import Logins
 from sadik.errors import InvalidRequest
 from sadik.features.access.quotas import Quotas
@@ -49,19 +52,30 @@ _LIMITS: Final = ("requests_per_second", "bytes_max")
 _FIELDS: Final = ("read", "write", "admin")
 
 
-def list_users(logins: Logins, quotas: Quotas | None = None) -> dict[str, Any]:
-    """The JSON document that lists all users."""
-    return {"users": [_user_document(account, quotas) for account in logins.users.accounts()]}
+async def list_users(request: Request[None]) -> Users:
+    """Users and what they may do."""
+    services = request.services
+    return {
+        "users": [_user_document(account, services.quotas) for account in services.logins.users.accounts()]
+    }
 
 
-async def answer(logins: Logins, body: bytes) -> dict[str, Any]:
+async def change_user(request: Request[UserOrder]) -> User:
+    """Add, change or remove a user.
+
+    What ``set`` leaves out stays as it is. A password or token that the node has drawn is in this answer
+    only.
+    """
+    return await apply_order(request.services.logins, request.document())
+
+
+async def apply_order(logins: Logins, order: UserOrder) -> User:
     """Add, change or remove a user. Returns the user, with any new password or token.
 
     Raises:
         ProblemError: 409 if the node has no secret, if an added user exists, or if any other user does not.
         InvalidRequest: The request is invalid.
     """
-    order = decode(body, UserOrder)
     if not logins.is_required:
         with conflicts():
             raise InvalidRequest(
@@ -81,7 +95,11 @@ async def answer(logins: Logins, body: bytes) -> dict[str, Any]:
             return {"name": order.name, "removed": True}
         account = msgspec.structs.replace(existing or Account(order.name, 0), **changes)
         await (logins.store(account) if existing is None else logins.change(existing, changes))
-    return {**_user_document(account, None), **generated}
+    document = _user_document(account, None)
+    for name in ("password", "token"):
+        if name in generated:
+            document[name] = generated[name]
+    return document
 
 
 async def _changes_of(logins: Logins, order: UserOrder) -> tuple[dict[str, Any], dict[str, str]]:
@@ -104,10 +122,14 @@ async def _changes_of(logins: Logins, order: UserOrder) -> tuple[dict[str, Any],
     return changes, generated
 
 
-def _user_document(account: Account, quotas: Quotas | None) -> dict[str, Any]:
-    patterns = {
-        name: [quote_from_bytes(pattern, safe="*") for pattern in getattr(account, name)] for name in _FIELDS
-    }
-    document = {"name": account.name, **patterns, "has_token": bool(account.token)}
-    document |= {name: limit for name in _LIMITS if (limit := getattr(account, name))}
-    return document if quotas is None else document | quotas.use(b"u" + account.name.encode())
+def _user_document(account: Account, quotas: Quotas | None) -> User:
+    document: User = {"name": account.name}
+    for name in _FIELDS:
+        document[name] = [quote_from_bytes(pattern, safe="*") for pattern in getattr(account, name)]
+    document["has_token"] = bool(account.token)
+    for limit_name in _LIMITS:
+        if limit := getattr(account, limit_name):
+            document[limit_name] = limit
+    if quotas is not None and (usage := quotas.use(b"u" + account.name.encode())):
+        document["use"] = cast(Use, usage["use"])
+    return document

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from sadik.api.http import HttpLimits
+from sadik.api.http.endpoints import DATA_ROUTES, Route
 from sadik.api.http.openapi import document as openapi
-from sadik.api.http.protocol.paths import DATA_ROUTES, Route
 from sadik.api.traces import Tracer
 from sadik.env.clock import SystemClock
 from sadik.errors import (
@@ -376,10 +376,10 @@ def test_every_answer_is_documented_and_everything_documented_is_answered() -> N
             http.coordinator.fault = http.cluster.fault = http.commands.fault = case.fault
             http.cluster.version = 1
             http.coordinator.is_ready = case.ready
-            http.server.application._served = False
-            http.server.application._administration = None if case.lone else http.cluster
-            http.server.application._backups = None if case.lone else http.backups
-            http.server.application._tracer = None if case.lone else tracer
+            http.server.application._was_ready = False
+            http.server.application.services.administration = None if case.lone else http.cluster
+            http.server.application.services.backups = None if case.lone else http.backups
+            http.server.application.services.tracer = None if case.lone else tracer
             target = case.route.template.replace("{bucket}", case.bucket).replace("{key}", case.key)
             target = target.replace("{file}", case.file)
             headers = {**case.headers, **(BEARER if case.authorized else {})}

@@ -8,8 +8,8 @@ from typing import TypedDict
 import msgspec
 
 from sadik.api.http import HttpLimits
+from sadik.api.http.documents.keys import BucketProperties
 from sadik.api.http.openapi import document as openapi
-from sadik.api.http.openapi import documents
 from sadik.api.http.openapi.schemas import PLACE, schemas
 from sadik.node.buckets import property_documents as properties
 from tests.api.openapi_checker import Checker
@@ -62,7 +62,7 @@ def test_bucket_properties_are_those_that_the_server_takes() -> None:
     """The server refuses others, so a client made from the document would fail."""
     taken, documented = (
         {field.name: field.required for field in msgspec.structs.fields(kind)}
-        for kind in (properties._Properties, documents.BucketProperties)
+        for kind in (properties._Properties, BucketProperties)
     )
     assert documented == taken
 

@@ -6,9 +6,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from sadik.api.http.endpoints import Route
 from sadik.api.http.protocol.limits import BUCKET_BYTES_MAX, KEY_BYTES_MAX
-from sadik.api.http.protocol.paths import Route, escape, parse_query, resolve, unescape
+from sadik.api.http.protocol.paths import escape, parse_query, unescape
 from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.routing import resolve
 from sadik.errors import InvalidRequest
 
 buckets = st.binary(min_size=1, max_size=BUCKET_BYTES_MAX)

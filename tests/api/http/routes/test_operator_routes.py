@@ -194,7 +194,7 @@ def test_server_without_a_cluster_says_so() -> None:
     """404, and the rest is served."""
 
     async def test(http: Harness) -> None:
-        http.server.application._administration = None
+        http.server.application.services.administration = None
         answer = await http.request("GET", "/v1/members")
         assert (answer.status, answer.json()["code"]) == (404, "NOCLUSTER")
         assert (await http.request("GET", "/v1/status")).status == 200

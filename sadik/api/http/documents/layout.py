@@ -1,13 +1,10 @@
-"""Answers of the HTTP API about the layout and its plans, as JSON documents.
-
-Later versions may add members.
-"""
+"""JSON documents about the layout and the plan of its next version."""
 
 from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
-from sadik.api.http.openapi.documents import Base64, Positive
+from sadik.api.http.documents.base import Base64, Positive
 
 Step = Literal["copying", "switching", "settled"]
 

@@ -1,0 +1,72 @@
+"""Handlers for the list of buckets, and for the properties, conversion and removal of a bucket."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from sadik.api.http.documents.keys import BucketList, BucketProperties
+from sadik.api.http.protocol import bodies
+from sadik.api.http.protocol.paths import escape
+from sadik.api.http.protocol.problems import ProblemError
+from sadik.api.http.routes.endpoint import Request, json_response
+from sadik.features.access.permissions import Permission
+
+
+async def list_buckets(request: Request[None]) -> BucketList:
+    """List buckets."""
+    names = request.services.node.buckets.listed()
+    return {"buckets": [escape(name) for name in names if request.user.may(Permission.READ, name)]}
+
+
+async def properties(request: Request[None]) -> web.Response:
+    """Properties of a bucket."""
+    document = _properties(request)
+    if (quotas := request.services.quotas) is not None:
+        document |= quotas.bucket_use(request.bucket, request.user.name)
+    return json_response(msgspec.json.encode(document))
+
+
+async def replace(request: Request[BucketProperties]) -> web.Response:
+    """Replace the properties of a bucket.
+
+    The whole document: what is left out takes its default. Unknown members are refused.
+    """
+    request.audited = body = await request.read_body(request.services.limits.document_bytes_max)
+    await request.services.node.bucket_changes.set_properties(request.bucket, bodies.decode_properties(body))
+    return json_response(msgspec.json.encode(_properties(request)))
+
+
+async def change(request: Request[BucketProperties]) -> web.Response:
+    """Change some properties of a bucket.
+
+    What is left out stays as it is. Unknown members are refused.
+    """
+    request.audited = body = await request.read_body(request.services.limits.document_bytes_max)
+    only_unset, changes = bodies.is_only_unset(request.http.headers), bodies.decode_changes(body)
+    await request.services.node.bucket_changes.change(request.bucket, changes, only_unset=only_unset)
+    return json_response(msgspec.json.encode(_properties(request)))
+
+
+async def remove(request: Request[None]) -> None:
+    """Remove a bucket with its keys and properties.
+
+    Most nodes must be up. A later write makes the bucket anew.
+    """
+    if not await request.services.node.bucket_changes.remove(request.bucket):
+        raise ProblemError(404, "NOTFOUND", "there is no such bucket")
+
+
+async def cancel_conversion(request: Request[None]) -> None:
+    """Call off the conversion of a bucket.
+
+    This works until the keys are copied. The request that began it gets an error.
+    """
+    if not await request.services.node.conversions.cancel(request.bucket):
+        raise ProblemError(404, "NOTFOUND", "the bucket is not being converted")
+
+
+def _properties(request: Request[Any]) -> dict[str, Any]:
+    return bodies.properties_document(request.services.node.buckets.properties(request.bucket))
