@@ -63,15 +63,16 @@ _WRITE_ERRORS: Final = (409, 422, 503, 507)
 
 
 class Route(Enum):
-    """A path with its endpoints. The member's name, in lower case, is the label ``route`` of the metrics.
+    """A path with its endpoints.
 
     Attributes:
+        label: The member's name in lower case. It is public, as the label ``route`` of the metrics.
         endpoints: By method, including HEAD.
         methods: The permission that each method requires.
     """
 
     def __init__(self, template: str, policy: Policy, *endpoints: Endpoint[Any, Any]) -> None:
-        self.template, self.policy = template, policy
+        self.template, self.policy, self.label = template, policy, self._name_.lower()
         self.endpoints = {
             method: endpoint
             for endpoint in endpoints

@@ -73,7 +73,7 @@ class HttpInstruments:
 
     def key_seconds(self) -> list[HistogramChild]:
         """Durations of requests for keys, route by route."""
-        return [self._seconds.labels(route.name.lower()) for route in Route if "{key}" in route.template]
+        return [self._seconds.labels(route.label) for route in Route if "{key}" in route.template]
 
     def refuse_connection(self) -> None:
         """Count a connection that was refused because of the connection limit."""
@@ -91,7 +91,7 @@ class HttpInstruments:
 
     def count(self, route: Route | None, method: str, response: web.Response, seconds: float) -> None:
         """Count one answer."""
-        name = "unknown" if route is None else route.name.lower()
+        name = "unknown" if route is None else route.label
         known = method if method in _METHODS else "other"
         self._requests.labels(name, known, _CLASSES[response.status // 100 - 1]).add()
         self._seconds.labels(name).observe(seconds)

@@ -83,6 +83,8 @@ async def _serve(
 
 def _parse_query(query: bytes) -> tuple[bool, RequestOptions]:
     """Return the flag ``explain``, and the options in the other parameters."""
+    if not query:
+        return False, RequestOptions()
     pairs = parse_query(query)
     explain = _flag([value for name, value in pairs if name.lower() == "explain"], "explain")
     return explain, parse_options(pair for pair in pairs if pair[0].lower() != "explain")
