@@ -69,7 +69,7 @@ def test_the_vnode_study_takes_a_placement_as_a_function():
         ("balance", Options(input=b"a,b,5"), {}, "balance reads no input"),
         ("vnodes", Options(trace="trace.csv"), {}, "only replay takes a trace"),
         ("vnodes", None, {"nodes": []}, "nodes needs a value"),
-        ("vnodes", None, {"node": 5}, "no field 'node'"),
+        ("vnodes", None, {"node": 5}, "unknown setting 'node'"),
         ("vnodes", Options(vary=["nodes=5"]), {"sites": 2}, "not both"),
         ("compare", None, {"workload": print, "far_ms": [1, 2]}, "no effect with one site"),
     ],

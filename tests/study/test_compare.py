@@ -17,7 +17,7 @@ SITES = b"site,a,b\na,0.4,60\nb,60,0.4\n"
         (["r=1,"], "takes NAME=VALUE,VALUE"),
         (["r=1"], "name the values to compare"),
         (["r=1,2", "R=3"], "r is given twice"),
-        (["speed=1,2"], "no field 'speed'"),
+        (["speed=1,2"], "unknown setting 'speed'"),
         (["policy=a,b"], "policy is a Python object"),
         (["r=1,all"], "not 'all'"),
         (["link=1,2"], "--input defines the sites"),

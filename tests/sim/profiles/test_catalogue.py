@@ -8,5 +8,5 @@ from sadik.sim.profiles.drawing import draw_plan
 
 
 def test_a_profile_needs_the_machines_that_it_cuts_off() -> None:
-    with pytest.raises(ValueError, match="profile sloppy needs 4 nodes"):
+    with pytest.raises(ValueError, match="profile sloppy needs at least 4 nodes"):
         draw_plan(1000, "sloppy", nodes=2)
