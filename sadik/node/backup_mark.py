@@ -48,7 +48,7 @@ def check_location(files: Files, directory: str) -> None:
             remedy = (
                 f"it must be the subdirectory {_PROCESS_PREFIX}{number} of the node's directory"
                 if is_process
-                else f"move {directory} away, and give the copy its name"
+                else f"move {directory} away, and rename the copy to {directory}"
             )
             raise WrongFormat(
                 f"the backup was copied into the data directory, as {directory}/{name}, where the node would "

@@ -102,7 +102,7 @@ class Barrier:
                 return
             self._drains_begun += 1
             if not await _ended(self._senders, timeout_ms + self._peers.limits.request_extra_ms):
-                raise Unavailable(f"the requests of node {self._peers.node} do not end")
+                raise Unavailable(f"node {self._peers.node} timed out waiting for its requests in flight")
             await self.probe(others, timeout_ms, without)
             self._last_successful_drain = self._drains_begun
             self._drained_nodes, self._drained_without = others, without

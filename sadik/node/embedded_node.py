@@ -164,7 +164,7 @@ class EmbeddedNode(Node):
         try:
             document = decode_changes(msgspec.json.encode(changes))
         except TypeError as error:
-            raise InvalidRequest(f"properties are numbers, text or a dict: {error}") from None
+            raise InvalidRequest(f"property values must be numbers, strings or dicts: {error}") from None
         change, known = (
             partial(self._property_changes.change, bucket, document),
             self.buckets.properties(bucket),
@@ -267,9 +267,11 @@ async def wait_until_serving(node: EmbeddedNode, others: Iterable[str], timeout_
         if not (view.layout.is_settled and names <= {*view.nodes} - {*view.down}):
             return "has not connected to all the nodes"
         if not node.readiness.ready():
-            return f"does not serve: {node.readiness.write_error or 'it reaches no quorum'}"
+            return f"is not ready: {node.readiness.write_error or 'it cannot reach a quorum'}"
         if not node.exchange.is_complete:
-            return "has not been refilled" + (down and f", which needs the nodes that are down: {down}")
+            return "has not yet copied its data from the other replicas" + (
+                down and f", which needs the nodes that are down: {down}"
+            )
         return ""
 
     if not await until(lambda: not obstacle(), timeout_ms, interval_s=0.02):
@@ -284,4 +286,4 @@ def _names_in(given: Iterable[object]) -> Iterator[NodeId]:
         elif isinstance(argument, Iterable) and not isinstance(argument, bytes):
             yield from _names_in(argument)
         else:
-            raise InvalidRequest(f"the name of a node is text, not {type(argument).__name__}")
+            raise InvalidRequest(f"a node name must be a string, not {type(argument).__name__}")

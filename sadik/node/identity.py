@@ -205,9 +205,9 @@ def read(
         nodes = sorted(name for name in foreign if files.exists(f"{directory}/{name}/{FILE_NAME}"))
         if nodes:
             raise WrongFormat(
-                f"{directory} holds directories of nodes: {', '.join(nodes[:3])}. Start one of them by "
-                f"--data {quoted(f'{directory}/{nodes[0]}')}, or all of a demo by "
-                f"`sadik demo --data {quoted(directory)}`"
+                f"{directory} holds the data directories of nodes: {', '.join(nodes[:3])}. Start one of "
+                f"them with --data {quoted(f'{directory}/{nodes[0]}')}, or a whole demo cluster with `sadik "
+                f"demo --data {quoted(directory)}`"
             )
         if foreign:
             raise WrongFormat(
@@ -218,8 +218,8 @@ def read(
     _check_engine(files, directory, record)
     if node_id is None and node_of(record.node_id) != record.node_id:
         raise WrongFormat(
-            f"{directory} belongs to one process of node {node_of(record.node_id)}: give --data with the "
-            "directory around it"
+            f"{directory} belongs to one process of node {node_of(record.node_id)}: pass its parent "
+            "directory as --data"
         )
     for option, wanted, actual in (
         ("cluster", cluster, record.cluster),
@@ -230,9 +230,9 @@ def read(
     ):
         if wanted is not None and wanted != actual:
             raise WrongFormat(
-                f"{directory} was born with {option} {actual!r}; it cannot be started with {wanted!r}"
+                f"{directory} was created with {option} {actual!r}; it cannot be started with {wanted!r}"
             )
-    _check_hash(record, parts, f"{directory} cannot be started: it was born with")
+    _check_hash(record, parts, f"{directory} cannot be used: it was created with")
     return record
 
 
@@ -268,7 +268,7 @@ def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord |
     # Each engine has a directory of its name.
     copy = next(filter(None, (_read_copy(files, directory, name) for name in parts.engines.names())), None)
     if copy is not None:
-        log.warning("%s is missing or damaged, and is made again from its copy", path)
+        log.warning("%s is missing or damaged; restoring it from its copy", path)
         write(files, directory, copy)
     elif damage is not None:
         raise damage
@@ -289,16 +289,16 @@ def _check_engine(files: Files, directory: str, record: IdentityRecord) -> None:
     copy = _read_copy(files, directory, record.engine)
     if copy is not None and copy.directory_id != record.directory_id:
         raise WrongFormat(
-            f"{path} is of node {copy.node_id!r}, another directory's: bring back the right one"
+            f"{path} belongs to another data directory, of node {copy.node_id!r}: restore the original"
         )
     parent, _, last_name = directory.rstrip("/").rpartition("/")
     if last_name == record.engine and parent and files.exists(f"{parent}/{FILE_NAME}"):
-        raise WrongFormat(f"{directory} is a part of a node's directory: give --data {parent}")
+        raise WrongFormat(f"{directory} is a subdirectory of a node's data directory: use --data {parent}")
     if record.is_copied and not (files.exists(path) and set(files.names(path)) - {"LOCK"}):
         raise WrongFormat(
-            f"{path} is missing or empty, and has held this node's data. Bring it back from a copy; or, if "
-            f"other nodes have the data, move {directory} away and start with --node-id {record.node_id} and "
-            "a seed node: they fill an empty directory"
+            f"{path} is missing or empty, but it held this node's data. Restore it from a backup. Or, if "
+            f"other nodes have the data, move {directory} away and start with --node-id {record.node_id} "
+            "and a seed node, which copies the data back"
         )
 
 
@@ -412,10 +412,10 @@ def check_absence(away_ms: int, horizon_ms: int, directory: str) -> None:
     if away_ms > horizon_ms:
         away_h, horizon_h = away_ms // 3_600_000, horizon_ms // 3_600_000
         raise WrongFormat(
-            f"this node was away for {away_h} hours; deletes are remembered for {horizon_h}, so it would "
-            f"bring deleted data back. Rejoin on an empty directory: move {directory} away and start with a "
-            f"seed node. If the whole cluster stood still meanwhile, nothing was forgotten: start every node "
-            f"with --horizon-ms {away_h + 24}h"
+            f"this node was away for {away_h} hours, but tombstones are kept for only {horizon_h}, so it "
+            f"would bring deleted data back. Rejoin on an empty directory: move {directory} away and start "
+            "with a seed node. If the whole cluster was down during that time, no tombstones were purged: "
+            f"start every node with --horizon-ms {away_h + 24}h"
         )
 
 
@@ -426,7 +426,7 @@ def read_versioned(files: Files, path: str, kind: type[_Record], format_max: int
     number = msgspec.json.decode(data, type=dict[str, object]).get("format")
     if isinstance(number, int) and number > format_max:
         raise WrongFormat(
-            f"{path} has format {number}; this Sadik reads up to {format_max}. Nothing was changed"
+            f"{path} has format {number}; this Sadik version reads up to {format_max}. Nothing was changed"
         )
     return msgspec.json.decode(data, type=kind)
 
@@ -460,7 +460,7 @@ def write(files: Files, directory: str, record: IdentityRecord) -> None:
         replace_file(files, directory, FILE_NAME, data)
     except OSError as error:
         if error.errno in DISK_FULL_ERRNOS:
-            raise StorageFull(f"no room for {directory}/{FILE_NAME}: {error}") from error
+            raise StorageFull(f"no disk space for {directory}/{FILE_NAME}: {error}") from error
         raise
 
 
@@ -480,10 +480,10 @@ def check_stored_state(engine: Engine, identity: IdentityRecord, clock: Clock, c
     except CorruptRecord as error:
         directory = config.data_directory
         raise CorruptRecord(
-            f"{directory}: {error} (members, layout, buckets), so the node does not start. Start it once "
-            "more: a disk may have been slow to answer. If that does not help and other nodes have its data, "
-            f"move {directory} away and start with --node-id {identity.node_id} and a seed node: they fill "
-            f"an empty directory. Else bring {directory} back from a copy, or start once with --accept-loss"
+            f"{directory}: {error} (members, layout, buckets), so the node cannot start. Try again, because "
+            "the disk error may be temporary. If that does not help and other nodes have its data, move "
+            f"{directory} away and start with --node-id {identity.node_id} and a seed node, which copies "
+            f"the data back. Otherwise restore {directory} from a backup, or start once with --accept-loss"
         ) from error
     away = away_ms(stored, NodeId(identity.node_id), clock.wall_ms())
     if not config.storage.accept_old_copy:

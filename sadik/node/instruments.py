@@ -49,8 +49,8 @@ class CoordinatorInstruments:
         self.write_seconds = seconds.labels("write")
         self.replicas = registry.histogram(
             "sadik_replica_seconds",
-            "Time from the start of an operation until one replica has done its part, also after the "
-            "quorum. The node's own disk counts where a write waits for it.",
+            "Time from the start of an operation until each replica has replied, including replies after "
+            "the quorum. The local fsync counts as a reply if the write waits for it.",
             REPLICA_SECONDS,
             labels=("operation",),
         )
@@ -58,8 +58,7 @@ class CoordinatorInstruments:
         self.replica_seconds = {share_kind: self.replicas.labels(name) for share_kind, name in names.items()}
         self.stale_reads = registry.counter(
             "sadik_stale_reads_total",
-            "Reads answered without a write that had begun before, as a later answer of another "
-            "replica showed.",
+            "Reads that missed an earlier write, as revealed by a reply that arrived after the quorum.",
         ).child
         self.evicted = registry.counter(
             "sadik_evicted_keys_total",
@@ -70,25 +69,25 @@ class CoordinatorInstruments:
         ).child
         self.hints_lost = registry.counter(
             "sadik_hints_not_kept_total",
-            "Hints that could not be stored. The exchange repairs their replicas.",
+            "Hints that could not be stored. Anti-entropy repairs the affected replicas.",
         ).child
         repaired = registry.counter(
             "sadik_read_repairs_total",
-            "Replicas repaired by reads, by fault: stale, missing, unreadable, or own (the "
+            "Read repairs, by reason: stale, missing, unreadable, or own (the "
             "coordinator's replica was wrong).",
             labels=("reason",),
         )
         self.repaired = {name: repaired.labels(name) for name in ("stale", "missing", "unreadable", "own")}
         forwarded = registry.counter(
             "sadik_forwarded_operations_total",
-            "Operations passed on to a primary, by direction: out (from here) or in (to here).",
+            "Operations forwarded to a primary, by direction: out (from this node) or in (to this node).",
             labels=("direction",),
         )
         self.forwarded_out = forwarded.labels("out")
         self.forwarded_in = forwarded.labels("in")
         self.hedged = registry.counter(
             "sadik_hedged_reads_total",
-            "Reads passed to a primary and then also done from here, because the primary was slow or lost.",
+            "Forwarded reads that this node repeated itself, because the primary was slow or disconnected.",
         ).child
         self.remote_reads = registry.counter(
             "sadik_far_reads_total",

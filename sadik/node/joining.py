@@ -96,7 +96,7 @@ async def join_cluster(
                 pause=asyncio.sleep,
             )
         if rejoin_ms and not isinstance(answer, JoinAnswer):
-            log.info("waiting up to %d ms for a former cluster of this node to dial it", rejoin_ms)
+            log.info("waiting up to %d ms for a former cluster of this node to connect to it", rejoin_ms)
             answer = await _rejoin(me, peers, callers, rejoin_until_s) or answer
     finally:
         await transport.stop()
@@ -148,8 +148,9 @@ def warn_of_lost_directory(members: MemberTable, node: NodeId, directory: str) -
     known = members.get(node)
     if known is not None and known.state == "alive":
         log.warning(
-            "%s is empty, and node %s has had data in another directory: the other nodes fill this one, and "
-            "the older one is refused from now on. If its disk is only not mounted, stop the node at once",
+            "%s is empty, but node %s previously had another data directory. Its data will be copied from "
+            "the other nodes, and the old directory will be rejected from now on. If its disk is just not "
+            "mounted, stop the node at once",
             directory,
             node,
         )

@@ -91,7 +91,8 @@ class LoadMonitor:
         ).child
         self._shed = registry.counter(
             "sadik_shed_requests_total",
-            "Waiting requests that were dropped, because their client had left or their time was over.",
+            "Waiting requests that were dropped, because their client had disconnected or they had timed "
+            "out.",
         ).child
         self.demotions = registry.counter(
             "sadik_demotions_total", "Times that this node was demoted since its start."

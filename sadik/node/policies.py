@@ -55,7 +55,7 @@ class Policies:
         """Return a copy with further policies. Raises InvalidRequest if a kind is already set."""
         for kind in policies:
             if getattr(self, kind) is not None:
-                raise InvalidRequest(f"a node has one {kind} policy, but two are given")
+                raise InvalidRequest(f"a node can have only one {kind} policy, but two were given")
         return replace(self, **policies)
 
 

@@ -177,7 +177,7 @@ def test_node_that_begins_empty_says_so_where_it_has_had_data(caplog: pytest.Log
     assert caplog.messages == []
     warn_of_lost_directory(MemberTable([known]), NodeId("n3"), "/data")
     (line,) = caplog.messages
-    assert line.startswith("/data is empty, and node n3 has had data in another directory")
+    assert line.startswith("/data is empty, but node n3 previously had another data directory")
 
 
 @pytest.mark.parametrize("is_optional", [False, True])

@@ -200,7 +200,7 @@ async def test_other_features_are_refused_before_anything_is_written(tmp_path, f
         ({"transport": dict}, "must be a subclass"),
         ({"hint_age_ms": "1 week"}, "hint_age_ms must be 1s to"),
         ({"policies": ReadRepair}, "policies must be instances of"),
-        ({"policies": [ReadRepair(), ReadRepair()]}, "two are given"),
+        ({"policies": [ReadRepair(), ReadRepair()]}, "two were given"),
         ({"registry": {}}, "registry must be a sadik.metrics.Registry"),
         ({"join_timeout_ms": "1s"}, "join_timeout_ms must be a number"),
         ({"secret": 7}, "secret must be bytes or text"),

@@ -91,7 +91,7 @@ def test_a_part_of_a_directory_names_the_whole(tmp_path: Path) -> None:
     born(tmp_path)
     (tmp_path / "log").mkdir()
     (tmp_path / "log" / "BIRTH").write_bytes((tmp_path / "BIRTH").read_bytes())
-    with pytest.raises(WrongFormat, match=f"part of a node's directory: give --data {tmp_path}$"):
+    with pytest.raises(WrongFormat, match=f"subdirectory of a node's data directory: use --data {tmp_path}$"):
         born(tmp_path / "log")
 
 
@@ -135,7 +135,7 @@ def born_on(files: SimFiles) -> IdentityRecord:
 def test_a_full_disk_is_told_as_one_and_can_be_founded_once_there_is_room(unused_bytes: int) -> None:
     """A system first ends the write early, and has no room for the next: room is what is missing."""
     files = SimFiles(capacity_bytes=unused_bytes, directories=["/data"])
-    with pytest.raises(StorageFull, match=r"no room for /data/BIRTH"):
+    with pytest.raises(StorageFull, match=r"no disk space for /data/BIRTH"):
         born_on(files)
     assert not files.exists("/data/BIRTH")
     files.capacity_bytes = 1000
@@ -262,11 +262,11 @@ def test_hash_is_fixed_at_birth_and_another_is_refused_by_name(tmp_path: Path, s
     founder = born(tmp_path, hash="sha256", slots=slots)
     assert (founder.hash_label, founder.has_slots) == (address_hash("sha256").label, slots)
     assert born(tmp_path) == born(tmp_path, hash="sha256") == founder
-    with pytest.raises(WrongFormat, match="born with hash 'sha256'; it cannot be started with 'blake3'"):
+    with pytest.raises(WrongFormat, match="created with hash 'sha256'; it cannot be started with 'blake3'"):
         born(tmp_path, hash="blake3")
     (tmp_path / "other").mkdir()
     other = born(tmp_path / "other")
-    with pytest.raises(WrongFormat, match="born with hash 'blake3'; it cannot be started with 'sha256'"):
+    with pytest.raises(WrongFormat, match="created with hash 'blake3'; it cannot be started with 'sha256'"):
         born(tmp_path / "other", hash="sha256")
     facts = {"cluster": "c", "cluster_id": founder.cluster_id, "partitions": 64, "hash": founder.hash}
     facts |= {"wanted_cluster": None, "wanted_partitions": None}
@@ -280,7 +280,7 @@ def test_directory_is_refused_if_its_hash_is_gone_or_has_changed(tmp_path: Path)
     with installed(tmp_path, {"sadik.hashes": {"mine": "tests.hashing.test_address_hash:sha1"}}):
         born(data, hash="mine")
     with pytest.raises(
-        WrongFormat, match="born with hash 'mine', but there is no hash 'mine'; installed are"
+        WrongFormat, match="created with hash 'mine', but there is no hash 'mine'; installed are"
     ):
         born(data)
     with (

@@ -70,7 +70,7 @@ def test_invalid_and_conflicting_objects_are_refused(package):
     for interval_ms in (0, math.nan, "50"):
         with pytest.raises(InvalidRequest, match="heartbeat_ms must be"):
             Policies(failure_detector=PhiAccrual(heartbeat_ms=interval_ms))
-    with pytest.raises(InvalidRequest, match="two are given"):
+    with pytest.raises(InvalidRequest, match="two were given"):
         Policies(failure_detector=PhiAccrual()).with_installed(build({"failure_detector": "phi"}))
 
 
@@ -91,7 +91,7 @@ def test_the_methods_of_a_simulator_policy_share_one_copy():
     assert (policies.read_repair.select(["repair"]), gathers()) == ((), False)
     policies.replica_selection.hedge_ms("n1", 5)
     assert (policies.read_repair.select(["repair"]), gathers(), original.hedges) == (["repair"], True, 0)
-    with pytest.raises(InvalidRequest, match="two are given"):
+    with pytest.raises(InvalidRequest, match="two were given"):
         node_policies(Policies(read_repair=ReadRepair()), original)
 
 

@@ -47,7 +47,7 @@ def test_busy_cluster_survives_kills_and_is_backed_up_and_restored(tmp_path: Pat
         for node in cluster.nodes:
             node.kill()
         (cluster[0].directory / "BIRTH").unlink()
-        assert "born with engine 'sqlite'; it cannot be started with 'log'" in refusal(
+        assert "created with engine 'sqlite'; it cannot be started with 'log'" in refusal(
             cluster[0].directory, "log"
         )
         cluster.start()

@@ -69,7 +69,7 @@ def test_updates_of_several_threads_all_count(cluster):
 def test_client_makes_its_bucket_exact(cluster):
     with client_of(cluster, "names") as client:
         assert "consistent" not in client.properties()
-        with pytest.raises(InvalidRequest, match="w does not go with consistent"):
+        with pytest.raises(InvalidRequest, match="w cannot be combined with consistent"):
             client.set_properties(consistent=True, w=3)
         with pytest.raises(InvalidRequest, match="must be JSON-serializable"):
             client.set_properties(n=object())

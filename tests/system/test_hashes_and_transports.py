@@ -63,7 +63,9 @@ def test_node_of_several_processes_joins_and_takes_the_hash(sockets, tmp_path):
                     client.put(f"key{number}", b"%d" % number)
                 assert other.stop() == 0
                 other.options = [*own, "--hash", "blake3"]
-                with pytest.raises(RuntimeError, match="born with hash 'blake2b'; it cannot be started with"):
+                with pytest.raises(
+                    RuntimeError, match="created with hash 'blake2b'; it cannot be started with"
+                ):
                     other.start()
                 other.options = own
                 other.start()

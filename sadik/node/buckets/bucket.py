@@ -379,7 +379,7 @@ def check_gossiped(entry: GossipedBucket) -> None:
         raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(entry.name)}")
     for number in (entry.flushed_at, entry.stamp, entry.resized):
         if not 0 <= number < 1 << 64:
-            raise InvalidRequest(f"stamps and marks are uint64, not {number}")
+            raise InvalidRequest(f"timestamps and layout marks must be uint64, not {number}")
     if entry.conversion is not None and (target := entry.conversion.properties) is not None:
         check_properties(target)
 

@@ -144,19 +144,25 @@ def conflicts(properties: BucketProperties) -> Iterator[tuple[str, str]]:
         if isinstance(number, int) and not low <= number <= count:
             yield name, f"{name} must be {low} to n={count}, not {number}"
     if properties.updates == "one" and properties.w == "local":
-        yield "updates", "updates=one does not go with w=local, because each site coordinates its own"
+        yield (
+            "updates",
+            "updates=one cannot be combined with w=local, because each site coordinates its own updates",
+        )
     if properties.home and isinstance(properties.n, str) and properties.home not in sites_of(properties.n):
         yield "home", f"home={properties.home} needs a replica there, but n is {properties.n}"
     if properties.resolver and properties.consistent:
-        yield "resolver", "resolver does not go with consistent, because such a bucket keeps no siblings"
+        yield (
+            "resolver",
+            "resolver cannot be combined with consistent, because such a bucket keeps no siblings",
+        )
     elif properties.resolver and properties.lww:
-        yield "lww", "resolver does not go with lww, because such a bucket keeps no siblings"
+        yield "lww", "resolver cannot be combined with lww, because such a bucket keeps no siblings"
     if properties.consistent:
         if properties.evict:
-            yield "evict", "evict does not go with consistent, because an exact bucket loses no key"
+            yield "evict", "evict cannot be combined with consistent, because such a bucket never drops keys"
         for name in ("r", "w", "pr", "pw", "updates"):
             if getattr(properties, name) and getattr(properties, name) not in ("one", "spread"):
-                yield name, f"{name} does not go with consistent, because a majority always decides"
+                yield name, f"{name} cannot be combined with consistent, which always uses a majority"
 
 
 def check_limit(name: str, limit: int | msgspec.UnsetType | None) -> None:

@@ -33,7 +33,7 @@ _WITH_UNITS: Final = {
     "ttl_ms": Setting("milliseconds", "", low=1, high=3650 * 86_400_000),
     "bytes_max": Setting("bytes", "", low=1, high=1 << 50),
 }
-_ERROR_PREFIX: Final = "these are no bucket properties"
+_ERROR_PREFIX: Final = "invalid bucket properties"
 
 
 def decode_changes(body: bytes) -> dict[str, Any]:
@@ -44,7 +44,7 @@ def decode_changes(body: bytes) -> dict[str, Any]:
 def with_changes(known: BucketProperties, changes: Mapping[str, Any]) -> BucketProperties:
     """Return properties with the values of a ``decode_changes`` document. Raises ``InvalidRequest``."""
     if changes.get("partition") is not None and not changes.get("together", known.together):
-        raise InvalidRequest("partition goes only with together")
+        raise InvalidRequest("the property partition requires the property together")
     return decode_properties(msgspec.json.encode({**properties_document(known), **changes}))
 
 

@@ -142,7 +142,9 @@ class BucketRegistry(BucketCatalog):
                 self.store(bucket)
                 self.by_name[bucket.name] = bucket
         except StorageError as error:
-            log.warning("buckets stay as before a truncation that a power cut has lost: %s", error)
+            log.warning(
+                "cannot redo a flush that was lost in a power failure, so flushed keys are visible: %s", error
+            )
         else:
             orphans = set()
         live = [*(bucket.space for bucket in self.by_name.values()), *orphans, *self.staged_spaces()]
@@ -174,7 +176,7 @@ class BucketRegistry(BucketCatalog):
     def check_bucket_limit(self, name: bytes) -> None:
         """Raise ``LimitReached`` if the bucket is new, and there are ``BUCKETS_MAX`` already."""
         if len(self.by_name) >= BUCKETS_MAX and name not in self.by_name:
-            raise LimitReached(f"there are {BUCKETS_MAX} buckets; no more can be made")
+            raise LimitReached(f"cannot create a bucket: the limit of {BUCKETS_MAX} buckets is reached")
 
     def for_merge(self, name: bytes) -> Bucket:
         """Like ``for_write``, for data from another node, which has checked the limit of buckets."""
@@ -198,7 +200,7 @@ class BucketRegistry(BucketCatalog):
         """
         bucket = self.for_merge(name)
         if bucket.is_strong:
-            raise InvalidRequest("the bucket has just become exact; flush it again")
+            raise InvalidRequest("the bucket has just become strongly consistent; flush it again")
         before = copy(bucket)
         bucket.flushed_at = max(bucket.flushed_at, timestamp)
         bucket.space = self.next_space()
@@ -388,11 +390,11 @@ class BucketRegistry(BucketCatalog):
             for entry in entries:
                 check_gossiped(entry)
         except (*DECODE_ERRORS, InvalidRequest) as error:
-            raise ProtocolError(f"not a list of buckets: {error}") from None
+            raise ProtocolError(f"malformed bucket metadata in gossip: {error}") from None
         # Nodes that create buckets at the same time may exceed the limit together.
         new = {entry.name for entry in entries if entry.name not in self.by_name}
         if len(self.by_name) + len(new) > 2 * BUCKETS_MAX:
-            raise ProtocolError(f"more than {2 * BUCKETS_MAX} buckets")
+            raise ProtocolError(f"the gossiped metadata would result in more than {2 * BUCKETS_MAX} buckets")
         changed = False
         for entry in entries:
             changed |= self._merge_entry(entry)

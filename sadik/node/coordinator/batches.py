@@ -184,7 +184,7 @@ class BatchCoordinator:
         """Return the error for new requests if the batches in flight exceed their memory limit, or None."""
         if self.quorums.bytes_held <= self._bytes_max:
             return None
-        return Overloaded("too many requests wait for other nodes; try again later")
+        return Overloaded("too many requests are waiting for other nodes; try again later")
 
     def meets_cold_records(self) -> bool:
         """Return True if recent reads have met records that are not in the page cache."""

@@ -205,7 +205,12 @@ class FallbackCoordinator(DotSource):
             except (StorageError, LimitReached) as error:
                 # The current replicas have the version sets, and anti-entropy brings them to the hints'
                 # owner.
-                log.warning("%d hints for %s have lost their keys: %s", len(indices), owner, error)
+                log.warning(
+                    "%d hints for %s are dropped with their keys; anti-entropy will repair that node: %s",
+                    len(indices),
+                    owner,
+                    error,
+                )
         await self.sync.secure(ticket)
 
     def _store_hint(
@@ -269,6 +274,6 @@ class MissedWrites:
             self._lost.value += count
             if owner not in self._refused:
                 self._refused.add(owner)
-                log.warning("hints for %s are not kept, so an exchange will refill it: %s", owner, error)
+                log.warning("cannot store hints for %s; anti-entropy will repair that node: %s", owner, error)
         else:
             self._refused.discard(owner)

@@ -14,7 +14,7 @@ from sadik.node.coordinator.pending_batch import PendingBatch
 from sadik.node.data.batch_store import BatchSpan
 from sadik.storage.engine import Entry
 
-_MISSING = "this node runs without strongly consistent buckets"
+_MISSING = "this node does not support strongly consistent buckets"
 
 
 class BucketProtocol:

@@ -389,7 +389,12 @@ class QuorumTracker:
         """Return one byte per version set, which is 1 if the replica stored it. The others become hints."""
         pending, node, count = request.pending, request.node, len(request.index) // 4
         if len(payload) != count:
-            log.warning("node %s answered %d sets with %d statuses", node, count, len(payload))
+            log.warning(
+                "node %s acknowledged %d version sets with a malformed reply of %d statuses",
+                node,
+                count,
+                len(payload),
+            )
             payload = bytes((replica.INVALID,)) * count
         is_stored = np.frombuffer(payload, np.uint8) <= replica.KNOWN
         if not is_stored.all():
@@ -520,4 +525,4 @@ class QuorumTracker:
             pending.done(pending.batch, runs)
         except Exception:
             # Replies for other batches are processed in the same turn, and must not be lost.
-            log.exception("the answer to a batch was not taken")
+            log.exception("internal error while delivering the results of a batch")

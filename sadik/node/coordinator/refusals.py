@@ -60,9 +60,9 @@ _REPLICA_SETS: Final = {
     quorum.NEXT_PRIMARIES << 2: "next local replicas",
 }
 _REFUSAL_REASONS: Final = {
-    replica.INVALID: "took the version set for invalid",
-    replica.LIMIT: "would exceed the limit of a version set",
-    replica.CLOCK: "its clock is too far behind the stamp",
+    replica.INVALID: "rejected the version set as invalid",
+    replica.LIMIT: "the key's version set would exceed its size limit",
+    replica.CLOCK: "its clock is too far behind the write's timestamp",
     NOT_STORED: "its storage failed",
     NO_MEMORY: "its memory is full",
 }
@@ -238,7 +238,7 @@ def set_refusal_errors(
                 problem
                 if problem is not None and view.me in targets.primaries[partition]
                 else Misrouted(
-                    f"node {health.node} does not coordinate this key by layout {view.layout.version}; "
+                    f"node {health.node} does not coordinate this key in layout {view.layout.version}; "
                     "nothing was done"
                 )
             )
@@ -403,5 +403,5 @@ def decode_failures(payload: bytes, sender: NodeId) -> dict[int, SadikError]:
     try:
         failures = msgspec.msgpack.decode(payload, type=list[tuple[int, bytes]])
     except DECODE_ERRORS as error:
-        raise ProtocolError(f"errors of forwarded operations cannot be read: {error}") from None
+        raise ProtocolError(f"cannot decode the errors of forwarded operations: {error}") from None
     return {position: decode_failure(failure, sender) for position, failure in failures}

@@ -152,7 +152,9 @@ class Relays:
                     for target in relay_request.others
                 ]
             except (ProtocolError, ValueError) as error:
-                log.warning("node %s sent malformed sets for this site: %s", node, error)
+                log.warning(
+                    "node %s sent a malformed request to relay writes within this site: %s", node, error
+                )
                 continue
             local_sets.append((node, Frame(Kind.SETS, frame.request, relay_request.packet)))
             for target, packet in others:
@@ -169,7 +171,7 @@ class Relays:
             try:
                 passed = decoded(frame.payload, ForwardedSets)
             except ProtocolError as error:
-                log.warning("node %s passed on malformed sets: %s", node, error)
+                log.warning("node %s relayed malformed version sets: %s", node, error)
                 continue
             unwrapped.append((NodeId(passed.origin), Frame(Kind.SETS, frame.request, passed.packet)))
         if unwrapped:

@@ -67,7 +67,7 @@ class UnansweredRequests:
         """Abandon the requests that a relay could not forward (``relays.py``)."""
         for node, frame in replies:
             if frame.request in self._requests and self._requests[frame.request].relay == node:
-                self._abandon(frame.request, f"node {node} does not reach it")
+                self._abandon(frame.request, f"the relay node {node} cannot reach it")
 
     def abandon_unsent(self, numbers: list[int]) -> None:
         """Abandon requests that could not be queued on their link."""

@@ -198,7 +198,7 @@ class Updates:
         now_ns = monotonic_ns(self._store.clock)
         if now_ns >= part.deadline_ns and not quorum_read.batch.errors:
             batches.refuse(
-                part, Unavailable(f"reading the old value took all of the request's time; {NOTHING_WAS_READ}")
+                part, Unavailable(f"the request timed out while reading the old value; {NOTHING_WAS_READ}")
             )
         elif batches.routes is not routes or now_ns > batches.awake_until_ns:
             # Another node may coordinate these keys by now. After a pause of this process, the message that
@@ -303,7 +303,7 @@ class Updates:
         """
         batches, now_ns = self._batches, monotonic_ns(self._store.clock)
         if deadline_ns <= now_ns:
-            late = Unavailable("reading the old value took all of the request's time; nothing was done")
+            late = Unavailable("the request timed out while reading the old value; nothing was done")
             return by_key(records, late)
         if (overload := batches.overload()) is not None:
             return by_key(records, overload)
@@ -326,7 +326,7 @@ class Updates:
             pending.is_fallback, pending.are_updates = part is foreign, is_update
             route_flags = batches.route(pending, _PEER)
             if route_flags & _MISROUTED:
-                text = "the layout, or who is up, has just changed; nothing was done, try again"
+                text = "the layout or the set of live nodes has just changed; nothing was done, try again"
                 return by_key([part[i] for i in batch.errors], batches.health.write_error or Misrouted(text))
             if route_flags & _NO_QUORUM:
                 return {(part[i].owner or part[i]).digest: error for i, error in batch.errors.items()}

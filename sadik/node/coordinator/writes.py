@@ -27,7 +27,7 @@ def is_delete(batch: columns.Batch, index: int) -> bool:
 
 def check_payload(payload: bytes | None, bytes_max: int) -> None:
     if payload is not None and len(payload) > bytes_max:
-        raise LimitReached(f"the value has {len(payload)} bytes; at most {bytes_max} are taken")
+        raise LimitReached(f"the value has {len(payload)} bytes; the limit is {bytes_max}")
 
 
 def check_version_set(stored: bytes, bytes_max: int, siblings_max: int) -> None:

@@ -55,7 +55,9 @@ class MemoryLimit:
     def error(self) -> MemoryFull:
         """Return the error for a rejected write. If this node is not full, a follower is (``full_terms``)."""
         if not self.is_full:
-            return MemoryFull(f"{FULL} at other replicas of the exact partition; nothing was done")
+            return MemoryFull(
+                f"{FULL} on other replicas of this strongly consistent partition; nothing was done"
+            )
         return MemoryFull(
             f"{FULL}: the node needs {round(self.used_bytes / 2**20)} MiB, and --memory-max is "
             f"{round(self.bytes_max / 2**20)} MiB; nothing was done"

@@ -392,7 +392,9 @@ class Record:
         if len(written) > _FEW_TOTALS_BYTES:
             entries, values = versions.decode(written)
             if len(values) > SERIES_MAX:
-                raise LimitReached(f"this counter has {SERIES_MAX} totals of nodes; SET gives it one")
+                raise LimitReached(
+                    f"this counter has reached its limit of {SERIES_MAX} per-node totals; rewrite it with SET"
+                )
             if len(entries) > versions.ENTRIES_MAX:
                 written = versions.encode(_newest_entries(entries, values), values)
         self._set_stored(written, False)

@@ -101,7 +101,7 @@ class ReplicaService:
             # The version sets that need no more memory, such as deletes, were still stored.
             ticket = self._store.ticket_last
         except StorageError as error:
-            log.warning("version sets from other nodes are not stored: %s", error)
+            log.warning("cannot store writes from other nodes: %s", error)
         replies: Replies = []
         hint_replies: Replies = []
         status, first = batch.status, 0
@@ -162,7 +162,7 @@ class ReplicaService:
                 sets = [(batch.digest(i), batch.name(i), batch.payload(i)) for i in range(batch.count)]
                 ticket = self._hints.add_sets(NodeId(owner.decode()), sets)
             except (InvalidRequest, StorageError, UnicodeDecodeError) as error:
-                log.warning("hints from node %s are not kept: %s", node, error)
+                log.warning("cannot store hints from node %s: %s", node, error)
                 payload = bytes((NOT_STORED,)) * batch.count
             awaited_ticket = ticket if self._hint_sync.pending(ticket) else 0
             self._reply(

@@ -29,7 +29,7 @@ def test_bucket_becomes_exact_and_plain_again():
             assert await change("locks", "PUT", ttl_ms=5) == made | {"ttl_ms": 5}
             assert "slots" not in await change("locks", slots=False, ttl_ms=None)
             for name, value in (("r", 1), ("w", "local"), ("pr", 2), ("pw", 1), ("updates", "anywhere")):
-                words = f"{name} does not go with consistent"
+                words = f"{name} cannot be combined with consistent"
                 assert words in await change("locks", **{name: value})
                 assert words in await change("new", consistent=True, **{name: value})
             await ask(one, "n1", "PUT", "/v1/kv/full/k", None, b"1")

@@ -99,12 +99,12 @@ def test_parts_that_do_not_belong_together(tmp_path: Path) -> None:
     one, other = tmp_path / "one", tmp_path / "other"
     make(one, 3)
     make(other, 3)
-    with pytest.raises(WrongFormat, match="belongs to one process of node n1: give --data"):
+    with pytest.raises(WrongFormat, match="belongs to one process of node n1: pass its parent directory"):
         opened(one / "process-2", processes=2)
-    with pytest.raises(WrongFormat, match="was born with node-id 'n1'"):
+    with pytest.raises(WrongFormat, match="was created with node-id 'n1'"):
         opened(one, node_id="n2")
     shutil.copy(one / "process-2" / "BIRTH", one / "process-3")
-    with pytest.raises(WrongFormat, match="process-3 was born with node-id 'n1~2'"):
+    with pytest.raises(WrongFormat, match="process-3 was created with node-id 'n1~2'"):
         opened(one)
     shutil.copy(other / "process-3" / "BIRTH", one / "process-3")
     with pytest.raises(WrongFormat, match="process-3 belongs to another cluster"):

@@ -241,7 +241,7 @@ def test_evict_is_refused_for_exact_buckets() -> None:
     async def story() -> None:
         async with cache_on(3) as cache:
             node = cache.one.node("n1")
-            with pytest.raises(InvalidRequest, match="evict does not go with consistent"):
+            with pytest.raises(InvalidRequest, match="evict cannot be combined with consistent"):
                 await node.bucket_changes.set_properties(b"b", BucketProperties(evict=True, consistent=True))
 
     run(story())

@@ -340,7 +340,9 @@ def test_a_write_to_one_bucket_too_many_is_refused_and_harms_nobody(
                 assert await client.call(b"SELECT", b"5") == OK
                 client.send(words + b"\r\n")
                 assert await other.call(b"APPEND", KEY, b"") == b":1\r\n"
-                assert (await client.wait(2))[1].startswith(b"-LIMIT there are 1 buckets"), words
+                assert (await client.wait(2))[1].startswith(
+                    b"-LIMIT cannot create a bucket: the limit of 1 buckets"
+                ), words
 
     run(story())
 

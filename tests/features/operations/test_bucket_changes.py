@@ -58,8 +58,8 @@ def test_all_nodes_must_be_up_for_a_copy():
 @pytest.mark.parametrize(
     ("change", "refusal"),
     [
-        ({"w": 1}, "w does not go with consistent"),
-        ({"updates": "anywhere"}, "updates does not go with consistent"),
+        ({"w": 1}, "w cannot be combined with consistent"),
+        ({"updates": "anywhere"}, "updates cannot be combined with consistent"),
     ],
 )
 def test_changes_that_would_break_an_exact_bucket_are_refused(change, refusal):

@@ -75,7 +75,7 @@ def test_a_change_starts_from_what_the_other_nodes_know():
             one.node("n1").buckets.set_properties(b"new", BucketProperties(lww=True))
             one.node("n1").buckets.set_properties(b"unused", BucketProperties(lww=True))
             one.node("n1").users.put(Account("ann", 1))
-            with pytest.raises(InvalidRequest, match="resolver does not go with lww"):
+            with pytest.raises(InvalidRequest, match="resolver cannot be combined with lww"):
                 await change(one, "n2", b"new", resolver="oldest")
             with pytest.raises(ProblemError, match="already"):
                 await user(one, "n2", "add")

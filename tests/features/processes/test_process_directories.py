@@ -28,7 +28,7 @@ def test_record_is_stored_and_goes_with_the_last_further_process(tmp_path: Path)
     [
         ("", "cannot be read"),
         ('{"format": 1, "processes": 65, "directories": []}', "cannot be read"),
-        ('{"format": 2}', "has format 2; this Sadik reads up to 1"),
+        ('{"format": 2}', "has format 2; this Sadik version reads up to 1"),
     ],
 )
 def test_record_that_cannot_be_read(tmp_path: Path, text: str, reason: str) -> None:

@@ -21,7 +21,7 @@ from sadik.node.buckets.properties import (
         ({"ttl_ms": 0}, "ttl_ms must be 1"),
         ({"siblings_max": 65}, "siblings_max must be 1 to 64"),
         ({"bytes_max": 0}, "bytes_max must be 1"),
-        ({"consistent": True, "r": "local"}, "r does not go with consistent"),
+        ({"consistent": True, "r": "local"}, "r cannot be combined with consistent"),
     ],
 )
 def test_a_refusal_names_the_property(given, refusal):

@@ -50,5 +50,5 @@ def test_properties_are_read_as_people_write_them(text, fields):
     ],
 )
 def test_wrong_properties_are_told_in_words_of_people(text, reason):
-    with pytest.raises(InvalidRequest, match=f"^these are no bucket properties: .*{reason}$"):
+    with pytest.raises(InvalidRequest, match=f"^invalid bucket properties: .*{reason}$"):
         decode_properties(text.encode())

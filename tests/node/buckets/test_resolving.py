@@ -184,8 +184,8 @@ def test_default_leaves_no_trace_in_the_properties(default: str | None) -> None:
         ),
         ({"resolver": ""}, "resolver must be a name"),
         ({"resolver": True}, "resolver must be"),
-        ({"resolver": "cart", "lww": True}, "resolver does not go with lww"),
-        ({"resolver": "cart", "consistent": True}, "resolver does not go with consistent"),
+        ({"resolver": "cart", "lww": True}, "resolver cannot be combined with lww"),
+        ({"resolver": "cart", "consistent": True}, "resolver cannot be combined with consistent"),
     ],
 )
 def test_wrong_property_is_refused(changes: dict[str, object], text: str) -> None:

@@ -57,7 +57,7 @@ def test_a_quick_answer_in_the_place_of_others_does_not_spoil_the_patience_with_
         async with cluster(4, partitions=64) as one:
             aside, _, far = await one_copy(one)
             assert (await one.get("n1", far)).ok
-            hedge = one.node("n1").batches.quorums.hedge
+            hedge = one.node("n1").batches.quorums.forward_hedge
             before = hedge.timeout_ns("n3")
             await one.answer(one.submit("n1", [(GET, aside, b""), (GET, far, b"")], stops=[1, 2]))
             assert hedge.timeout_ns("n3") <= 2 * before
@@ -178,7 +178,7 @@ def test_full_store_does_not_fail_the_batch(stands_in: bool, caplog: pytest.LogC
     pending.is_fallback = stands_in
     MissedWrites(store, lost).store_hints(pending, OWNER, INDEX)
     assert lost.value == 2
-    assert "hints for n3 are not kept" in caplog.text
+    assert "cannot store hints for n3" in caplog.text
 
 
 @pytest.mark.parametrize(("raised", "told"), [(LimitReached, StorageError), (StorageFull, StorageFull)])

@@ -230,7 +230,7 @@ def test_two_nodes_with_different_layouts_refuse_and_nothing_is_done() -> None:
             for key, reply in zip(keys, replies, strict=True):
                 if key in wrong:
                     assert reply.refused
-                    assert "by layout" in str(reply.error)
+                    assert "in layout" in str(reply.error)
                     assert holders(one, key) == []
             client = one.connect("n1")
             reply = await client.call(b"APPEND", wrong[0], b"v")

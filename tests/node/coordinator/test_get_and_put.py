@@ -55,7 +55,7 @@ async def test_invalid_writes_change_nothing(count):
         await node.put(KEY, b"second")
         for arguments, error, text in [
             ({}, LimitReached, "more than 2 siblings"),
-            ({"value": bytes(200_001)}, LimitReached, "at most 200000"),
+            ({"value": bytes(200_001)}, LimitReached, "the limit is 200000"),
             ({"value": bytes(200_000)}, LimitReached, "more than 300000 bytes"),
             ({"value": None}, InvalidRequest, "value must be bytes"),
             ({"key": "text"}, InvalidRequest, "key must be bytes"),

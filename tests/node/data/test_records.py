@@ -103,7 +103,7 @@ def test_counter_of_too_many_runs_is_refused_until_it_is_set(record: Record, mon
         record.add(UNIT)
     before = state_of(record)
     record.dot_source.actor = draw_actor(SeededEntropy(3))
-    with pytest.raises(LimitReached, match="SET gives it one"):
+    with pytest.raises(LimitReached, match="rewrite it with SET"):
         record.add(UNIT)
     assert state_of(record) == before
     record.put(record.payload)

@@ -38,7 +38,7 @@ async def test_a_refill_names_the_node_that_it_waits_for(world, nodes):
     await fill(b)
     world.crash(c)
     await world.restart(b)
-    with pytest.raises(Unavailable, match=r"node b has not been refilled.* down: c"):
+    with pytest.raises(Unavailable, match=r"node b has not yet copied its data.* down: c"):
         await form_cluster(b, timeout_ms=3000)
 
 
@@ -154,7 +154,7 @@ async def test_wrong_membership_calls_are_refused_by_name(world, nodes):
     for call, text in (
         (a.remove_nodes("x"), "not in the cluster of node a: x"),
         (a.remove_nodes(["a", "b"]), "last node"),
-        (a.add_nodes(b"b"), "is text, not bytes"),
+        (a.add_nodes(b"b"), "must be a string, not bytes"),
         (a.add_nodes("b", timeout_ms="1s"), "timeout_ms must be a number"),
         (form_cluster("a", "b"), "takes nodes"),
         (form_cluster([]), "takes nodes"),
@@ -215,7 +215,7 @@ async def test_all_nodes_raise_n_at_once(world, nodes):
         ({"r": 6}, "r must be 1 to n=5"),
         ({"consistent": True}, "no property consistent"),
         ({"n": {"mars": 5}}, "zone mars"),
-        ({"n": object()}, "numbers, text or a dict"),
+        ({"n": object()}, "numbers, strings or dicts"),
     ):
         with pytest.raises(InvalidRequest, match=text):
             await cluster[0].set_properties(**wrong)

@@ -104,7 +104,10 @@ class OlderNodes:
             write = decoded(payload, Write)
             if len(encode(write)) != len(payload):
                 # The decoder skips unknown fields. These may hold a condition, which must not be ignored.
-                raise InvalidRequest("a write from HTTP must be sent in CALLS; nothing was done")
+                raise InvalidRequest(
+                    "the WRITE message has unsupported fields; HTTP writes must be sent in CALLS; nothing "
+                    "was done"
+                )
             self._batches.check_layout(sender, write.layout)
             options = RequestOptions(w=write.w, timeout_ms=write.timeout_ms or None)
             put = encode_put(write.context or b"", write.payload)

@@ -95,7 +95,7 @@ class DivergentReads:
         try:
             differences = packets.decode_differences(payload, count) if payload else []
         except ProtocolError as error:
-            log.warning("node %s: %s", request.node, error)
+            log.warning("node %s sent a malformed reply to a read: %s", request.node, error)
             pending.reasons.append((request.node, "its answer is malformed"))
             return bytes(count)
         if pending.fetched is not None:
@@ -180,7 +180,7 @@ class DivergentReads:
             for i in keys:
                 batch.status[i + 1] = columns.OK
                 if not is_made:
-                    text = "the collection was deleted, and could not be made again; may have been applied"
+                    text = "the collection was deleted, and could not be recreated; may have been applied"
                     refusals.end(batch, i + 1, Unavailable(text, maybe_applied=True))
             pending.outstanding -= 1
             decide(pending, runs)

@@ -23,9 +23,9 @@ def test_properties_change_one_by_one(caplog):
             assert await bucket("SET", '{"ttl_ms": "1s", "bytes_max": "1MiB"}') == changed
             assert await bucket("SET", "{}".ljust(1 << 16)) == changed
             for changes, start in (
-                ("[", b"-ERR these are no bucket properties"),
-                ('{"exact": true}', b"-ERR these are no bucket properties"),
-                ('{"consistent": true, "r": 1}', b"-ERR r does not go with consistent"),
+                ("[", b"-ERR invalid bucket properties"),
+                ('{"exact": true}', b"-ERR invalid bucket properties"),
+                ('{"consistent": true, "r": 1}', b"-ERR r cannot be combined with consistent"),
                 ("{}".ljust((1 << 16) + 1), b"-LIMIT bucket properties must be at most"),
             ):
                 assert (await bucket("SET", changes)).startswith(start)

@@ -185,7 +185,7 @@ def test_a_write_is_unknown_if_its_collection_cannot_be_made_again() -> None:
             key = await with_a_missed_delete(one)
             one.node("n1").store.merge_items = lambda items: bytearray(b"\4")
             reply = await one.connect("n1").call(b"HSET", key, b"f", b"v")
-            assert reply.endswith(b"could not be made again; may have been applied\r\n")
+            assert reply.endswith(b"could not be recreated; may have been applied\r\n")
 
     run(story())
 
