@@ -76,7 +76,9 @@ class Application:
                     response = await self._answer(request, target, reservation, user)
                     large = request.method == "GET" and route.policy.serves_keys
                     if large and not reservation.take(body_bytes(response)):
-                        raise problems.busy("too many bytes of bodies are in transfer; try again")
+                        raise problems.busy(
+                            "the node is transferring too many request and response bodies; try again"
+                        )
                 except Exception as error:  # noqa: BLE001  Whatever a request meets, its client gets an answer.
                     problem = problems.handle_error(error, request.method)
                     self._instruments.count_problem(problem, route, request.method)
@@ -112,7 +114,9 @@ class Application:
         user = await self._log_in(request)
         if user is None:
             challenge = {"WWW-Authenticate": 'Bearer realm="sadik", Basic realm="sadik"'}
-            detail = "this node wants its secret, or a user's name and password"
+            detail = (
+                "authentication required: send the cluster secret, a token, or a user's name and password"
+            )
             raise ProblemError(401, "NOAUTH", detail, headers=challenge, close=True)
         if not user.may(needed, target.bucket):
             raise ProblemError(
@@ -144,7 +148,7 @@ class Application:
         route = target.route
         if request.method not in route.methods:
             allowed = ", ".join(route.methods)
-            detail = f"{route.template} takes {allowed}"
+            detail = f"{route.template} allows only the methods {allowed}"
             raise ProblemError(405, "METHOD", detail, headers={"Allow": allowed}, close=request.can_read_body)
         if route.policy.needs_ready and not self._was_ready:
             # Checked only until the node was ready once. Later a missed quorum fails just that request.
@@ -205,7 +209,7 @@ class Application:
         """Check the content type of a POST, read its body, and charge the body to the quotas."""
         http, takes = request.http, request.takes
         if http.content_type != takes.media_type or "Content-Type" not in http.headers:
-            detail = f"POST takes Content-Type: {takes.media_type}"
+            detail = f"this POST requires Content-Type: {takes.media_type}"
             raise ProblemError(415, "ERR", detail, close=http.can_read_body)
         request.body = body = await request.read_body(takes.bytes_max(self.services))
         if takes.is_audited:
@@ -244,9 +248,11 @@ def _check_framing(request: web.BaseRequest) -> None:
     if request._version not in (HttpVersion10, HttpVersion11):
         # aiohttp answers in the request's version, which it reads from here: the refusal must be HTTP/1.1.
         request._version = HttpVersion11
-        raise ProblemError(505, "ERR", "this server speaks HTTP/1.0 and HTTP/1.1", close=True)
+        raise ProblemError(505, "ERR", "this server supports only HTTP/1.0 and HTTP/1.1", close=True)
     coding = request.headers.get("Transfer-Encoding")
     if coding is not None and coding.strip().lower() != "chunked":
-        raise ProblemError(501, "ENCODING", "the only Transfer-Encoding known is chunked", close=True)
+        raise ProblemError(501, "ENCODING", "the only supported Transfer-Encoding is chunked", close=True)
     if coding is not None and request._version == HttpVersion10:
-        raise ProblemError(400, "ERR", "HTTP/1.0 has no Transfer-Encoding: send a Content-Length", close=True)
+        raise ProblemError(
+            400, "ERR", "HTTP/1.0 does not support Transfer-Encoding: use Content-Length", close=True
+        )

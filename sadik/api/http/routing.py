@@ -69,7 +69,7 @@ def resolve(target: bytes) -> Target:
             if not slash:
                 return Target(Route.KEYS, bucket, b"", query)
             if not raw_key:
-                raise InvalidRequest(f"the key is empty; {Route.KEYS.template} without a last / lists keys")
+                raise InvalidRequest("the key is empty; to list keys, omit the trailing slash")
             return Target(key_route, bucket, _name(raw_key, "key", KEY_BYTES_MAX), query)
     elif path.startswith(_DASHBOARD):
         return Target(Route.DASHBOARD, b"", path[len(_DASHBOARD) :], query)
@@ -77,12 +77,12 @@ def resolve(target: bytes) -> Target:
         raw_bucket = path[len(prefix) :]
         if raw_bucket and b"/" not in raw_bucket:
             return Target(bucket_route, _name(raw_bucket, "bucket", BUCKET_BYTES_MAX), b"", query)
-    detail = f"no such path; a value is at {Route.VALUE.template}, and / and /openapi.json name the others"
+    detail = f"no such path; values are at {Route.VALUE.template}, and /openapi.json lists all paths"
     raise ProblemError(404, "NOROUTE", detail)
 
 
 def _name(raw: bytes, what: str, bytes_max: int) -> bytes:
     name = unescape(raw)
     if not 1 <= len(name) <= bytes_max:
-        raise InvalidRequest(f"a {what} is 1 to {bytes_max} bytes, not {len(name)}")
+        raise InvalidRequest(f"a {what} must be 1 to {bytes_max} bytes long, not {len(name)}")
     return name

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from sadik.features.operations.administration import Administration
 
 _TLS_REQUIRED: Final = raw_response(
-    ProblemError(400, "ERR", "this node speaks TLS: ask it by https, and not by http")
+    ProblemError(400, "ERR", "this node speaks TLS: use https instead of http")
 )
 
 
@@ -89,7 +89,7 @@ class HttpServer:
             lambda: self.application.budget.used,
         )
         full = busy(f"all {self._limits.connections_max} connections are in use")
-        only_probes = ProblemError(404, "NOROUTE", "only /health and /ready are answered at this address")
+        only_probes = ProblemError(404, "NOROUTE", "this probe port serves only /health and /ready")
         probes = Probes(node.readiness.ready, full, self.instruments.refuse_connection, self._limits.linger_s)
         # These refusals are not counted, because the metric is about the connection limit.
         self._probes = Probes(node.readiness.ready, only_probes, lambda: None, self._limits.linger_s)

@@ -144,7 +144,7 @@ def test_a_starting_node_lives_but_serves_no_data() -> None:
     [
         ("/greeting", 404, "/v1/kv/{bucket}/{key}"),
         ("/v1/kv", 404, "/openapi.json"),
-        ("/v1/kv/b/", 400, "/v1/kv/{bucket} without a last / lists keys"),
+        ("/v1/kv/b/", 400, "to list keys, omit the trailing slash"),
     ],
 )
 def test_wrong_path_names_a_right_one(target: str, status: int, hint: str) -> None:

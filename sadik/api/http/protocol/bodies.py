@@ -101,7 +101,9 @@ def encode_metadata(content_type: str | None, fields: Iterable[tuple[str, str]])
         return b""
     encoded = msgspec.msgpack.encode(Metadata(media_type, dict(sorted(by_name.items()))))
     if len(encoded) > METADATA_BYTES_MAX:
-        raise LimitReached(f"content type and metadata take {len(encoded)} of {METADATA_BYTES_MAX} bytes")
+        raise LimitReached(
+            f"content type and metadata take {len(encoded)} bytes; the limit is {METADATA_BYTES_MAX}"
+        )
     return encoded
 
 

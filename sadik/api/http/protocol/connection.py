@@ -64,7 +64,7 @@ class ConnectionSet:
         for connection in list(self.open):
             if not connection.active and not connection.refused and 0.0 < connection.head_since_s <= oldest:
                 self.instruments.late.add()
-                connection.refuse(ProblemError(408, "TIMEOUT", "the head of the request came too slowly"))
+                connection.refuse(ProblemError(408, "TIMEOUT", "timed out reading the request headers"))
 
 
 class HttpConnection(web.RequestHandler):
@@ -137,7 +137,7 @@ class HttpConnection(web.RequestHandler):
             self._body = self._messages[-1][1]
         # The parser bounds the request line and each field; this bounds their sum.
         elif self._head_bytes > self._connections.limits.head_bytes_max and not self.active:
-            self.refuse(ProblemError(431, "LIMIT", "the head of the request is too large"))
+            self.refuse(ProblemError(431, "LIMIT", "the request headers are too large"))
 
     def eof_received(self) -> None:
         """Handle the end of the client's input. asyncio then closes the connection."""
@@ -192,7 +192,7 @@ class HttpConnection(web.RequestHandler):
         if is_write and self._connections.resume_guard.holds((resumed := asyncio.Event()).set):
             await resumed.wait()
         if self._has_given_up:
-            raise busy("the client left while the node was paused")
+            raise busy("the client disconnected while the node was paused")
         self._cancellable = asyncio.current_task() if is_cancellable else None
 
     def on_request_start(self) -> None:
@@ -246,13 +246,15 @@ class HttpConnection(web.RequestHandler):
     def _refusal(self, status: int, error: BaseException | None, message: str | None) -> ProblemError:
         if status >= 500:
             _log.error("a request handler failed", exc_info=error)
-            return ProblemError(500, "INTERNAL", "an internal error; the node's log has more", close=True)
+            return ProblemError(500, "INTERNAL", "internal error; see the node's log for details", close=True)
         self._connections.instruments.malformed.add()
         if isinstance(error, LineTooLong):
             line = len(error.args) > 1 and error.args[1] == self._connections.limits.line_bytes_max
             what, code = ("request line", 414) if line else ("header field", 431)
             return ProblemError(code, "LIMIT", f"the {what} is too long", close=True)
         if error is not None and error.args == ("Too many headers received",):
-            return ProblemError(431, "LIMIT", f"more than {HEADERS_MAX} header fields", close=True)
+            return ProblemError(
+                431, "LIMIT", f"the request has more than {HEADERS_MAX} header fields", close=True
+            )
         reason = (message or "not HTTP").strip().splitlines()[0][:200].rstrip(":")
         return ProblemError(400, "ERR", f"the request is malformed: {reason}", close=True)

@@ -33,9 +33,9 @@ def check_digests(headers: CIMultiDictProxy[str], body: bytes) -> None:
         try:
             expected = base64.b64decode(text.strip(":"), validate=True)
         except (binascii.Error, ValueError):
-            raise InvalidRequest(f"{field} is not a digest in base64") from None
+            raise InvalidRequest(f"{field} is not a base64-encoded digest") from None
         if hashlib.new(algorithm, body, usedforsecurity=False).digest() != expected:
-            detail = f"the body that came is not the one that {field} describes; nothing was changed"
+            detail = f"the request body does not match its {field}; nothing was changed"
             raise ProblemError(400, "DIGEST", detail)
 
 

@@ -25,7 +25,7 @@ def unescape(raw: bytes) -> bytes:
     if b"%" not in raw:
         return raw
     if (bad := _BAD_ESCAPE.search(raw)) is not None:
-        raise InvalidRequest(f"broken percent-escape at byte {bad.start()} of a name or parameter")
+        raise InvalidRequest(f"invalid percent-escape at byte {bad.start()} of a name or parameter")
     return unquote_to_bytes(raw)
 
 
@@ -45,7 +45,7 @@ def parse_query(query: bytes) -> list[tuple[str, str]]:
     """
     parts = [part for part in query.split(b"&") if part]
     if len(parts) > _PARAMETERS_MAX:
-        raise InvalidRequest(f"more than {_PARAMETERS_MAX} query parameters")
+        raise InvalidRequest(f"the request has more than {_PARAMETERS_MAX} query parameters")
     pairs: list[tuple[str, str]] = []
     for part in parts:
         name, _, value = part.partition(b"=")
@@ -59,5 +59,5 @@ def parse_query(query: bytes) -> list[tuple[str, str]]:
 def parse_number(text: str, name: str) -> int:
     """Parse the value of the parameter ``name`` as a non-negative integer. Raises ``InvalidRequest``."""
     if not (text.isascii() and text.isdigit() and len(text) < 19):
-        raise InvalidRequest(f"{name} is a whole number")
+        raise InvalidRequest(f"{name} must be a non-negative integer")
     return int(text)

@@ -44,7 +44,9 @@ def is_unchanged(request: web.BaseRequest, headers: Mapping[str, str]) -> bool:
     # If-Match compares strongly: a weak tag matches nothing.
     if "If-Match" in request.headers and not {"*", tag} & _tags(request, "If-Match"):
         kept = {name: headers[name] for name in ("ETag", READ_HEADER) if name in headers}
-        raise ProblemError(412, ConditionFailed.code, f"the entity tag is {tag}", headers=kept)
+        raise ProblemError(
+            412, ConditionFailed.code, f"If-Match failed: the current ETag is {tag}", headers=kept
+        )
     return bool({"*", tag, f"W/{tag}"} & _tags(request, "If-None-Match"))
 
 
@@ -53,12 +55,12 @@ def check_write(request: web.BaseRequest, *, is_value: bool, is_strong: bool) ->
     for name in (*_TAG_HEADERS, *_TIME_HEADERS):
         if name not in request.headers or (is_strong and name in _TAG_HEADERS):
             continue
-        instead = f"; hand back {CONTEXT_HEADER} instead" if is_value else ""
+        instead = f"; send {CONTEXT_HEADER} instead" if is_value else ""
         if is_strong:
             instead = "; send If-Match instead"
         elif is_value and name in _TAG_HEADERS:
-            instead += ", or use an exact bucket"
-        raise InvalidRequest(f"{name} cannot be promised here{instead}")
+            instead += ", or use a strongly consistent bucket"
+        raise InvalidRequest(f"{name} is not supported for this write{instead}")
 
 
 def condition_of(request: web.BaseRequest) -> Condition | None:
@@ -68,7 +70,7 @@ def condition_of(request: web.BaseRequest) -> Condition | None:
         # A misspelt If-None-Match would match nothing, and the write would replace any value.
         text = _text(request, name)
         if text != "*" and (not _TAG.search(text) or _TAG.sub("", text).strip(", \t")):
-            raise InvalidRequest(f"{name} is * or a list of entity tags, each in double quotes")
+            raise InvalidRequest(f"{name} must be * or a list of entity tags, each in double quotes")
     if not present:
         return None
     none_of = {tag.removeprefix("W/") for tag in _tags(request, "If-None-Match")}

@@ -93,8 +93,8 @@ def loading(reason: str = "") -> ProblemError:
         reason: The reason why clients should ask other nodes, if that is the cause.
     """
     detail = reason or (
-        "the node cannot serve data: too few nodes of the layout are up, or none is in it yet "
-        "(`sadik ring` shows them, `sadik join` plans to add one)"
+        "the node cannot serve data: too few nodes of the layout are up, or the layout is still empty "
+        "(`sadik ring` lists the nodes, and `sadik join` adds one)"
     )
     return ProblemError(503, "LOADING", detail, headers=_retry())
 
@@ -118,7 +118,7 @@ def from_error(error: BaseException, *, writing: bool) -> ProblemError:
     if not isinstance(error, SadikError) or isinstance(error, InternalError):
         # The text of a bug may show a user's data or a path; it goes to the log only.
         outcome = "unknown" if writing else "refused"
-        detail = "an internal error; the node's log has more"
+        detail = "internal error; see the node's log for details"
         return ProblemError(500, InternalError.code, detail, members={"outcome": outcome})
     members: dict[str, object] = {}
     headers: dict[str, str] = {}

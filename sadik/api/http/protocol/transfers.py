@@ -73,11 +73,11 @@ async def read_body(
     """
     encodings = ",".join(request.headers.getall("Content-Encoding", [])).lower().split(",")
     if any(encoding.strip() not in ("identity", "") for encoding in encodings):
-        detail = "send the value as it is; a Content-Encoding would be lost when it is read"
+        detail = "Content-Encoding is not supported: send the body uncompressed"
         raise ProblemError(415, "ENCODING", detail, headers={"Accept-Encoding": "identity"}, close=True)
     if "Content-Range" in request.headers:
         raise ProblemError(
-            400, "ERR", "a part cannot be written (Content-Range): send the whole body", close=True
+            400, "ERR", "partial writes (Content-Range) are not supported: send the whole body", close=True
         )
     announced = request.content_length
     if announced is not None and announced > bytes_max:
@@ -94,15 +94,17 @@ async def read_body(
                 if received > bytes_max:
                     raise _too_large(bytes_max)
                 if not reservation.take(len(chunk)):
-                    raise busy("too many bytes of bodies are in transfer; try again", close=True)
+                    raise busy(
+                        "the node is transferring too many request and response bodies; try again", close=True
+                    )
                 chunks.append(chunk)
                 timeout.reschedule(deadline + received / limits.transfer_bytes_s_min)
     except TimeoutError:
         raise ProblemError(
-            408, "TIMEOUT", "the body came too slowly; nothing was changed", close=True
+            408, "TIMEOUT", "timed out reading the request body; nothing was changed", close=True
         ) from None
     except (web.RequestPayloadError, ConnectionError) as error:
-        detail = f"the body broke off, or is not framed as its headers say: {error}"
+        detail = f"the request body is truncated or incorrectly framed: {error}"
         raise ProblemError(400, "ERR", detail, close=True) from None
     body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
     check_digests(request.headers, body)
@@ -142,7 +144,7 @@ async def _confirm_expectation(request: web.BaseRequest) -> None:
     if expectation is None:
         return
     if expectation.strip().lower() != "100-continue":
-        raise ProblemError(417, "ERR", "the only expectation known is 100-continue", close=True)
+        raise ProblemError(417, "ERR", "the only supported Expect value is 100-continue", close=True)
     if request.version >= HttpVersion11 and request.can_read_body:
         await request.writer.write(_CONTINUE)
         # aiohttp would count these bytes as part of the answer.

@@ -163,7 +163,7 @@ async def export_keys(request: Request[None]) -> web.Response:
         )
         within = place.hex()
     else:
-        raise InvalidRequest("this is no cursor of an export")
+        raise InvalidRequest("invalid export cursor")
     headers = {"Content-Type": LINES, ORDER_HEADER: lines.key_order(bucket)}
     if following or within:
         headers[CURSOR_HEADER] = f"{following}{takes_parts}{within}"
@@ -196,5 +196,5 @@ async def delete_upload(request: Request[None]) -> None:
 
 def _backups(request: Request[Any]) -> Backups:
     if request.services.backups is None:
-        raise ProblemError(404, "NOCLUSTER", "this server has no files to back up")
+        raise ProblemError(404, "NOCLUSTER", "this server does not provide backups")
     return request.services.backups

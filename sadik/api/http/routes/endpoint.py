@@ -99,7 +99,7 @@ class Request(Generic[_BodyT]):
     body: bytes = b""
     audited: bytes = b""
 
-    def document(self, fault: str = "this is not what is taken here") -> _BodyT:
+    def document(self, fault: str = "invalid request body") -> _BodyT:
         """Decode the body of a POST. Raises ``InvalidRequest``, whose message begins with ``fault``."""
         assert self.takes.document is not None
         return decode_document(self.body or b"{}", self.takes.document, fault)

@@ -64,18 +64,20 @@ def _query(query: bytes) -> tuple[int, int, bytes, bool]:
     seen: set[str] = set()
     for name, text in parse_query(query):
         if name not in parameters or name in seen:
-            raise InvalidRequest("keys are listed with cursor, count, prefix and details, each at most once")
+            raise InvalidRequest(
+                "a key listing takes only cursor, count, prefix and details, each at most once"
+            )
         seen.add(name)
         parameters[name] = text
     for name in ("cursor", "count"):
         text = parameters[name]
         if not (text.isascii() and text.isdigit()) or len(text) > 19:
-            raise InvalidRequest(f"{name} is a number, or the cursor of the page before")
+            raise InvalidRequest(f"{name} must be a non-negative integer")
     count = int(parameters["count"])
     if not 1 <= count <= COUNT_MAX:
         raise InvalidRequest(f"count must be 1 to {COUNT_MAX}, not {count}")
     if parameters["details"] not in ("0", "1"):
-        raise InvalidRequest("details is 1 or 0")
+        raise InvalidRequest("details must be 1 or 0")
     return int(parameters["cursor"]), count, parameters["prefix"].encode(), parameters["details"] == "1"
 
 

@@ -207,7 +207,9 @@ class Lines:
                     if (size := size + len(line)) >= PAGE_BYTES and after is not None:
                         return lines, reached
                     if size > _WHOLE_BYTES_MAX:
-                        raise LimitReached("it is too large for one page; begin with the cursor 0:")
+                        raise LimitReached(
+                            "the collection is too large for one page; start the export with cursor=0:"
+                        )
         except LimitReached as error:
             raise LimitReached(f"key {escape(record.key[:200])}: {error}") from error
         return lines, b""

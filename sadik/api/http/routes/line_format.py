@@ -102,26 +102,26 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
         try:
             return binascii.a2b_base64(text, strict_mode=True)
         except ValueError:
-            raise InvalidRequest("with encoding base64 all names and values are base64") from None
+            raise InvalidRequest("with encoding base64, all names and values must be valid base64") from None
 
     def check(self, now_ms: int) -> None:
         """Raise InvalidRequest if the fields of the line are inconsistent."""
         parts = (self.value, self.siblings, self.set, self.hash, self.sorted_set, self.elements, self.stream)
         if parts.count(None) != len(parts) - 1:
             raise InvalidRequest(
-                "a line has just one of value, siblings, set, hash, sorted_set, list and stream"
+                "a line must have exactly one of value, siblings, set, hash, sorted_set, list and stream"
             )
         if self.value is None and (self.metadata or self.content_type):
-            raise InvalidRequest("content_type and metadata go with a value")
+            raise InvalidRequest("content_type and metadata are allowed only with value")
         if self.expires_at_ms not in NO_EXPIRY:
             if self.siblings is not None:
-                raise InvalidRequest("each of the siblings has an expires_at_ms of its own")
+                raise InvalidRequest("a line with siblings must set expires_at_ms on each sibling instead")
             _check_expiry(self.expires_at_ms, now_ms)
         for sibling in self.siblings or ():
             _check_expiry(sibling.expires_at_ms, now_ms)
         for name in self.fields_expire_at_ms:
             if name not in (self.hash or ()):
-                raise InvalidRequest("fields_expire_at_ms names only fields of the hash in its line")
+                raise InvalidRequest("fields_expire_at_ms may name only fields of the hash in the same line")
             _check_expiry(self.fields_expire_at_ms[name], now_ms, _FIELD_EXPIRY_MAX_MS)
 
     def kind(self) -> int:
@@ -167,9 +167,9 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
             return _position(name), value
         time_ms, sequence = int(entry_id[1]), int(entry_id[2] or 0)
         if not 0 < max(time_ms, sequence) < 1 << 64:
-            raise InvalidRequest(f"the id {name} must be above 0-0, with two numbers of 64 bits")
+            raise InvalidRequest(f"stream id {name} must be above 0-0 and consist of two 64-bit numbers")
         if not texts or len(texts) % 2:
-            raise InvalidRequest(f"the entry {name} needs a field at least, and a value for each field")
+            raise InvalidRequest(f"stream entry {name} needs at least one field, and a value for each field")
         return resp.stream_name(time_ms, sequence, 0), value
 
 
@@ -194,7 +194,7 @@ def stored_elements(line: ExportLine, bucket: bytes, key: bytes, value_bytes_max
     pairs = line.pairs()
     if not pairs:
         if not line.replace:
-            raise InvalidRequest("a collection has an element at least")
+            raise InvalidRequest("a collection must have at least one element")
         return pairs
     names, values = zip(*pairs, strict=True)
     check_elements(bucket, key, names, values, value_bytes_max)
@@ -205,7 +205,7 @@ def stored_elements(line: ExportLine, bucket: bytes, key: bytes, value_bytes_max
     if (line.elements or line.stream) and not all(
         map(is_record if line.stream else is_element, names, values)
     ):
-        raise InvalidRequest("a position or a value is none that an export has")
+        raise InvalidRequest("a list or stream element has an invalid position or value")
     return pairs
 
 
@@ -244,7 +244,7 @@ def has_passed(at_ms: int | None, now_ms: int) -> bool:
 
 def check_length(what: str, text: bytes, bytes_max: int = KEY_BYTES_MAX) -> None:
     if len(text) > bytes_max:
-        raise LimitReached(f"{what} has {len(text)} bytes; at most {bytes_max} are taken")
+        raise LimitReached(f"{what} has {len(text)} bytes; the limit is {bytes_max}")
 
 
 def check_elements(
@@ -261,7 +261,7 @@ def _check_expiry(at_ms: int | None, now_ms: int, limit_ms: int = _EXPIRY_MAX_MS
         raise InvalidRequest(f"invalid expire time {at_ms}: the limit is {limit_ms}")
     # A time in seconds would be read as a time in 1970, and the value would be skipped as expired.
     if at_ms is not None and now_ms < 4 * 1000 * at_ms < 16 * now_ms:
-        raise InvalidRequest(f"expires_at_ms is in milliseconds, and {at_ms} is in seconds")
+        raise InvalidRequest(f"expires_at_ms must be in milliseconds, but {at_ms} looks like seconds")
 
 
 def _position(text: str) -> bytes:
@@ -269,6 +269,6 @@ def _position(text: str) -> bytes:
         return bytes.fromhex(text)
     except ValueError:
         raise InvalidRequest(
-            f"{text[:50]!r} is no position in hexadecimal digits: write a list as an array, and the entries "
+            f"{text[:50]!r} is not a hexadecimal position: write a list as an array, and the entries "
             "of a stream under ids such as 1700000000000-0"
         ) from None

@@ -394,7 +394,7 @@ def _decoded_leniently(text: bytes) -> ExportLine:
     try:
         return from_json(text, ExportLine)
     except InvalidRequest as error:
-        raise InvalidRequest(f"this is no line of an export: {error}") from None
+        raise InvalidRequest(f"invalid import line: {error}") from None
 
 
 def _is_out_of_memory(error: SadikError) -> bool:

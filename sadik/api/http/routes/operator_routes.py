@@ -132,13 +132,13 @@ async def can_stop(request: Request[None]) -> CanStop:
     names = [text for name, text in query if name == "node"]
     is_terminating = ("terminating", "1") in query
     if len(names) + is_terminating != len(query) or len(names) > 1:
-        raise InvalidRequest(f"{request.template} takes node=NAME and terminating=1, and nothing else")
+        raise InvalidRequest(f"{request.template} takes only the parameters node=NAME and terminating=1")
     node, document = "".join(names), await overview.shared()
     if is_terminating:
         if not user.may(Permission.OPERATE):
             raise ProblemError(403, "NOPERM", user.refusal(Permission.OPERATE, b""))
         if node not in ("", document["node"]):
-            raise InvalidRequest(f"this is {document['node']}: ask {node} itself when it is terminating")
+            raise InvalidRequest(f"this node is {document['node']}: send terminating=1 to {node} itself")
         overview.note_terminating()
     try:
         verdict = await administration.can_stop(
@@ -296,7 +296,7 @@ def _bad_stage_query(request: Request[Any]) -> InvalidRequest:
 
 
 def _no_cluster() -> ProblemError:
-    return ProblemError(404, "NOCLUSTER", "this server knows nothing of a cluster")
+    return ProblemError(404, "NOCLUSTER", "this server does not provide cluster administration")
 
 
 @contextmanager

@@ -37,7 +37,7 @@ class RequestedKey:
             self._parameters.setdefault(name, []).append(text)
         encoding = self.one("encoding") or "text"
         if encoding not in ("text", "base64"):
-            raise InvalidRequest("encoding is text or base64")
+            raise InvalidRequest("encoding must be text or base64")
         self._is_base64 = encoding == "base64"
 
     # The query.
@@ -54,7 +54,7 @@ class RequestedKey:
         if text is None:
             return default
         if not (text.isascii() and text.isdigit()) or len(text) > 19 or not least <= int(text) <= most:
-            raise InvalidRequest(f"{name} is a whole number, {least} to {most}")
+            raise InvalidRequest(f"{name} must be an integer from {least} to {most}")
         return int(text)
 
     def place(self) -> tuple[int, int]:
@@ -79,7 +79,7 @@ class RequestedKey:
         try:
             return base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
-            raise InvalidRequest("with encoding=base64 all names and values are base64") from None
+            raise InvalidRequest("with encoding=base64, all names and values must be valid base64") from None
 
     def text(self, raw: bytes) -> str:
         """Encode a name or value for the answer."""
@@ -88,7 +88,7 @@ class RequestedKey:
         try:
             return raw.decode()
         except UnicodeDecodeError:
-            detail = "a name or value is no UTF-8 text; ask with encoding=base64"
+            detail = "a name or value is not valid UTF-8; repeat the request with encoding=base64"
             raise ProblemError(406, "ENCODING", detail) from None
 
     # Commands.
@@ -150,7 +150,7 @@ class RequestedKey:
         ttl_ms = self.number("ttl_ms", 0, 1, 1 << 48)
         non_empty = [command for command in commands if len(command) > 1]
         if not non_empty:
-            raise InvalidRequest("the document asks for nothing")
+            raise InvalidRequest("the request body contains no changes")
         replies = await self.replies(non_empty)
         failed = [reply for reply in replies if isinstance(reply, ErrorReply)]
         if ttl_ms and len(failed) < len(replies):
@@ -160,7 +160,7 @@ class RequestedKey:
         if failed:
             problem = from_error(await self.failure(failed[0]), writing=True)
             if len(failed) < len(replies):
-                problem.detail += "; other parts of the document were applied"
+                problem.detail += "; other changes in the request were applied"
                 problem.members["outcome"] = "unknown"
             raise problem
         remaining = iter(replies)
@@ -180,12 +180,12 @@ async def wrong_type(request: Request[Any]) -> ProblemError:
     if isinstance(kind, ErrorReply):
         return from_error(failure_of(kind), writing=False)
     if kind == b"stream":
-        detail = "the key holds a stream, which only Redis clients read"
+        detail = "the key holds a stream, which only Redis clients can read"
         return ProblemError(409, "WRONGTYPE", detail, members={"outcome": "refused", "holds": "stream"})
     paths = request.services.paths_by_type
     template = paths.get(kind, paths[b"string"])
     path = template.format(bucket=escape(request.bucket), key=escape(request.key))
     holds = kind.decode()
     members = {"outcome": "refused", "holds": holds, "path": path}
-    detail = f"the key holds a {holds}: {template} reads it, and DELETE ends it"
+    detail = f"the key holds a {holds}: read or delete it at {template}"
     return ProblemError(409, "WRONGTYPE", detail, members=members)

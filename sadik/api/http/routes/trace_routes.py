@@ -40,7 +40,7 @@ async def drop(request: Request[None]) -> None:
 
 def _tracer(request: Request[Any]) -> Tracer:
     if request.services.tracer is None:
-        raise ProblemError(404, "NOCLUSTER", "this server records no traces")
+        raise ProblemError(404, "NOCLUSTER", "this server does not provide request traces")
     return request.services.tracer
 
 

@@ -23,7 +23,7 @@ from sadik.client.answers import CONDITIONS
 from sadik.errors import InvalidRequest
 
 WAIT_MS_MAX: Final = 60_000
-_NO_CHANGE: Final = "this is no change of such a key"
+_NO_CHANGE: Final = "invalid request body for this key type"
 
 
 class Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -288,7 +288,7 @@ async def change_list(request: Request[ListChange]) -> typed.ListChanged:
     end = change.pop_from.upper().encode()
     if wait_ms:
         if not change.pop or change.push_left or change.push_right or change.remove or key.one("ttl_ms"):
-            raise InvalidRequest("wait_ms goes with a document that only pops")
+            raise InvalidRequest("wait_ms requires a request that only pops, without ttl_ms")
         return _list_changed(key, 0, await key.wait_for(end, change.pop, wait_ms))
     *replies, popped = await key.change(
         [b"LPUSH", *map(key.raw, change.push_left)],

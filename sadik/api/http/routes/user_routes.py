@@ -79,7 +79,7 @@ async def apply_order(logins: Logins, order: UserOrder) -> User:
     if not logins.is_required:
         with conflicts():
             raise InvalidRequest(
-                "this node has no secret, so everybody may do everything: start all nodes with --secret-file"
+                "this node has no secret, so it cannot have users: start all nodes with --secret-file"
             )
     # Hashing a password takes long, so it comes before the user's record is read.
     changes, generated = ({}, {}) if order.action == "remove" else await _changes_of(logins, order)
@@ -87,7 +87,7 @@ async def apply_order(logins: Logins, order: UserOrder) -> User:
         existing = logins.users.account(order.name)
         with conflicts():
             if order.action == "add" and existing is not None:
-                raise InvalidRequest(f"there is a user {order.name!r} already")
+                raise InvalidRequest(f"user {order.name!r} already exists")
             if order.action != "add" and existing is None:
                 raise InvalidRequest(f"there is no user {order.name!r}")
         if order.action == "remove":

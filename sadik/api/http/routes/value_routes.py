@@ -122,7 +122,7 @@ async def _read(request: Request[None]) -> web.Response:
 async def _change(request: Request[None]) -> web.Response:
     explain, options = _parse_query(request.query)
     if explain:
-        raise InvalidRequest("explain goes with GET")
+        raise InvalidRequest("explain is allowed only with GET")
     values, address = request.services.values, (request.bucket, request.key)
     context, condition = _context(request.http), preconditions.condition_of(request.http)
     if request.http.method == "PUT":
@@ -158,7 +158,7 @@ def _context(request: web.BaseRequest) -> bytes | None:
     if not values:
         return None
     if not values[0].isascii():
-        raise InvalidContext("a context is ASCII text as an answer gave it")
+        raise InvalidContext("the context is not ASCII; send it exactly as a response returned it")
     return values[0].encode("ascii")
 
 
@@ -171,13 +171,13 @@ def _metadata(request: web.BaseRequest) -> bytes:
     ]
     # The size is checked before encoding, so oversized metadata is never copied.
     if sum(len(name) + len(text) for name, text in fields) > 2 * METADATA_BYTES_MAX:
-        raise LimitReached(f"content type and metadata take at most {METADATA_BYTES_MAX} bytes")
+        raise LimitReached(f"content type and metadata exceed the limit of {METADATA_BYTES_MAX} bytes")
     return bodies.encode_metadata(request.headers.get("Content-Type"), fields)
 
 
 def _flag(values: list[str], name: str) -> bool:
     if len(values) > 1 or (values and values[0].lower() not in (*_TRUE, *_FALSE)):
-        raise InvalidRequest(f"{name} is 1 or 0, and given once")
+        raise InvalidRequest(f"{name} must be 1 or 0, and may be given only once")
     return bool(values) and values[0].lower() in _TRUE
 
 

@@ -151,9 +151,9 @@ def test_conditions_that_cannot_be_kept_are_refused():
                 ("PUT", KEY, {"If-None-Match": '"a", *'}, 400, "in double quotes"),
                 ("PUT", KEY, {"If-Match": ""}, 400, "in double quotes"),
                 ("PUT", KEY, {"If-Unmodified-Since": "today"}, 400, "send If-Match instead"),
-                ("PUT", "/v1/kv/plain/k", {"If-None-Match": "*"}, 400, "or use an exact bucket"),
-                ("DELETE", "/v1/kv/plain/k", {"If-Match": "*"}, 400, "cannot be promised"),
-                ("DELETE", "/v1/sets/0/set", {"If-Match": "*"}, 400, "cannot be promised"),
+                ("PUT", "/v1/kv/plain/k", {"If-None-Match": "*"}, 400, "or use a strongly consistent bucket"),
+                ("DELETE", "/v1/kv/plain/k", {"If-Match": "*"}, 400, "not supported for this write"),
+                ("DELETE", "/v1/sets/0/set", {"If-Match": "*"}, 400, "not supported for this write"),
                 ("DELETE", "/v1/kv/0/set", {"If-Match": "*"}, 409, "holds a set"),
             ):
                 answer = await ask(one, "n1", method, target, headers, b"")

@@ -165,7 +165,7 @@ def test_expiry_in_seconds_is_refused() -> None:
     async def test(full: Bucketful) -> None:
         value = b'{"value":"x","expires_at_ms":%d}' % (full.clock.wall_ms() // 1000 + 3600)
         for line in (value.replace(b"{", b'{"key":"k",'), b'{"key":"k","siblings":[%b]}' % value):
-            with pytest.raises(ProblemError, match="is in seconds"):
+            with pytest.raises(ProblemError, match="looks like seconds"):
                 await full.lines.write(b"a", line)
 
     run(test)
@@ -255,18 +255,18 @@ def test_large_values_are_read_some_at_a_time() -> None:
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        (b'{"key":"k"}', "just one of"),
-        (b'{"key":"k","value":"a","set":["b"]}', "just one of"),
+        (b'{"key":"k"}', "exactly one of"),
+        (b'{"key":"k","value":"a","set":["b"]}', "exactly one of"),
         (b'{"key":"k","value":"a","colour":"red"}', "unknown field `colour`"),
         (b'{"value":"a"}', "missing required field `key`"),
-        (b'{"key":"k","set":[]}', "an element at least"),
-        (b'{"key":"k","set":["a"],"metadata":{"a":"b"}}', "go with a value"),
-        (b'{"key":"k","siblings":[{"value":"a"}],"expires_at_ms":5}', "of its own"),
+        (b'{"key":"k","set":[]}', "at least one element"),
+        (b'{"key":"k","set":["a"],"metadata":{"a":"b"}}', "only with value"),
+        (b'{"key":"k","siblings":[{"value":"a"}],"expires_at_ms":5}', "on each sibling"),
         (b'{"key":"k","value":"a","encoding":"hex"}', "hex"),
-        (b'{"key":"?","value":"a","encoding":"base64"}', "are base64"),
+        (b'{"key":"?","value":"a","encoding":"base64"}', "valid base64"),
         (b'{"key":"k","sorted_set":{"a":"high"}}', "high"),
         (b'{"key":"k","value":"a","metadata":{"a b":"c"}}', "followed by a name"),
-        (b'{"key":"k","value":"' + b"x" * (VALUE_BYTES_MAX + 1) + b'"}', "at most 1048576"),
+        (b'{"key":"k","value":"' + b"x" * (VALUE_BYTES_MAX + 1) + b'"}', "the limit is 1048576"),
         (b'{"key":"text","set":["a"]}', "wrong kind of value"),
         (b'{"key":"k","value":"\xff"}', "UTF-8"),
         (b'{"key":"k","val', "it ends too early"),

@@ -53,7 +53,7 @@ def test_whether_a_node_may_stop_is_a_status() -> None:
         assert http.cluster.orders == [("can_stop", "n2"), ("can_stop", "")]
         for query in ("name=n2", "node=n1&node=n2", "node=n2&force=1"):
             answer = await http.request("GET", f"/v1/can-stop?{query}")
-            assert (answer.status, "takes node=NAME" in answer.json()["detail"]) == (400, True)
+            assert (answer.status, "parameters node=NAME" in answer.json()["detail"]) == (400, True)
         http.cluster.fault = Unavailable("node n2 must not stop now: n3 is down")
         answer = await http.request("GET", "/v1/can-stop?node=n2")
         assert (answer.status, answer.json()["detail"]) == (503, "node n2 must not stop now: n3 is down")
