@@ -66,7 +66,7 @@ def test_an_estimate_adds_its_columns_after_all_others():
     assert table.columns == ("a", "b", "c", "b_low", "b_high", "b_samples")
     assert table.rows == [("x", 2.0, 5, 1.0, 3.0, 9), ("y", None, 6, None, None, None)]
     assert table.folded() == [("a", ["x", "y"]), ("b", [Estimate(2.0, 1.0, 3.0, 9), None]), ("c", [5, 6])]
-    with pytest.raises(InvalidRequest, match="no column 'd'; there are a, b"):
+    with pytest.raises(InvalidRequest, match="unknown column 'd'; the columns are a, b"):
         table.column("d")
 
 

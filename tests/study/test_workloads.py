@@ -97,7 +97,7 @@ def test_a_log_keeps_its_transactions_and_names_what_it_leaves_out(tmp_path, enc
         ("fault=none,kill+freeze", "before the next"),
         ("distribution=zipf,normal", "zipf, uniform"),
         ("hash=blake3,md5", "md5"),
-        ("engine=log,memory", "is neither"),
+        ("engine=log,memory", "supports only the log engine"),
     ],
 )
 def test_wrong_words_are_refused_by_name(words, cause):

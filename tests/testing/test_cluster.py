@@ -73,7 +73,7 @@ def test_wrong_use_is_named(shared: Cluster) -> None:
         shared.split(["n1", "n2"], "n1")
     with pytest.raises(InvalidRequest, match="at least one node"):
         Cluster(0)
-    with pytest.raises(ClusterError, match="n1 has ended: sadik-node: partitions must be"):
+    with pytest.raises(ClusterError, match="n1 has exited: sadik-node: partitions must be"):
         Cluster(1, options=["--partitions", "3"])
     assert issubclass(ClusterError, SadikError)
 

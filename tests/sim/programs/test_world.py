@@ -55,7 +55,10 @@ async def test_a_cut_holds_until_it_is_healed_also_for_new_nodes(world, nodes):
     world.heal()
     await form_cluster(a, b, c)
     assert not await lost(c)
-    for wrong, text in ((partial(world.cut, "mars"), "called 'mars'"), (partial(world.heal, a), "no cut")):
+    for wrong, text in (
+        (partial(world.cut, "mars"), "unknown node or site 'mars'"),
+        (partial(world.heal, a), "no active cut"),
+    ):
         with pytest.raises(InvalidRequest, match=text):
             wrong()
 
@@ -172,7 +175,7 @@ async def test_random_faults_are_over_after_their_block(world, nodes):
     assert all(fault.end_ms >= 0 for fault in world.history.faults)
     await form_cluster(cluster)
     await cluster[2].put(b"key", b"v", w=3)
-    with pytest.raises(InvalidRequest, match="not 'flood'"):
+    with pytest.raises(InvalidRequest, match="unknown fault kind 'flood'"):
         world.random_faults("flood")
 
 
