@@ -95,7 +95,7 @@ class ClusterSettings:
             name: setting for name, setting in remote.items() if setting > self._settings.get(name, (-1, ""))
         }
         if len(self._settings | newer) > _SETTINGS_MAX:
-            raise ProtocolError(f"more than {_SETTINGS_MAX} settings")
+            raise ProtocolError(f"the merged settings table would have more than {_SETTINGS_MAX} settings")
         if newer:
             self._store(self._settings | newer)
         return bool(newer)

@@ -336,10 +336,12 @@ def test_no_route_leads_a_user_into_a_spare_bucket():
             )
 
             client = await log_in(world, "admin", b"shop")
-            assert b"belong to conversions" in await client.call(b"SADIK.USE", spare)
+            assert b"are reserved for conversions" in await client.call(b"SADIK.USE", spare)
             await client.call(b"SADIK.USE", b"shop")
             for name, password in ((b"admin", PASSWORD.encode()), (b"default", SECRET)):
-                assert b"belong to conversions" in await client.call(b"AUTH", name + b"~" + spare, password)
+                assert b"are reserved for conversions" in await client.call(
+                    b"AUTH", name + b"~" + spare, password
+                )
             assert await client.call(b"GET", b"string") == b"$-1\r\n"
 
             server = HttpServer(

@@ -41,7 +41,7 @@ from tests.client.fake_nodes import KEY, FakeNode, client
         ("INTERNAL internal error; it may have been applied", InternalError, None),
         ("BUSY half of it may have been applied", Overloaded, True),
         ("UNAVAILABLE 1 of 2 answered; may have been applied", Unavailable, True),
-        ("THROTTLED bucket 'b' may make 5 requests a second; try again in 70 ms", TooManyRequests, False),
+        ("THROTTLED bucket 'b' may make 5 requests per second; try again in 70 ms", TooManyRequests, False),
         ("QUOTA bucket 'b' holds 7 of 5 bytes", QuotaReached, False),
         ("STRANGE news", SadikError, None),
     ],

@@ -281,7 +281,7 @@ def test_a_read_beyond_a_limit_is_not_tried_elsewhere():
     """The limit is that of all nodes; the error says how long to wait."""
 
     async def story() -> None:
-        reply = b"-THROTTLED user 'ann' may make 5 requests a second; try again in 170 ms\r\n"
+        reply = b"-THROTTLED user 'ann' may make 5 requests per second; try again in 170 ms\r\n"
         async with FakeNode(lambda _: reply) as node, client(node) as session:
             for call in (session.get(KEY), session.counter(KEY).add()):
                 with pytest.raises(TooManyRequests) as caught:

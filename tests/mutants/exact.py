@@ -316,7 +316,7 @@ def a_term_that_retires_confirms_its_requests() -> Iterator[None]:
     close = Term.close
 
     def trusting(self: Any, reason: str, *, is_clean: bool = False) -> None:
-        close(self, reason, is_clean=reason == "the owner retires")
+        close(self, reason, is_clean=reason == "the leader is stepping down")
 
     with replaced(Term, "close", trusting):
         yield

@@ -70,8 +70,8 @@ def test_documents_show_the_tokens_of_the_ring():
     ("change", "text"),
     [
         ({"action": "placement"}, "needs 'placement' or 'vnodes'"),
-        ({**TOKENS, "node": "n1"}, "a change of the placement has no 'node'"),
-        ({"action": "leave", "node": "n1", "vnodes": 3}, "a change has no 'vnodes'"),
+        ({**TOKENS, "node": "n1"}, "unknown field 'node' in a change of the placement"),
+        ({"action": "leave", "node": "n1", "vnodes": 3}, "unknown field 'vnodes' in a change of the layout"),
         ({"action": "placement", "vnodes": 3}, "balanced has no vnodes"),
         ({"action": "placement", "placement": "ring"}, "installed are: balanced, copysets, tokens"),
     ],

@@ -229,7 +229,7 @@ def test_an_exact_bucket_through_backups_and_other_numbers_of_processes(tmp_path
         (node,) = target.nodes
         node.command(b"SET", b"plain", b"key")
         reasons = sadik(node, "restore", backup, code=1)["reasons"]
-        assert reasons == ["bucket '0' is plain here, and exact in the backup"]
+        assert reasons == ["bucket '0' is eventually consistent here, but strongly consistent in the backup"]
         node.command(b"FLUSHDB")
         assert sadik(node, "restore", backup)["kept"] == 0
         assert node.document("GET", "/v1/buckets/0")["consistent"]

@@ -64,4 +64,4 @@ def test_a_node_that_has_lost_its_disk_is_no_copy(cluster: Cluster) -> None:
 
 
 def test_who_is_no_member(cluster: Cluster) -> None:
-    assert refusal(cluster, "n1", "n4") == "node n4 is no member of the cluster"
+    assert refusal(cluster, "n1", "n4") == "node n4 is not a member of the cluster"

@@ -103,7 +103,9 @@ class User:
 def refuse_spare(bucket: bytes) -> None:
     """Raise ``InvalidRequest`` if a client has named a spare bucket."""
     if bucket.startswith(SPARE_PREFIX):
-        raise InvalidRequest(f"buckets whose names begin with {SPARE_PREFIX.decode()} belong to conversions")
+        raise InvalidRequest(
+            f"bucket names that begin with {SPARE_PREFIX.decode()} are reserved for conversions"
+        )
 
 
 OPERATOR: Final = User("default", [(ALL_BUCKETS, Level.ADMIN)])

@@ -159,14 +159,14 @@ class Quota:
 
     def full(self) -> QuotaReached:
         """Return the error for a write that is rejected because the limit on bytes is reached."""
-        text = f"{self.what} '{self.name}' holds {self.held} of {self.bytes_max} bytes; deletes make room"
-        return QuotaReached(text)
+        text = f"{self.what} '{self.name}' holds {self.held} of {self.bytes_max} bytes"
+        return QuotaReached(f"{text}; delete keys to free space")
 
     def throttled(self) -> TooManyRequests:
         """Return the error for a rate-limited request, with the time after which to retry."""
         # The tokens may have been refilled since the check that failed.
         wait_ms = max(math.ceil((self._tokens_needed - self._tokens) / self.share * 1000), 1)
-        text = f"{self.what} '{self.name}' may make {self.requests_max} requests a second"
+        text = f"{self.what} '{self.name}' may make {self.requests_max} requests per second"
         return TooManyRequests(f"{text}; try again in {wait_ms} ms", retry_after_ms=wait_ms)
 
 
@@ -252,7 +252,8 @@ class Quotas:
         self._clock = node.clock
         self._refusals = registry.counter(
             "sadik_quota_refusals_total",
-            "Requests refused by a limit: of a user or a bucket (of), on requests or bytes (limit).",
+            "Requests rejected by a quota, by its subject (of: user or bucket) and kind "
+            "(limit: requests or bytes).",
             labels=("of", "limit"),
         )
         self._quotas: dict[bytes, Quota] = {}
@@ -471,7 +472,7 @@ class Quotas:
             try:
                 use = _DECODER.decode(frame.payload)
             except DECODE_ERRORS as error:
-                log.warning("node %s does not say what is used there: %s", node, error)
+                log.warning("node %s sent a malformed quota usage report: %s", node, error)
                 continue
             self._demands[node] = now_ns, use.wanted
             self._stored_bytes.setdefault(node, {}).update(use.held)

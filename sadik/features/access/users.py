@@ -84,19 +84,19 @@ _FIELDS: Final = tuple(name for name in Account.__struct_fields__ if name not in
 def check_account(account: Account) -> None:
     """Raise ``InvalidRequest`` if a field of the account is out of range."""
     if not re.fullmatch(NAME, account.name):
-        raise InvalidRequest("a user's name is 1 to 64 letters, digits and any of . _ @ + -")
+        raise InvalidRequest("a user name must be 1 to 64 letters, digits and any of . _ @ + -")
     if account.name == "default":
-        raise InvalidRequest("'default' is whoever knows the secret of the nodes, and stays as it is")
+        raise InvalidRequest("the user 'default' logs in with the cluster secret, and cannot be changed")
     if not 0 <= account.stamp < 1 << 64:
-        raise InvalidRequest(f"a stamp is uint64, not {account.stamp}")
+        raise InvalidRequest(f"a user's timestamp must be a uint64, not {account.stamp}")
     if max(len(account.password), len(account.token)) > _CREDENTIAL_BYTES_MAX:
-        raise InvalidRequest(f"a credential takes at most {_CREDENTIAL_BYTES_MAX} bytes")
+        raise InvalidRequest(f"a credential must be at most {_CREDENTIAL_BYTES_MAX} bytes")
     patterns = (*account.read, *account.write, *account.admin)
     if len(patterns) > GRANTS_MAX:
-        raise LimitReached(f"a user has at most {GRANTS_MAX} patterns of buckets, not {len(patterns)}")
+        raise LimitReached(f"a user may have at most {GRANTS_MAX} bucket patterns, not {len(patterns)}")
     for pattern in patterns:
         if not 1 <= len(pattern) <= 255:
-            raise InvalidRequest(f"a pattern of buckets is 1 to 255 bytes, not {len(pattern)}")
+            raise InvalidRequest(f"a bucket pattern must be 1 to 255 bytes, not {len(pattern)}")
     for name in _LIMITS:
         check_limit(name, getattr(account, name) or None)
 
@@ -112,7 +112,7 @@ def _decode_records(data: bytes) -> list[_AccountRecord]:
         for account in accounts:
             check_account(account)
     except (*DECODE_ERRORS, InvalidRequest) as error:
-        raise ProtocolError(f"not a list of users: {error}") from None
+        raise ProtocolError(f"invalid user table: {error}") from None
     return accounts
 
 
@@ -186,7 +186,9 @@ class UserRegistry:
             account = replace(account, stamp=known.stamp + 1)
         check_account(account)
         if known is None and len(self._accounts) >= USERS_MAX:
-            raise LimitReached(f"there are {USERS_MAX} users, with those removed; no more can be added")
+            raise LimitReached(
+                f"the limit of {USERS_MAX} users, including removed ones, is reached; no more can be added"
+            )
         return self._store(account, FieldTimestamps.whole(account.stamp, begins_incarnation=True))
 
     def change(self, known: Account, timestamp: int, changes: Mapping[str, Any]) -> int:
@@ -219,7 +221,7 @@ class UserRegistry:
         records = _decode_records(data)
         # Nodes that add users at the same time may exceed the limit together.
         if len(self._accounts.keys() | {record.name for record in records}) > 2 * USERS_MAX:
-            raise ProtocolError(f"more than {2 * USERS_MAX} users")
+            raise ProtocolError(f"the merged user table would have more than {2 * USERS_MAX} users")
         changed = False
         for record in records:
             merged = self._merged(record)

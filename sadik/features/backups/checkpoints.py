@@ -140,7 +140,7 @@ class Checkpoints:
             StorageError: The log cannot be synced or read.
         """
         if part not in self._parts:
-            raise InvalidRequest(f"a node has {' and '.join(self._parts)}, and no {part[:64]!r}")
+            raise InvalidRequest(f"unknown log {part[:64]!r}: a node's logs are {' and '.join(self._parts)}")
         conversions = self._conversions()
         engine, sync = self._parts[part]
         name = self._entropy.random_bytes(8).hex()
@@ -265,7 +265,7 @@ class Checkpoints:
     def _find(self, name: str) -> _PinnedCheckpoint:
         pinned = self._pinned.get(name)
         if pinned is None or pinned.lost:
-            reason = pinned.lost if pinned is not None else "it is not known here"
+            reason = pinned.lost if pinned is not None else "it was released, or the node has restarted"
             raise Unavailable(f"the checkpoint cannot be copied any more: {reason}")
         return pinned
 
@@ -286,7 +286,7 @@ class Checkpoints:
             if pinned.lost and is_idle:
                 del self._pinned[name]
             elif not pinned.lost and (is_full or is_idle):
-                pinned.lost = DISK_IS_FULL if is_full else "nobody has asked for so long"
+                pinned.lost = DISK_IS_FULL if is_full else "its lease has expired"
                 pinned.checkpoint.release()
         if self._pinned:
             self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._release_idle)

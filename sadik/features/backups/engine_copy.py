@@ -92,7 +92,7 @@ class EngineCopy:
                 self._copy.detach()
                 return await computed(self._worker.compute, self._copy.finish)
             await self._throttle.rest(self._clock.monotonic_ns() - began_ns, size)
-        return "it was released"
+        return "the checkpoint was released"
 
     def _delete(self) -> None:
         with suppress(StorageError, OSError):

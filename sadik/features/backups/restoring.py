@@ -58,9 +58,9 @@ _RESTORED: Final = b"restored:"
 _CONCURRENT_PARTITIONS: Final = 8
 """The number of strongly consistent partitions that are restored concurrently."""
 _REFUSALS: Final = {
-    replica.INVALID: "takes it for no version set",
-    replica.LIMIT: "has too many values of it",
-    replica.CLOCK: "has a clock that is behind the time at which it was written",
+    replica.INVALID: "rejects it as an invalid version set",
+    replica.LIMIT: "rejects it because the key would have too many siblings or be too large",
+    replica.CLOCK: "rejects it because its timestamp is ahead of that node's clock",
     NOT_STORED: "cannot store it",
     NO_MEMORY: "has no memory for it",
 }
@@ -117,7 +117,7 @@ class RestoreService:
             engine.system_put(name, b"1")
         elif cluster_id != self._cluster_id:
             warnings.append(
-                "the backup is of another cluster, so keys that were deleted since an earlier restore may "
+                "the backup is from another cluster, so keys that were deleted since an earlier restore may "
                 "come back"
             )
         elif lost := await self._proofs.ambiguous_losses_since(made_ms):
@@ -176,7 +176,10 @@ class RestoreService:
             bucket = self._store.buckets.get(name)
             if bucket.is_strong:
                 mismatched += len(numbers)
-                reasons.append(f"{_format_bucket(name)} is exact here, and plain in the backup")
+                reasons.append(
+                    f"{_format_bucket(name)} is strongly consistent here, but eventually "
+                    "consistent in the backup"
+                )
                 continue
             for node, index in (
                 self._group_by_replica(batch, np.array(numbers, np.int32), bucket) if numbers else ()
@@ -252,7 +255,10 @@ class RestoreService:
         for name, numbers in buckets.items():
             if not self._store.buckets.get(name).is_strong:
                 refused += len(numbers)
-                reasons.append(f"{_format_bucket(name)} is plain here, and exact in the backup")
+                reasons.append(
+                    f"{_format_bucket(name)} is eventually consistent here, but strongly "
+                    "consistent in the backup"
+                )
                 continue
             for piece in pieces_of(_item(batch, i) for i in numbers):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
@@ -274,7 +280,7 @@ class RestoreService:
             batch, _, _, _ = packets.decode_sets([packet])
             spans = batch.buckets()
         except (ProtocolError, ValueError) as error:
-            raise InvalidRequest(f"this is no packet of version sets: {error}") from None
+            raise InvalidRequest(f"invalid packet of version sets: {error}") from None
         hash_names(batch, self._store.buckets.placement_rules, self._store.buckets.hasher)
         buckets: ByBucket = {}
         for name, first, stop, _ in spans:

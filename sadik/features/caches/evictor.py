@@ -466,7 +466,8 @@ class Evictor(BackgroundWorker):
         else:
             self._tombstones.count_evicted(bucket, keys)
             log.warning(
-                "cache %s is emptied, because it is full of tombstones that not all nodes can confirm",
+                "cache %s was flushed, because it is full of tombstones that cannot be "
+                "purged until all nodes confirm them",
                 repr(bucket.name)[1:],
             )
         finally:

@@ -74,7 +74,10 @@ class Exclusions:
         """
         core = self._core
         if self.absent() != exclusion.node or not core.exchange.is_complete:
-            raise Unavailable(f"node {core.id} cannot do without node {exclusion.node}")
+            raise Unavailable(
+                f"node {core.id} cannot exclude node {exclusion.node}: it is not the only "
+                "node that is down, or data is being repaired"
+            )
         if any(node_of(target) != exclusion.node for target in core.hints.waiting):
             raise Unavailable(f"node {core.id} has hints to deliver")
         exchange, number = core.exchange, core.batches.view.number
@@ -83,7 +86,7 @@ class Exclusions:
         if exchange.last_round_with_live_peers <= self._earlier_round:
             if not exchange.statistics().running:
                 exchange.repair(None)
-            raise Unavailable(f"node {core.id} is comparing its data with the other nodes")
+            raise Unavailable(f"node {core.id} must first finish anti-entropy with the other nodes")
 
     def record(self, exclusion: Exclusion) -> int:
         """Store an exclusion; returns the engine's ticket. Raises ``StorageError``."""
@@ -106,7 +109,10 @@ class Exclusions:
         """Apply an exclusion of this node by dropping its copies. Raises ``StorageError``."""
         self.drop_copies(list(exclusion.buckets))
         self._store(Exclusion(NodeId(""), exclusion.stamp, ()))
-        log.warning("the other nodes have evicted keys without this node, so its caches are refilled")
+        log.warning(
+            "the other nodes evicted keys while this node was unreachable, so its caches are "
+            "refilled from them"
+        )
 
     def _store(self, exclusion: Exclusion) -> int:
         ticket = self._engine.system_put(_RECORD, msgspec.msgpack.encode(exclusion))

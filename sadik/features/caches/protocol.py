@@ -332,7 +332,7 @@ class EvictionProtocol(Feature):
     def _fail(self, lots: list[int], error: Exception) -> None:
         """Stop tracking lots after an error. Their tombstones stay."""
         if not self.has_failed:
-            log.info("the tombstones of evicted keys stay for now: %s", error)
+            log.info("the tombstones of evicted keys cannot be purged yet: %s", error)
         self.has_failed = True
         self._finish_lots(lots, 0)
 
@@ -425,7 +425,7 @@ class EvictionProtocol(Feature):
         if evicts_only_volatile(bucket.properties) and is_taken_over(self._core, peer, bucket, request.items):
             raise Unavailable(f"node {peer} no longer coordinates these keys")
         if len(self.tombstones.store(bucket, request.items)) < len(request.items):
-            raise Unavailable(f"node {self._me} refuses some tombstones")
+            raise Unavailable(f"node {self._me} rejected some tombstones of evicted keys")
         self.on_remote_delete(peer, request)
         if request.lot:
             self.tombstones.add_lot(peer, request.lot, bucket, request.items)
@@ -451,7 +451,7 @@ class EvictionProtocol(Feature):
         exclusion, without, ticket = request.exclusion, "", 0
         can_prepare = self._has_no_former_replica() if exclusion else self.are_all_replicas_up
         if request.layout != core.batches.view.layout.mark or not can_prepare:
-            raise Unavailable(f"node {self._me} does not see all nodes, or data moves")
+            raise Unavailable(f"node {self._me} cannot reach all nodes, or rebalancing is in progress")
         if exclusion is not None:
             self.exclusions.check(exclusion)
             without, ticket = exclusion.node, self.exclusions.record(exclusion)
@@ -482,7 +482,7 @@ class EvictionProtocol(Feature):
                     case EvictionHistory():
                         self._catch_up(node, notice)
             except SadikError as error:
-                log.warning("a notice of node %s on its caches is not taken: %s", node, error)
+                log.warning("cannot apply a cache notice from node %s: %s", node, error)
 
     def _catch_up(self, node: NodeId, history: EvictionHistory) -> None:
         """Handle an ``EvictionHistory``: apply the missed flushes, and drop outdated copies."""

@@ -417,8 +417,8 @@ class CollectionCache(WriteObserver):
         if self._memory.is_overfull and collection.bytes_used() > self._bytes_max:
             self._forget(digest)
             raise LimitReached(
-                "the node has no memory for the order of this collection: raise --memory-max, delete keys, "
-                "or ask for single elements"
+                "the node has too little memory to index this collection: raise --memory-max, delete keys, "
+                "or read single elements"
             )
         if last < reading.last:
             return False

@@ -306,10 +306,10 @@ class CollectionComparer:
             try:
                 answers = decoded(payload, CollectionDeltas).answers
                 if len(answers) != len(asked):
-                    raise ProtocolError(f"{len(answers)} answers to {len(asked)} questions")
+                    raise ProtocolError(f"got {len(answers)} collection deltas for {len(asked)} requests")
                 known = [self._merge_delta(node, asked[at], answers[at]) for at in range(len(asked))]
             except (ProtocolError, StorageError) as error:
-                log.warning("what node %s says of collections is not taken: %s", node, error)
+                log.warning("cannot apply the collection deltas from node %s: %s", node, error)
                 self._give_up(asked)
                 continue
             for at in range(len(asked)):
@@ -327,7 +327,7 @@ class CollectionComparer:
                 if key[:8] != asked.digest[:8] or not is_element(
                     collection.key, key, name, collection.hasher
                 ):
-                    raise ProtocolError("an element of another collection")
+                    raise ProtocolError("a delta contains an element of another collection")
             asked.is_same = False
             if max(self._store.merge_items(answer.items)) > replica.KNOWN:
                 return False
@@ -351,7 +351,7 @@ class CollectionComparer:
             try:
                 requests = decoded(payload, DeltaRequests).requests
             except ProtocolError as error:
-                log.warning("node %s sent malformed questions on collections: %s", node, error)
+                log.warning("node %s sent a malformed request for collection deltas: %s", node, error)
                 continue
             cold_reads = self._store.cold_reads
             cold_reads.defers = True

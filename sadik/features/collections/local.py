@@ -49,4 +49,4 @@ class LocalCollections(Feature):
         """Reject a new guard during shutdown, unless the key has no other coordinator."""
         node = self._node
         if not node.health.is_stopping or node.routing.route(bucket, key, single=True) is not None:
-            raise Misrouted(f"node {node.id} stops; nothing was done, try again")
+            raise Misrouted(f"node {node.id} is shutting down; nothing was done, try again")

@@ -235,7 +235,7 @@ class CollectionReader(Feature):
         except SadikError as failure:
             result = failure
         except Exception:
-            log.exception("a collection was not compared")
+            log.exception("unexpected error in the quorum read of a collection")
             result = InternalError("an internal error; nothing was read")
         done(reference, result)
 
@@ -400,7 +400,7 @@ class CollectionReader(Feature):
         collection = local.visible
         target = (hashed_key.bucket.name, hashed_key.key, collection.kind, collection.cleared_at)
         if not 0 <= reply.bits <= _BITS_MAX or len(reply.fingerprints) != 8 << reply.bits:
-            raise ProtocolError(f"node {node} sent fingerprints that are none")
+            raise ProtocolError(f"node {node} sent malformed fingerprints of a collection")
         own = np.frombuffer(collection.fingerprints(reply.bits), np.uint64)
         parts = np.flatnonzero(own != np.frombuffer(reply.fingerprints, np.uint64)).tolist()
         while parts:
@@ -413,7 +413,7 @@ class CollectionReader(Feature):
             if part.cleared_at > collection.cleared_at:
                 return False
             if part.taken < 1:
-                raise ProtocolError(f"node {node} does not say what it has")
+                raise ProtocolError(f"node {node} replied without comparing any part of the collection")
             stale = self._merge(node, hashed_key, local, part.items)
             if stale and is_primary:
                 payload = encode_items(stale, READ_REPAIR)
@@ -437,7 +437,7 @@ class CollectionReader(Feature):
             known_name, local_set = known.get(key, (name, b""))
             name = name or known_name
             if not is_element(hashed_key.name, key, name, hashed_key.bucket.hasher):
-                raise ProtocolError(f"node {node} sent an element that nobody asked for")
+                raise ProtocolError(f"node {node} sent an element of another collection")
             merged = versions.merge(local_set, remote_set)
             if merged != local_set:
                 repairs.append((key, name, merged))
@@ -480,13 +480,13 @@ class CollectionReader(Feature):
     def _answer(self, hashed_key: HashedKey, local: LocalCopy, request: CollectionRequest) -> CollectionReply:
         """Reply with this node's version sets of the differing elements, for as many parts as fit."""
         if len(request.fingerprints) % _FINGERPRINT_BYTES or not 0 <= request.bits <= _BITS_MAX:
-            raise ProtocolError("fingerprints of elements that are none")
+            raise ProtocolError("the request has malformed element fingerprints")
         remote_prints: dict[int, set[bytes]] = {part: set() for part in request.parts}
         for at in range(0, len(request.fingerprints), _FINGERPRINT_BYTES):
             element_print = request.fingerprints[at : at + _FINGERPRINT_BYTES]
             part = int.from_bytes(element_print[:8], "big") >> (64 - request.bits)
             if part not in remote_prints:
-                raise ProtocolError("fingerprints of elements in other parts")
+                raise ProtocolError("the request has fingerprints of elements outside the listed parts")
             remote_prints[part].add(element_print)
         items: list[tuple[bytes, bytes, bytes]] = []
         size = taken = 0
@@ -494,7 +494,9 @@ class CollectionReader(Feature):
             if size >= _REPLY_BYTES:
                 break
             if not 0 <= part < 1 << request.bits:
-                raise InvalidRequest(f"there is no part {part} of 2**{request.bits}")
+                raise InvalidRequest(
+                    f"part {part} is out of range: the collection has 2**{request.bits} parts"
+                )
             text = packed(local.visible.prints(request.bits, part))
             own = {text[at : at + _FINGERPRINT_BYTES] for at in range(0, len(text), _FINGERPRINT_BYTES)}
             digests = [

@@ -156,7 +156,7 @@ class Watches(Feature):
                 watch = decoded(frame.payload, Watch)
                 take(node, Watched(watch.bucket, watch.key, watch.kind, watch.after), watch.number)
             except SadikError as error:
-                log.warning("node %s sent a malformed watch: %s", node, error)
+                log.warning("node %s sent a malformed WATCH or WAKE message: %s", node, error)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         """Poll the watches that a lost node coordinated, and drop those of its own clients."""

@@ -139,7 +139,7 @@ class StrongBucket:
 
     def stop(self) -> list[asyncio.Task[None]]:
         """Give up all roles, and return the cancelled tasks."""
-        self._release(range(len(self.roles)), "the node stops")
+        self._release(range(len(self.roles)), "the node is shutting down")
         for task in self._tasks:
             task.cancel()
         return list(self._tasks)
@@ -156,7 +156,7 @@ class StrongBucket:
     def on_suspected(self, suspected: Collection[NodeId]) -> None:
         """Stop following suspected leaders. If this node is suspected, it retires its own terms."""
         for following in [role for role in self._followings if role.leader in suspected]:
-            following.leave("the owner is passed over")
+            following.leave("the leader was demoted")
         for term in list(self.terms) if self.me in suspected else ():
             term.retire()
 
@@ -361,7 +361,7 @@ class StrongBucket:
             self.hard_state.save()
         except StorageError as error:
             # This is safe: no other node learns of the state before a later write has persisted it.
-            log.warning("the state of an exact bucket is not stored: %s", error)
+            log.warning("cannot persist the election state of a strongly consistent bucket: %s", error)
 
     # Requests from other nodes.
 
@@ -429,10 +429,10 @@ class StrongBucket:
         partitions, ballot = [origin.partition for origin in join.origins], join.position.ballot
         self._check_partitions(partitions)
         if any(self.hard_state.promised[partition] > ballot for partition in partitions):
-            session.end("this replica has promised to a higher ballot", is_outbid=True)
+            session.end("this replica has promised a higher ballot", is_outbid=True)
             return
         self._promise(partitions, ballot)
-        self._release(partitions, "the owner has invited this replica again")
+        self._release(partitions, "the leader has invited this replica again")
         following = Following(self.hard_state, session, join, self._on_left)
         self._followings.append(following)
         self._set_role(partitions, following)
@@ -448,7 +448,7 @@ class StrongBucket:
         if [hard_state.cursors[partition].position for partition in partitions] != message.positions or any(
             hard_state.promised[partition].node != session.node for partition in partitions
         ):
-            raise Unavailable("the copy has changed")
+            raise Unavailable("the replica's copy of the partition has changed since its vote")
         ballot = hard_state.promised[partitions[0]]
         self._schedule.yield_to_candidate(
             [partition for partition, promised in enumerate(hard_state.promised) if promised == ballot],
@@ -457,7 +457,7 @@ class StrongBucket:
         if not message.is_salvaged and any(
             hard_state.conditions[partition] != INTACT for partition in partitions
         ):
-            raise Unavailable("the copy is not sound")
+            raise Unavailable("the replica's copy of the partition may be missing records")
         try:
             session.send(
                 Differences(differences(hard_state, message.ranges, skips_unreadable=message.is_salvaged))
@@ -552,7 +552,7 @@ class StrongBucket:
         try:
             await election.run()
         except SadikError as error:
-            log.info("an election in the exact bucket %r has failed: %s", self.name, error)
+            log.info("a leader election in strongly consistent bucket %r has failed: %s", self.name, error)
         finally:
             self.elections.remove(election)
             if not_won := [

@@ -342,7 +342,7 @@ class Election:
             session.forget()
         if not isinstance(answer, Differences):
             raise Unavailable(
-                f"node {source} gives no records: {getattr(answer, 'reason', 'a wrong answer')}"
+                f"cannot fetch records from node {source}: {getattr(answer, 'reason', 'unexpected reply')}"
             )
         return answer
 
@@ -370,14 +370,15 @@ class Election:
         if empty := [partition for partition, base in bases.items() if base == NO_POSITION]:
             self._hard_state.note_loss(empty, is_total=True)
             log.warning(
-                "%d partitions of the exact bucket %r have lost all of their copies, and begin empty",
+                "%d partitions of strongly consistent bucket %r have lost all of their "
+                "copies, and begin empty",
                 *(len(empty), name),
             )
         if others := bases.keys() - empty:
             self._hard_state.note_loss(others, is_total=False)
             log.warning(
-                "%d partitions of the exact bucket %r have no sound copy that a majority vouches for. "
-                "They go on from the best copy that is left, which may lack acknowledged writes",
+                "%d partitions of strongly consistent bucket %r have lost data on a majority of replicas. "
+                "They continue from the best remaining copy, which may lack acknowledged writes",
                 *(len(others), name),
             )
 

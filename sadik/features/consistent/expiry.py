@@ -54,7 +54,9 @@ def check_entry(sizes: Sequence[int]) -> None:
     The limit leaves out the largest record, so a single record of any size fits.
     """
     if sum(sizes) - max(sizes, default=0) > ENTRY_BYTES_MAX:
-        raise LimitReached(f"one change of an exact bucket takes at most {ENTRY_BYTES_MAX} bytes")
+        raise LimitReached(
+            f"an atomic write in a strongly consistent bucket must be at most {ENTRY_BYTES_MAX} bytes"
+        )
 
 
 def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes] = ()) -> None:

@@ -81,7 +81,7 @@ class Following:
             Compare(name, self._receiver.next_request(), [], uncopied=uncopied)
         ):
             # Otherwise this replica would acknowledge all rounds, but never finish its transfer.
-            self.leave("the queue to the owner is full")
+            self.leave("the send queue to the leader is full")
 
     def _on_message(self, message: Message) -> None:
         if isinstance(message, Round):
@@ -95,7 +95,9 @@ class Following:
     def _on_round(self, message: Round) -> None:
         """Store a round's entries in order, advance the position, and acknowledge the round."""
         if message.number != self._round + 1:
-            raise ProtocolError(f"round {message.number} has come after round {self._round}")
+            raise ProtocolError(
+                f"replication round {message.number} arrived out of order, after round {self._round}"
+            )
         hard_state = self._hard_state
         packets: list[bytes] = []
         for entry in message.entries:

@@ -129,7 +129,7 @@ def stored_states(stored: Mapping[bytes, bytes], space: int) -> dict[int, tuple[
     name = b"exact:%d" % space
     if name not in stored:
         return {}
-    with reading("the state of an exact bucket"):
+    with reading("the state of a strongly consistent bucket"):
         table = msgspec.msgpack.decode(stored[name], type=_StateTable)
         cursors = _cursors_of(table, name, stored)
         return {
@@ -196,7 +196,7 @@ class HardState:
         self._dirty = set(range(count))
         self._is_saved = self._name in stored
         if self._is_saved:
-            with reading("the state of an exact bucket"):
+            with reading("the state of a strongly consistent bucket"):
                 self._load(stored)
 
     def _load(self, stored: Mapping[bytes, bytes]) -> None:
@@ -402,7 +402,9 @@ class HardState:
             raise self.store.memory.error()
         as_replacements(batch, self.bucket.space, TIMESTAMP_LIMIT)
         if batch.status.count(replica.MERGED) < batch.count:
-            raise ProtocolError("an entry of an exact bucket holds an invalid version set")
+            raise ProtocolError(
+                "a replicated write of a strongly consistent bucket holds an invalid version set"
+            )
         return batch
 
 

@@ -187,7 +187,8 @@ class LeaderRequests:
         bucket.mark_unverified(bucket.hard_state.partition_of(digest))
         if term is not None and not term.is_open:
             raise Misrouted(
-                "the owner cannot read a record, and gets it from another replica; nothing was done"
+                "the partition's leader cannot read a record, and is fetching it from "
+                "another replica; nothing was done"
             )
 
     # Whole collections, and whole buckets.
@@ -273,7 +274,7 @@ class LeaderRequests:
     ) -> LeaderReply:
         """Execute a request and have it confirmed if this node leads, or else forward it."""
         if (bucket := self._buckets.get(request.bucket)) is None:
-            raise Unavailable("the bucket has just become plain; nothing was done")
+            raise Unavailable("the bucket has just become eventually consistent; nothing was done")
         route = bucket.routes(is_forwarded=is_forwarded)[request.partition]
         if route is None:
             raise no_leader(bucket, request.partition)
@@ -302,7 +303,9 @@ class LeaderRequests:
         """Handle a request that another node has forwarded."""
         request: LeaderRequest = decoded(payload, LeaderRequest)  # type: ignore[arg-type]
         if request.bucket not in self._buckets:
-            raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
+            raise Misrouted(
+                "the node does not know yet that the bucket is strongly consistent; nothing was done"
+            )
         if isinstance(request, Clear) and self._is_stale(peer):
             raise Misrouted("the node was paused; nothing was done")
         if request.partition >= len(self._buckets[request.bucket].roles):

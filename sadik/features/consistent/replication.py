@@ -247,7 +247,8 @@ class StrongReplication(Feature):
                 )
             except Exception as error:  # noqa: BLE001  The commands get the error.
                 copies.deadline_error = Unavailable(
-                    f"the copy of an exact partition is not usable: {error!r}; nothing was read"
+                    "cannot use the records fetched from another partition's leader: "
+                    f"{error!r}; nothing was read"
                 )
             done(False)
 
@@ -331,7 +332,8 @@ class StrongReplication(Feature):
         for record in transaction.changes():
             if not isinstance(record.dot_source, Term) or not record.dot_source.is_open:
                 return by_key(
-                    [record], Misrouted("this node does not own the exact partition; nothing was done")
+                    [record],
+                    Misrouted("this node is not the leader of the key's partition; nothing was done"),
                 )
             changes.setdefault(record.dot_source, []).append(record)
         outcome = CommitOutcome({}, {})

@@ -13,7 +13,7 @@ from sadik.features.consistent import voting
 from sadik.features.consistent.bucket import StrongBucket
 from sadik.features.consistent.voting import INCOMPLETE, INTACT
 
-LEADER_CHANGED: Final = "the owner of the exact partition has just changed; nothing was done"
+LEADER_CHANGED: Final = "the partition's leader has just changed; nothing was done"
 """The error message for a request whose term has ended."""
 
 
@@ -35,7 +35,8 @@ def _missing_majority_error(bucket: StrongBucket, partition: int) -> QuorumMisse
         needed = len(nodes) // 2 + 1
         if len(nodes) - len(down) < needed:
             return QuorumMissed(
-                f"{len(nodes) - len(down)} of {needed} replicas of the exact partition can be reached; "
+                f"{len(nodes) - len(down)} of {needed} replicas of the strongly consistent "
+                "partition can be reached; "
                 "nothing was done",
                 required=needed,
                 reasons=tuple((str(node), "down") for node in down),
@@ -47,7 +48,7 @@ def no_leader(bucket: StrongBucket, partition: int) -> Unavailable:
     """Return the error for a request on a partition that currently has no reachable leader."""
     if (shortage := _missing_majority_error(bucket, partition)) is not None:
         return shortage
-    text = f"partition {partition} of the exact bucket has no owner now"
+    text = f"partition {partition} of the strongly consistent bucket has no leader now"
     # Without an intact copy, the election waits for all members, even those that hold no data.
     if bucket.hard_state.conditions[partition] != INTACT and (
         down := [node for node in sorted(bucket.members()) if not bucket.is_up(node)]

@@ -66,15 +66,17 @@ def pieces_of(items: Iterable[Item]) -> list[Piece]:
     seen: set[bytes] = set()
     for item in items:
         digest, name, stored = item
-        if reason := "a record comes twice" if digest in seen else _rejection_reason(name, stored):
-            raise InvalidRequest(f"this is no packet of an exact bucket: {reason}")
+        if reason := "a record appears twice" if digest in seen else _rejection_reason(name, stored):
+            raise InvalidRequest(f"invalid packet for a strongly consistent bucket: {reason}")
         seen.add(digest)
         if key_bytes(name) == len(name):
             pieces.append(Piece(item, []))
         elif pieces and pieces[-1].key[1] == name[: key_bytes(name)]:
             pieces[-1].elements.append(item)
         else:
-            raise InvalidRequest("this is no packet of an exact bucket: an element comes without its key")
+            raise InvalidRequest(
+                "invalid packet for a strongly consistent bucket: an element is not preceded by its key"
+            )
     return pieces
 
 
@@ -91,7 +93,7 @@ def _rejection_reason(name: bytes, stored: bytes) -> str:
         and sum(value.kind not in (typed.HEAD, typed.TOTAL) for value in values) > 1
     ):
         return "a record has siblings"
-    return "a stamp is too large" if versions.timestamp_max(stored) >= _TIMESTAMP_MAX else ""
+    return "a timestamp is too large" if versions.timestamp_max(stored) >= _TIMESTAMP_MAX else ""
 
 
 async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], Record]) -> int:

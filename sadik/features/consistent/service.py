@@ -330,8 +330,8 @@ class StrongService(Feature):
     def _on_new(self, session: ReplicaSession, message: Message) -> None:
         """Pass the first message of a session to its bucket. Raises ``Unavailable`` to reject it."""
         if not isinstance(message, Poll | Join | Compare | NoLeader):
-            session.end("the talk is over")
+            session.end("the session has ended")
         elif message.bucket not in self.buckets or not self._is_running or self._is_unverified():
-            raise Unavailable(f"node {self._me} takes no part in this exact bucket now")
+            raise Unavailable(f"node {self._me} is not serving this strongly consistent bucket now")
         else:
             self.buckets[message.bucket].on_new(session, message)

@@ -94,7 +94,11 @@ class ReplicaSessions:
                 elif not isinstance(message, End):
                     self._on_new(ReplicaSession(self, node, frame.request), message)
             except (SadikError, *DECODE_ERRORS) as error:
-                log.debug("a session with node %s about an exact bucket ends: %s", node, error)
+                log.debug(
+                    "closed a replication session of a strongly consistent bucket with node %s: %s",
+                    node,
+                    error,
+                )
                 ReplicaSession(self, node, frame.request).end(str(error))
                 if handler is not None:
                     handler(End(str(error)))

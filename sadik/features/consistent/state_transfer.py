@@ -153,7 +153,9 @@ class CopyReceiver:
     def store_reply(self, answer: Sequence[Difference]) -> None:
         """Store the reply to the last request. Raises ``ProtocolError`` or ``StorageError``."""
         if not 0 < len(answer) <= len(self._asked):
-            raise ProtocolError(f"{len(answer)} ranges were answered, and {len(self._asked)} asked for")
+            raise ProtocolError(
+                f"a state transfer reply has {len(answer)} ranges, but {len(self._asked)} were requested"
+            )
         cursors: dict[int, TermCursor] = {}
         for asked, (reached, items, removed) in zip(self._asked, answer, strict=False):
             is_last = reached == digest_range(asked.partition, self._hard_state.partition_bits)[1]

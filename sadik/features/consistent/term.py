@@ -211,7 +211,7 @@ class Term(DotSource):
     def confirm(self, done: Confirmed, deadline_ns: int, used: PartitionsUsed | None = None) -> None:
         """Call ``done`` once a majority has stored all entries so far, and still follows this leader."""
         if self.is_closed:
-            done(self._quorum_error("the owner has changed"))
+            done(self._quorum_error("the leader has changed"))
             return
         self._waiters.append(_RoundWaiter(self._round + 1, deadline_ns, done, used))
         self._flush_soon()
@@ -244,7 +244,7 @@ class Term(DotSource):
         payload, self._entries = encode(Round(self._round, self._entries)), []
         for follower in self._followers.values():
             if follower.session is not None and not follower.session.send(payload):
-                self._drop(follower, "the queue to the follower is full")
+                self._drop(follower, "the send queue to the follower is full")
 
     # Followers.
 
@@ -265,7 +265,7 @@ class Term(DotSource):
                 if not follower.session.send(
                     Join(self.hard_state.bucket.name, self._round, self.cursor.position, origins)
                 ):
-                    self._drop(follower, "the queue to the follower is full")
+                    self._drop(follower, "the send queue to the follower is full")
         return has_invited
 
     def _drop(self, follower: Follower, reason: str) -> None:
@@ -317,13 +317,13 @@ class Term(DotSource):
             self._host.mark_unverified(error.partition)
             return
         if follower.session is not None and not follower.session.send(Differences(ranges)):
-            self._drop(follower, "the queue to the follower is full")
+            self._drop(follower, "the send queue to the follower is full")
 
     def _divide(self, groups: list[list[int]]) -> None:
         """Replace this term with one term per group. They keep the ballot, so no election is needed."""
         waiters, self._waiters = self._waiters, deque()
         position = self.cursor.position._replace(stamp=self.timestamp_above(0))
-        self.close("the owner divides its term")
+        self.close("the leader is splitting its term")
         parts = [
             Term(
                 self._host,
@@ -388,12 +388,12 @@ class Term(DotSource):
         """Return the error for unconfirmed requests, which names each voter that is behind."""
         voters = self.cursor.voters[-1]
         reasons = tuple(
-            (str(node), "it has not confirmed" if follower.is_caught_up else "it does not follow")
+            (str(node), "it has not confirmed" if follower.is_caught_up else "it is not following the leader")
             for node, _ in voters
             if (follower := self._followers[node]).confirmed < self._round
         )
         return QuorumMissed(
-            f"no majority of the exact partition has confirmed, {why}",
+            f"no majority of the partition's replicas has confirmed: {why}",
             required=len(voters) // 2 + 1,
             received=len(voters) - len(reasons),
             reasons=reasons,
@@ -416,7 +416,7 @@ class Term(DotSource):
         """Time out requests, drop silent followers, and move the voters towards the wanted replicas."""
         if overdue := [waiter for waiter in self._waiters if waiter.deadline_ns <= now_ns]:
             self._waiters = deque(waiter for waiter in self._waiters if waiter.deadline_ns > now_ns)
-            error = self._quorum_error("the time is over")
+            error = self._quorum_error("the request timed out")
             for waiter in overdue:
                 _notify(waiter.done, error)
         extra_ns = self._host.limits.extra_ns()
@@ -430,7 +430,7 @@ class Term(DotSource):
         if self.is_open or self._will_open():
             self._majority_seen_ns = now_ns
         elif now_ns - self._majority_seen_ns > NO_MAJORITY_NS + extra_ns:
-            self.close("no majority follows")
+            self.close("the leader has lost its majority")
         if self.is_open and self._confirmed >= self._voters_round:
             if now_ns >= self._review_ns:
                 self._review_leadership(now_ns, degraded)
@@ -499,7 +499,7 @@ class Term(DotSource):
             next_voters = (voters[0], assigned)
         else:
             for node in sorted(self._followers.keys() - {self._host.me, *self.assigned, *nodes_of(voters)}):
-                self._drop(self._followers.pop(node), "the follower is no replica any more")
+                self._drop(self._followers.pop(node), "the follower is no longer a replica")
             return False
         with suppress(StorageError):
             self.write(None, b"", voters=next_voters)
@@ -525,7 +525,9 @@ class Term(DotSource):
         self.is_retiring = True
         self._update_open()
         deadline_ns = self._host.clock.monotonic_ns() + NO_MAJORITY_NS + self._host.limits.extra_ns()
-        self.confirm(lambda error: self.close("the owner retires", is_clean=error is None), deadline_ns)
+        self.confirm(
+            lambda error: self.close("the leader is stepping down", is_clean=error is None), deadline_ns
+        )
 
     def close(self, reason: str, *, is_clean: bool = False) -> None:
         """Step down. ``is_clean`` says that a majority has confirmed all requests."""
@@ -554,4 +556,4 @@ def _notify(done: Confirmed, error: Unavailable | None) -> None:
         done(error)
     except Exception:
         # Do not propagate the error, because other requests wait for the same round.
-        log.exception("the answer to a request in an exact bucket was not taken")
+        log.exception("unexpected error while completing a request in a strongly consistent bucket")

@@ -70,7 +70,7 @@ class _Outdated(Unavailable):
     """Clients have changed the bucket in a way that requires another attempt."""
 
 
-_CANCELLED: Final = "an operator or another node has called the conversion off"
+_CANCELLED: Final = "an operator or another node has cancelled the conversion"
 _ATTEMPTS: Final = 5
 _CATCH_UPS_MAX: Final = 8
 _CAUGHT_UP_NS: Final = 50_000_000
@@ -127,8 +127,8 @@ class ConversionDriver:
         try:
             await self.complete(name, conversion)
         except SadikError as error:
-            text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the change has gone on"
-            raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
+            text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the conversion resumes"
+            raise Unavailable(f"{text}, which happens automatically", maybe_applied=True) from error
 
     async def _run_to_commit_point(self, name: bytes, target: bytes, named: tuple[str, ...]) -> Conversion:
         """Bring a conversion to its commit point, after which it can no longer be cancelled."""
@@ -206,7 +206,7 @@ class ConversionDriver:
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
         replies = await self._propose_phase(name, conversion)
         if conversion.target and any(reply.has_records for reply in replies.values()):
-            raise _Outdated("the bucket has just got its first keys")
+            raise _Outdated("the empty bucket received its first keys during the conversion")
         bucket, uncopied = self._buckets.get(name), conversion.uncopied
         if conversion.target and conversion.absent:
             uncopied = uncopied.extended(bucket.generation, bucket.flushed_at, conversion.absent)
@@ -218,7 +218,7 @@ class ConversionDriver:
         assert target is not None
         replies = await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
         if not await until(lambda: self._members.view.layout.is_settled, 1000 + self._limits.extra_ms(2)):
-            raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
+            raise InvalidRequest("rebalancing is still in progress: check it with `sadik moves`")
         self._check_capacity(name, target, replies)
         layout = self._members.view.layout.mark
 
@@ -282,7 +282,7 @@ class ConversionDriver:
             if not (keepers := [node for node, reply in replies.items() if reply.has_hints]):
                 return replies
             await asyncio.sleep(_HINTS_PAUSE_S)
-        raise Unavailable(f"node {keepers[0]} has hints to deliver, as `sadik hints --wait` shows")
+        raise Unavailable(f"node {keepers[0]} has hints to deliver: wait for them with `sadik hints --wait`")
 
     def _check_capacity(
         self, name: bytes, target: BucketProperties, replies: dict[NodeId, PauseReply]
@@ -422,4 +422,4 @@ class ConversionDriver:
         try:
             await self._pauses.sync_metadata(name, nodes)
         except Unavailable as error:
-            log.info("the phase of a conversion spreads by gossip: %s", error)
+            log.info("cannot announce a conversion's phase to all nodes, so gossip will spread it: %s", error)

@@ -63,7 +63,9 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
         core.hint_sync.sync_now()
         # A further write by the same actor would supersede the records that have left the data log.
         core.store.redraw_actor()
-        log.warning("%d records missed a conversion, and go to bucket %s", count, repr(target.name)[1:])
+        log.warning(
+            "%d records missed a conversion, and are being moved to bucket %s", count, repr(target.name)[1:]
+        )
 
 
 def _pages(core: Node, bucket: Bucket, flushed_at: int, *, with_hints: bool) -> Iterator[list[Item]]:

@@ -60,7 +60,7 @@ class Records(Packed, frozen=True, tag=1):
 
     def __post_init__(self) -> None:
         if len(self.removed) % DIGEST_BYTES:
-            raise ValueError(f"a digest has {DIGEST_BYTES} bytes")
+            raise ValueError(f"each digest must have {DIGEST_BYTES} bytes")
 
 
 class Check(Packed, frozen=True, tag=2):
@@ -89,7 +89,7 @@ class Fetch(Packed, frozen=True, tag=3):
         if any(
             len(after) not in (0, DIGEST_BYTES) or len(last) != DIGEST_BYTES for after, last in self.ranges
         ):
-            raise ValueError(f"a digest has {DIGEST_BYTES} bytes")
+            raise ValueError(f"each digest must have {DIGEST_BYTES} bytes")
 
 
 Order = Step | Records | Check | Fetch

@@ -135,7 +135,7 @@ class ConversionParticipant:
         """Return a request's copy. Raises ``Unavailable`` if it is gone, or the disk has lost data since."""
         copy, engine = self._copies.get(request.bucket), self._store.engine
         if copy is None or copy.timestamp != request.stamp:
-            raise Unavailable(f"node {self._peers.node} has restarted, or has called the conversion off")
+            raise Unavailable(f"node {self._peers.node} has restarted, or has cancelled the conversion")
         if engine.losses != copy.losses or engine.in_doubt:
             raise Unavailable(f"node {self._peers.node} has lost data that is not repaired yet")
         return copy
@@ -187,7 +187,7 @@ class ConversionParticipant:
             or (conversion.stamp, conversion.phase) != (timestamp, ConversionPhase.COPYING)
             or name in self._copies
         ):
-            raise Unavailable(f"node {self._peers.node} has called the conversion off")
+            raise Unavailable(f"node {self._peers.node} has cancelled the conversion")
         ticket = self._buckets.update(
             self._buckets.get(name), staged=StagedCopy(self._buckets.next_space(), timestamp)
         )
@@ -221,7 +221,7 @@ class ConversionParticipant:
         is_current = not partitions or await self._strong.wait_until_current(name, partitions)
         await copy.sender.catch_up(is_last=True)
         if not is_current or (partitions and not self._strong.is_intact(name, partitions)):
-            raise Unavailable(f"node {self._peers.node} lacks writes to the exact bucket")
+            raise Unavailable(f"node {self._peers.node} lacks writes to the strongly consistent bucket")
 
     # The staged copy.
 
@@ -239,7 +239,8 @@ class ConversionParticipant:
             )
             if replica.CLOCK in batch.status[: batch.count]:
                 raise InvalidRequest(
-                    "a wrong clock has stamped some keys in the future, so they cannot become plain yet: "
+                    "some keys have timestamps in the future, so the bucket cannot become "
+                    "eventually consistent yet: "
                     "use `sadik export` and `sadik import`"
                 )
             if batch.status.count(replica.MERGED, 0, batch.count) < batch.count:

@@ -158,7 +158,7 @@ class CopySender:
     def _raise_failure(self) -> None:
         for task in self._tasks:
             if task.cancelled():
-                raise Unavailable("the conversion is called off")
+                raise Unavailable("the conversion was cancelled")
             if task.done():
                 task.result()
 
@@ -236,12 +236,12 @@ class CopySender:
         while fetch.ranges:
             reply = await self._call(node, fetch)
             if reply.last and reply.last <= fetch.ranges[0][0]:
-                raise ProtocolError("a page of a copy that does not go on")
+                raise ProtocolError("a page fetched for a conversion does not advance past the previous one")
             if reply.packet:
                 batch = packets.decode_sets([reply.packet])[0]
                 self._store.merge(batch)
                 if max(batch.status[: batch.count]) > replica.KNOWN:
-                    raise Unavailable(f"node {self._peers.node} refuses a record of node {node}")
+                    raise Unavailable(f"node {self._peers.node} rejected a record from node {node}")
             fetch = Fetch(_split(fetch.ranges, reply.last)[1], b"")
 
     def _check_page(self, page: PackedScan, ranges: Ranges) -> int:
@@ -296,7 +296,7 @@ class CopySender:
         """Have a partition's sender merge records that have changed on this replica."""
         items = [item for item in items if item[2]]
         if items and any(await push(self._peers, sender, items, "conversion")):
-            raise Unavailable(f"node {sender} refuses a record of node {self._peers.node}")
+            raise Unavailable(f"node {sender} rejected a record from node {self._peers.node}")
 
     def _send_items(self, items: list[Item]) -> None:
         """Send changed records to the new replicas. An empty version set becomes a removal."""

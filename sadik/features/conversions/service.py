@@ -155,7 +155,7 @@ class Conversions(Feature):
         """Handle an operator's CANCEL step, as the driver."""
         conversion = self._buckets.get(name).conversion
         if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
-            raise InvalidRequest("the keys are copied already, so the conversion cannot be called off")
+            raise InvalidRequest("the keys are copied already, so the conversion cannot be cancelled")
         self._buckets.convert(name, conversion.cancelled())
 
     async def wait_for_rebalancing(self) -> None:
@@ -234,7 +234,7 @@ class Conversions(Feature):
         reason = str(error).partition(";")[0]
         if self._buckets.get(name).is_converting and reason != self.waits.get(name):
             self.waits[name] = reason
-            log.warning("the conversion of bucket %s waits: %s", repr(name)[1:], reason)
+            log.warning("the conversion of bucket %s is blocked: %s", repr(name)[1:], reason)
 
     async def yield_to_driver(self, name: bytes) -> None:
         """End this node's work on a bucket before another driver begins."""

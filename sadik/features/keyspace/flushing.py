@@ -95,7 +95,7 @@ class BucketFlusher:
                 partition = view.partition_of(digest_in_bucket(bucket, b""))
             live, required = int(targets.live_primaries[partition]), targets.n // 2 + 1
             if live < required:
-                text = f"a flush needs {required} replicas of partition {partition}, and reaches {live}"
+                text = f"a flush needs {required} replicas of partition {partition}, but reaches only {live}"
                 raise QuorumMissed(f"{text}; {NOTHING_DONE}", required=required, received=live)
 
     async def flush(self, name: bytes) -> None:

@@ -57,7 +57,10 @@ class OneCoordinator:
                 # The change gets the lowest possible timestamp, so that it never undoes an operator's change.
                 properties = msgspec.structs.replace(bucket.properties, updates="one")
                 self._buckets.set_properties(name, properties, named=["updates"])
-                log.info("bucket %s has transactions on several partitions: updates=one", repr(name)[1:])
+                log.info(
+                    "bucket %s has transactions on several partitions, so it was switched to updates=one",
+                    repr(name)[1:],
+                )
         except StorageError:
             # A full disk must not fail the transaction. Another node coordinates it, and makes the switch.
             self._unable_until_ns = self._now_ns() + _RETRY_NS

@@ -75,7 +75,8 @@ class StrongLister(BucketLister):
                 raise ProtocolError(f"partitions must be below {len(routes)}")
             if (route := routes[partition]) is None:
                 raise Unavailable(
-                    f"partition {partition} of the exact bucket has no owner now; nothing was read"
+                    f"partition {partition} of the strongly consistent bucket has no leader "
+                    "now; nothing was read"
                 )
             if isinstance(route, Term):
                 terms[route] = None
@@ -87,7 +88,9 @@ class StrongLister(BucketLister):
             keys, end, gaps = await (super()._list_local(part) if node is None else self._ask(node, part))
             # A salvaged partition has no better copy, so its unreadable records are accepted as lost.
             if gaps and not (gaps == ListingGaps.DAMAGED and all(term.is_salvaged for term in terms)):
-                raise Unavailable("the owner of an exact partition cannot read a record; nothing was read")
+                raise Unavailable(
+                    "the leader of a strongly consistent partition cannot read a record; nothing was read"
+                )
             found |= keys
             ends += [end] if end else []
         deadline_ns = self._batches.deadline_ns()

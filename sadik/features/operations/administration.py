@@ -47,7 +47,7 @@ log = logging.getLogger("sadik.administration")
 
 _LISTED_MAX: Final = 3
 """The maximum number of buckets, and of broken links, that the refusal of a stop lists."""
-_SHORTAGE_ADVICE: Final = "make room or add a node, or commit with --force"
+_SHORTAGE_ADVICE: Final = "free up space or add a node, or commit with --force"
 
 
 class Administration:
@@ -149,7 +149,9 @@ class Administration:
         if layout.is_settled:
             return ""
         reason = (await self.moves())["waits_for"]
-        return f"the data of layout {layout.version} is still moving{reason and f'. Blocked: {reason}'}"
+        return (
+            f"rebalancing for layout {layout.version} is still in progress{reason and f'. Blocked: {reason}'}"
+        )
 
     async def stage(self, change: Mapping[str, Any]) -> dict[str, Any]:
         """Stage a change for the next commit.
@@ -164,7 +166,9 @@ class Administration:
         is_placement = change.get("action") == "placement"
         fields = {"placement", "vnodes"} if is_placement else {"node", "capacity", "with"}
         if unknown := sorted(set(change) - {"action", *fields}):
-            raise InvalidRequest(f"a change{' of the placement' * is_placement} has no {unknown[0]!r}")
+            raise InvalidRequest(
+                f"unknown field {unknown[0]!r} in a change of the {'placement' if is_placement else 'layout'}"
+            )
         if is_placement:
             self._members.stage(LayoutChange.of_placement(self._placement(change)))
             return await self.plan()
@@ -181,7 +185,7 @@ class Administration:
                 LayoutChange,
             )
         except msgspec.ValidationError as error:
-            raise InvalidRequest(f"this is no change of the layout: {error}") from None
+            raise InvalidRequest(f"invalid layout change: {error}") from None
         self._members.stage(msgspec.structs.replace(staged, processes=self._joining_process_count(staged)))
         return await self.plan()
 
@@ -243,7 +247,7 @@ class Administration:
                 f"the plan has changed since {plan_name}: it is {plan.name} now; look at it again"
             )
         if plan.changes and (in_flight := await self._in_flight()):
-            raise InvalidRequest(f"{in_flight}. Commit when that is over")
+            raise InvalidRequest(f"{in_flight}. Commit after it has finished")
         if refusal := self._require_replicas(plan, force=force).refusal:
             raise InvalidRequest(refusal)
         if plan.shortages and not force:
@@ -275,7 +279,7 @@ class Administration:
         """
         name = NodeId(node or node_of(self._members.me))
         if name not in self._members.present():
-            raise InvalidRequest(f"node {name} is no member of the cluster")
+            raise InvalidRequest(f"node {name} is not a member of the cluster")
         check = partial(self._check_stop, name, overview, names_buckets)
         if is_terminating:
             refusal = await self._stops.acquire(check, terminating_nodes(overview))
@@ -354,7 +358,9 @@ class Administration:
             name for name in self._members.present() - {NodeId(node)} if node_of(name) == node
         )
         if up := [name for name in other_processes if name == self._members.me or self._peers.is_up(name)]:
-            raise InvalidRequest(f"process {up[0]} is up: only a node that is down for good is removed")
+            raise InvalidRequest(
+                f"process {up[0]} is up: only a node that is permanently down can be removed"
+            )
         for name in (NodeId(node), *other_processes):
             self._members.remove(name)
         return self.members()
@@ -380,7 +386,7 @@ class Administration:
             raise InvalidRequest(f"the data of node {node} is still being copied to others")
         if hint_count := self._hints.statistics().present:
             raise InvalidRequest(
-                f"node {node} keeps {hint_count} hints for other nodes: wait for `sadik hints --wait`"
+                f"node {node} still stores {hint_count} hints for other nodes: wait for `sadik hints --wait`"
             )
 
     async def _plan(self) -> LayoutPlan:
@@ -405,7 +411,7 @@ class Administration:
             for node in sorted({*map(node_of, down)} & set(plan.receives))
         ]
         if reason := missing_majority(plan.after, down, changes):
-            waits.append(f"the data moves only when some of them are back: {reason}")
+            waits.append(f"rebalancing must wait until some of the nodes that are down return: {reason}")
         return replace(plan, violations=[*plan.violations, *sorted(waits)])
 
     def _require_replicas(
@@ -458,7 +464,7 @@ class Administration:
             Unavailable: Hints remain after ``timeout_ms``.
         """
         if not await self._wait_hints(timeout_ms / 1000):
-            raise Unavailable(f"not all hints are delivered after {timeout_ms} ms")
+            raise Unavailable(f"some hints are still undelivered after {timeout_ms} ms")
         return self.hints()
 
     def repair(self, partition: int | None) -> dict[str, Any]:

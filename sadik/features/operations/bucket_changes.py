@@ -154,7 +154,7 @@ class BucketChanges(PropertyChanges):
             return True
         if any(resized.bucket == bucket for resized in self._members.view.layout.resized):
             raise InvalidRequest(
-                f"n of this bucket is becoming {known.properties.n}: wait until that is done"
+                f"the bucket is being rebalanced to n={known.properties.n}: wait until that is done"
             )
         self._check_conversion(bucket, removes=True)
         await self._conversions.run(bucket, None)
@@ -180,7 +180,7 @@ class BucketChanges(PropertyChanges):
         refuse_spare(bucket)
         self._conversions.check(bucket, removes=removes)
         if becomes_strong and sum(other.is_strong for other in self._buckets.by_name.values()) >= BUCKETS_MAX:
-            raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
+            raise LimitReached(f"a cluster has at most {BUCKETS_MAX} strongly consistent buckets")
 
 
 def _needs_conversion(before: BucketProperties, after: BucketProperties) -> bool:

@@ -92,7 +92,10 @@ class RebalancingOverview:
         document = await self._ask(RebalancingRequest(bytes_per_second))
         missed = [entry["node"] for entry in document["nodes"] if not entry["up"]]
         if missed:
-            raise Unavailable(f"all nodes have the limit but {', '.join(missed)}", maybe_applied=True)
+            raise Unavailable(
+                f"the rate limit was set on all nodes except {', '.join(missed)}, which did not answer",
+                maybe_applied=True,
+            )
         return document
 
     def takes_ms(self, size: int) -> int:

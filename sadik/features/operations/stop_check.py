@@ -95,19 +95,19 @@ def absences(
         elif not report["status"]["writable"]:
             down[name] = f"{name} refuses writes"
         elif node_of(name) in hinted:
-            behind[name] = f"{name} is being sent what it has missed"
+            behind[name] = f"{name} is still receiving hints"
         elif not report["repair"].get("complete", True):
-            behind[name] = f"{name} has lost data, which the other replicas are bringing back"
+            behind[name] = f"{name} has lost data, which the other replicas are restoring"
         elif overview["time_ms"] - member["since_ms"] < _REPORT_AGE_MAX_MS + extra_ms:
             # Other nodes may have stored hints for it after their reports.
-            behind[name] = f"{name} was away until a moment ago"
+            behind[name] = f"{name} has only just come back"
     return down, behind
 
 
 def non_voters(overview: Mapping[str, Any]) -> dict[NodeId, str]:
     """Return the nodes that cannot confirm writes in a strongly consistent partition, with reasons."""
     return {
-        process["node"]: f"{process['node']} is not up to date in an exact bucket"
+        process["node"]: f"{process['node']} is not up to date in a strongly consistent bucket"
         for process in whole_nodes.processes(overview["nodes"])
         if process["report"] and process["report"].get("exact", {}).get("behind")
     }

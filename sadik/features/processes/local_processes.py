@@ -101,7 +101,7 @@ class LocalProcesses:
 
     async def _answer(self, sender: NodeId, request: ProcessRequest) -> tuple[Any]:
         if node_of(sender) != node_of(self.me) or request.name not in self._handlers:
-            raise InvalidRequest(f"{self.me} takes no order {request.name[:40]!r} from {sender}")
+            raise InvalidRequest(f"{self.me} does not accept the command {request.name[:40]!r} from {sender}")
         return (await self._run_handler(request),)
 
     async def _run_handler(self, request: ProcessRequest) -> Any:

@@ -84,7 +84,7 @@ def test_requests_beyond_the_limit_are_told_when_to_come_back() -> None:
         document = refused.json()
         assert (document["code"], document["outcome"]) == ("THROTTLED", "refused")
         assert document["retry_after_ms"] == 200
-        assert document["detail"] == "bucket 'b' may make 5 requests a second; try again in 200 ms"
+        assert document["detail"] == "bucket 'b' may make 5 requests per second; try again in 200 ms"
         assert (await web.ask("GET", "/v1/kv/b/6")).status == 429
         # Facts and other buckets are not concerned.
         assert (await web.ask("GET", "/v1/buckets/b")).status == 200

@@ -202,7 +202,7 @@ def test_an_owner_that_is_cut_off_answers_nothing(words):
             (owner,) = owners_of(one, b"k")
             one.cut(owner)
             reply = await call(one, owner, *words.split())
-            assert reply.startswith(b"-UNAVAILABLE no majority of the exact partition")
+            assert reply.startswith(b"-UNAVAILABLE no majority of the partition")
             assert UNKNOWN in reply or words != "SET k 3"
 
     run(story())

@@ -291,7 +291,7 @@ def test_a_lost_checkpoint_costs_only_the_unfinished_file(sadik, scripted, tmp_p
     monkeypatch.setattr("sadik.cli.remote.RETRY_S", 0)
     source = Source(scripted, tmp_path / "source", keys=300)
     first, second, *_ = sorted((source.place / "log").glob("*.segment"))
-    failures = [lost_checkpoint("it is not known here")]
+    failures = [lost_checkpoint("it was released, or the node has restarted")]
 
     def fails(number, asked):
         return failures.pop() if failures and f"{second.name}&offset=1000" in asked.path else None
@@ -305,7 +305,9 @@ def test_a_lost_checkpoint_costs_only_the_unfinished_file(sadik, scripted, tmp_p
     assert sadik("verify", str(backup)).code == 0
 
 
-@pytest.mark.parametrize(("reason", "attempts"), [("it is not known here", 3), (DISK_IS_FULL, 1)])
+@pytest.mark.parametrize(
+    ("reason", "attempts"), [("it was released, or the node has restarted", 3), (DISK_IS_FULL, 1)]
+)
 def test_a_backup_begins_again_only_a_few_times(
     sadik, scripted, source, tmp_path, monkeypatch, reason, attempts
 ):

@@ -54,9 +54,9 @@ def test_table_of_users_merges_alike_in_any_order() -> None:
         (Account("ann", 1 << 64), "uint64"),
         (Account("ann", 1, password=bytes(257)), "credential"),
         (Account("ann", 1, token=bytes(257)), "credential"),
-        (Account("ann", 1, read=(b"",)), "pattern of buckets"),
-        (Account("ann", 1, admin=(b"b" * 256,)), "pattern of buckets"),
-        (Account("ann", 1, read=(b"a",) * 200, write=(b"b",) * 57), "at most 256 patterns"),
+        (Account("ann", 1, read=(b"",)), "bucket pattern"),
+        (Account("ann", 1, admin=(b"b" * 256,)), "bucket pattern"),
+        (Account("ann", 1, read=(b"a",) * 200, write=(b"b",) * 57), "at most 256 bucket patterns"),
     ],
 )
 def test_bad_account_is_refused_and_nothing_is_kept(account: Account, reason: str) -> None:

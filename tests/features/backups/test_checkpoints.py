@@ -58,11 +58,11 @@ def test_files_are_released_by_request_in_time_and_where_the_disk_fills(monkeypa
         assert max(one.holders for one in engine._log.segments.values()) == 3
         service.release(asked)
         service.release(asked)
-        assert "not known" in await reason(asked)
+        assert "was released" in await reason(asked)
         world.clock.now_ms += int(checkpoints.LEASE_S * 1000) + 1
         await service.read(full, "log/0000000001.segment", 0)
         service._release_idle()
-        assert "nobody has asked" in await reason(idle)
+        assert "lease has expired" in await reason(idle)
         monkeypatch.setattr(files, "free_bytes", lambda directory: engine.reserve_bytes)
         service._release_idle()
         assert "nearly full" in await reason(full)

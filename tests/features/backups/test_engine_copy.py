@@ -77,7 +77,7 @@ def test_copy_that_nobody_asks_for_ends(tmp_path: Path) -> None:
         name = (await service.begin("log"))["checkpoint"]
         world.clock.now_ms += int(LEASE_S * 1000) + 1
         service._release_idle()
-        with pytest.raises(Unavailable, match="nobody has asked"):
+        with pytest.raises(Unavailable, match="lease has expired"):
             await service.wait(name)
 
     run(tmp_path, test)

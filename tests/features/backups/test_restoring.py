@@ -42,8 +42,8 @@ def test_what_a_node_does_not_take_is_named() -> None:
         done = await backups.restoring.merge(packet((b"k\xff", world.clock.wall_ms() + 3_600_000)))
         assert done["refused"] == 1
         assert done["reasons"][0].startswith("key 'k\\xff' of bucket '0': node ")
-        assert "has a clock that is behind" in done["reasons"][0]
-        with pytest.raises(InvalidRequest, match="no packet"):
+        assert "is ahead of that node" in done["reasons"][0]
+        with pytest.raises(InvalidRequest, match="invalid packet"):
             await backups.restoring.merge(b"nonsense")
 
     run_with_backups(test)

@@ -20,7 +20,7 @@ def test_a_node_warns_of_another_cluster_and_of_losses_of_all_replicas():
             first = await restoring.begin("another", 0)
             assert (first["is_first"], first["warnings"]) == (True, [])
             (warning,) = (await restoring.begin("another", 0))["warnings"]
-            assert "of another cluster" in warning
+            assert "from another cluster" in warning
             for name in one.names:
                 assert (await restoring.begin(*origin))["warnings"] == []
                 one.node(name).proofs.note_loss()
@@ -38,7 +38,7 @@ class Node:
 
     def ask(self, method, path, *, query, headers, body):
         if self._is_earlier:
-            raise RemoteError({"detail": "this is no packet of version sets"}, 400)
+            raise RemoteError({"detail": "invalid packet of version sets"}, 400)
         return HttpReply(
             200, {}, json.dumps({"warnings": self._warnings, "is_first": not self._warnings}).encode()
         )

@@ -22,11 +22,11 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
         async with cache_on(3) as cache:
             one, node = cache.one, cache.one.node("n1")
             exclusions, exclusion = node.evictor.exclusions, Exclusion("n3", 1, (BUCKET,))
-            with pytest.raises(Unavailable, match="cannot do without"):
+            with pytest.raises(Unavailable, match="cannot exclude"):
                 await one.node("n2").evictor._protocol._endpoint.call("n1", EvictRequest(exclusion))
             await one.isolate("n3")
             await one.set("n1", b"k", b"v")
-            with pytest.raises(Unavailable, match="is comparing"):
+            with pytest.raises(Unavailable, match="must first finish anti-entropy"):
                 exclusions.check(exclusion)
             await one.pass_s(1)
             exclusions.check(exclusion)
@@ -36,7 +36,7 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
             with pytest.raises(Unavailable, match="has hints"):
                 exclusions.check(exclusion)
             node.exchange.note_gap(BUCKET)
-            with pytest.raises(Unavailable, match="cannot do without"):
+            with pytest.raises(Unavailable, match="cannot exclude"):
                 exclusions.check(exclusion)
             assert one.node("n3").evictor.exclusions.absent() == ""
 

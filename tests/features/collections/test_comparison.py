@@ -184,7 +184,7 @@ def test_malformed_questions_get_no_answer_and_harm_nobody(caplog: pytest.LogCap
         handler = pair.wires[1].handlers[int(Kind.NEWS)]
         handler([(NodeId("bad"), Frame(Kind.NEWS, 1, b"\xc1"))])
         assert (pair.wires[1].sent, Kind.NEWS | REPLY in pair.wires[0].handlers) == (0, True)
-        assert "node bad sent malformed questions" in caplog.text
+        assert "node bad sent a malformed request" in caplog.text
         assert await pair.ask()
 
     tell(story)

@@ -49,7 +49,7 @@ def test_a_malformed_watch_is_logged_and_dropped(caplog):
         async with cluster(2) as one:
             one.node("n1").peers.send("n2", Kind.WATCH, 1, (b"junk",))
             await one.pass_s(0.01)
-            assert "node n1 sent a malformed watch" in caplog.text
+            assert "node n1 sent a malformed WATCH" in caplog.text
             assert not len(one.node("n2").watches)
 
     run(story())

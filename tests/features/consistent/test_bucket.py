@@ -30,7 +30,9 @@ def test_without_a_majority_a_request_is_refused_at_once_and_names_the_missing_n
             for name in one.lives:
                 began = one.loop.time()
                 reply = await call(one, name, *words.split())
-                assert reply.startswith(b"-UNAVAILABLE 1 of 2 replicas of the exact partition can be reached")
+                assert reply.startswith(
+                    b"-UNAVAILABLE 1 of 2 replicas of the strongly consistent partition can be reached"
+                )
                 assert f"{first}: down".encode() in reply
                 assert reply.endswith(b"nothing was done\r\n")
                 assert one.loop.time() - began < 0.05

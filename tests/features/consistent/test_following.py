@@ -44,7 +44,7 @@ def test_an_invitation_under_an_old_ballot_is_refused():
                 Join(BUCKET, 1, old, [Origin(0, old, 0)])
             )
             await one.wait_until(lambda: bool(heard))
-            assert heard == [End("this replica has promised to a higher ballot", is_outbid=True)]
+            assert heard == [End("this replica has promised a higher ballot", is_outbid=True)]
             assert bucket_at(one, "n2").roles[0] is role
 
     run(story())

@@ -136,7 +136,7 @@ def test_can_stop_counts_only_primaries_that_vote():
             assert summarize_roles(bucket_at(one, second)).behind == sum(second in nodes for nodes in wanted)
             assert list(non_voters(await made["n1"].document())) == [second]
             assert "bucket 0 with 1 up-to-date replica in" in await refusal()
-            assert f"{second} is not up to date in an exact bucket" in await refusal()
+            assert f"{second} is not up to date in a strongly consistent bucket" in await refusal()
             layout = one.node("n1").members.view.layout
             assert not list(losses(first, layout, one.names, (), [(BUCKET, BucketProperties())], [second]))
 

@@ -169,14 +169,14 @@ def test_a_bucket_of_the_other_kind_is_refused_by_name():
             told = await restoring_at(one, "n1").merge(sent)
             assert (told["refused"], told["reasons"]) == (
                 1,
-                ["bucket '0' is exact here, and plain in the backup"],
+                ["bucket '0' is strongly consistent here, but eventually consistent in the backup"],
             )
             assert await call(one, "n1", "DBSIZE") == b":0\r\n"
         async with cluster(1) as one:
             told = await restoring_at(one, "n1").write_strong(sent)
             assert (told["refused"], told["reasons"]) == (
                 1,
-                ["bucket '0' is plain here, and exact in the backup"],
+                ["bucket '0' is eventually consistent here, but strongly consistent in the backup"],
             )
             assert await call(one, "n1", "DBSIZE") == b":0\r\n"
 
@@ -189,8 +189,8 @@ def test_records_that_no_exact_bucket_can_hold_are_refused():
         async with exact_cluster(1) as one:
             for sent, reason in [
                 (packet(versions.merge(first, second)), "has siblings"),
-                (packet(first, first), "comes twice"),
-                (packet(first, element=b"\x01member"), "without its key"),
+                (packet(first, first), "appears twice"),
+                (packet(first, element=b"\x01member"), "not preceded by its key"),
                 (packet(versions.event(b"", None, 1, 2**64 - 1)), "stamp is too large"),
                 (packet(versions.encode([(1, 8)], [])), "has no value"),
                 (packet(b"nonsense"), "version set"),

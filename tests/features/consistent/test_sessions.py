@@ -13,10 +13,10 @@ from tests.node.cluster import BUCKET, run
     ("message", "reason"),
     [
         (b"\xc1", "MessagePack"),
-        (Poll(b"plain", [0]), "takes no part"),
+        (Poll(b"plain", [0]), "is not serving"),
         (Poll(BUCKET, [16]), "partitions must be 0 to 15"),
         (Poll(BUCKET, []), "partitions must be"),
-        (Round(5, []), "the talk is over"),
+        (Round(5, []), "the session has ended"),
     ],
 )
 def test_a_message_that_makes_no_sense_is_refused_and_disturbs_nobody(message, reason):

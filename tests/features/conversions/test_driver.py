@@ -142,7 +142,7 @@ async def test_a_refusal_names_the_steps_that_are_left_for_each_absent_member(do
 async def test_a_copy_needs_a_settled_layout():
     members = Members()
     members.view.layout.is_settled = False
-    with pytest.raises(InvalidRequest, match="still moving"):
+    with pytest.raises(InvalidRequest, match="rebalancing is still in progress"):
         await members.convert()
     asyncio.get_running_loop().call_later(0.1, setattr, members.view.layout, "is_settled", True)
     await members.driver.wait_for_rebalancing()
@@ -174,7 +174,7 @@ async def test_undelivered_hints_prevent_the_switch(event):
 
 
 @pytest.mark.parametrize("event", STEPS)
-@pytest.mark.parametrize("text", ["n2 does not answer", "called the conversion off"])
+@pytest.mark.parametrize("text", ["n2 does not answer", "cancelled the conversion"])
 @in_virtual_time
 async def test_a_failure_or_a_veto_before_the_switch_leaves_the_bucket_unchanged(event, text, caplog):
     members = Members()
@@ -212,7 +212,7 @@ async def test_a_flush_at_another_member_restarts_the_copy_up_to_four_times(flus
 async def test_a_decided_conversion_is_retried_every_second_and_logs_its_reason_once(caplog):
     members = Members(has_records=False)
     members.hooks["filling"] = [fail, fail]
-    with pytest.raises(Unavailable, match="does by itself") as raised:
+    with pytest.raises(Unavailable, match="happens automatically") as raised:
         await members.convert()
     assert raised.value.maybe_applied
     await members.tick()
@@ -246,7 +246,7 @@ async def test_an_operator_can_cancel_only_while_clients_write(phase, has_spare)
     assert await members.driver.cancel(BUCKET)
     assert members.trace == "over"
     members.hear(phase, has_spare=has_spare)
-    with pytest.raises(InvalidRequest, match="cannot be called off"):
+    with pytest.raises(InvalidRequest, match="cannot be cancelled"):
         members.on_cancel(BUCKET)
 
 

@@ -62,7 +62,7 @@ async def test_only_the_current_conversion_is_staged_and_only_once():
         cancelled.hear(ConversionPhase.OVER)
         unaware.bucket.conversion = None
         for replica in (staged, cancelled, unaware, behind):
-            with pytest.raises(Unavailable, match="called the conversion off"):
+            with pytest.raises(Unavailable, match="cancelled the conversion"):
                 await replica.ask(Action.STAGE, STAMP + (replica is behind))
             with pytest.raises(Unavailable, match="has restarted"):
                 await replica.ask(Action.PREPARE, STAMP + 1)
@@ -145,7 +145,7 @@ async def test_a_record_from_the_future_cannot_become_eventually_consistent(sour
         await first.ask(Action.STAGE)
         second.store.clock.pass_ms(3_600_000)
         is_refused = (source, target) == (EXACT, PLAIN)
-        with pytest.raises(InvalidRequest, match="wrong clock") if is_refused else nullcontext():
+        with pytest.raises(InvalidRequest, match="in the future") if is_refused else nullcontext():
             await first.ask(records_of(second))
 
 

@@ -183,7 +183,7 @@ async def test_a_step_in_progress_fails_when_the_node_stops():
         await steps(replicas, "STAGE")
         first.rest = lambda: pass_ms(10_000)
         asyncio.get_running_loop().call_later(0.1, first.participant.stop)
-        with pytest.raises(Unavailable, match="called off"):
+        with pytest.raises(Unavailable, match="cancelled"):
             await first.ask(Action.COPY)
 
 
@@ -202,7 +202,7 @@ async def test_a_lost_page_fails_the_copy_and_all_later_steps():
 async def test_a_peer_whose_pages_do_not_advance_fails_the_copy():
     async with converting() as replicas:
         replicas[0].answer = lambda fetch: ConvertReply(last=fetch.ranges[0][0])
-        with pytest.raises(ProtocolError, match="does not go on"):
+        with pytest.raises(ProtocolError, match="does not advance"):
             await steps(replicas, "STAGE COPY")
 
 
@@ -216,7 +216,7 @@ async def test_a_record_that_the_sender_refuses_fails_the_copy(is_pushed):
         second.write([b"future"])
         await steps(replicas, "STAGE")
         second.write([b"future"] if is_pushed else [])
-        with pytest.raises(Unavailable, match="refuses a record"):
+        with pytest.raises(Unavailable, match="rejected a record"):
             await steps(replicas, "SEAL" if is_pushed else "COPY")
 
 

@@ -100,7 +100,7 @@ def test_a_conversion_that_is_called_off_leaves_no_trace_even_after_a_restart(ki
             known = coordinator.buckets.properties(BUCKET)
             converting = await begin_slowly(nodes, **properties)
             assert await coordinator.conversions.cancel(BUCKET)
-            assert (await converting).text.endswith("called the conversion off; nothing was done")
+            assert (await converting).text.endswith("cancelled the conversion; nothing was done")
             assert not await coordinator.conversions.cancel(BUCKET)
             for name in nodes.names:
                 nodes.crash(name)

@@ -91,7 +91,7 @@ def test_a_node_does_not_leave_for_good_with_what_it_keeps_for_others() -> None:
             with pytest.raises(InvalidRequest, match="still being copied"):
                 await one.node(keeper).administration.leave()
             await one.wait_until(lambda: len(one.node(keeper).members.view.nodes) == 4)
-            with pytest.raises(InvalidRequest, match=f"{keeper} keeps 1 hints for other nodes"):
+            with pytest.raises(InvalidRequest, match=f"{keeper} still stores 1 hints for other nodes"):
                 await one.node(keeper).administration.leave()
             await one.restart(away, agreed=False)
             await one.wait_until(one.no_hints)

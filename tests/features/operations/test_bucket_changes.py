@@ -92,7 +92,7 @@ def test_the_number_of_exact_buckets_is_limited(monkeypatch):
 
     async def story():
         async with exact_cluster(1) as one:
-            with pytest.raises(LimitReached, match="at most 1 exact buckets"):
+            with pytest.raises(LimitReached, match="at most 1 strongly consistent buckets"):
                 await one.node("n1").bucket_changes.set_properties(b"second", EXACT)
 
     run(story())

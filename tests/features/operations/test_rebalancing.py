@@ -48,7 +48,7 @@ def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
             assert [part.bytes_per_second_max for part in (await overview.parts()).values()] == [1000] * 3
             assert overview.takes_ms(5000) == 5000
             await one.isolate("n3")
-            with pytest.raises(Unavailable, match="all nodes have the limit but n3") as missed:
+            with pytest.raises(Unavailable, match="set on all nodes except n3") as missed:
                 await overview.limit(0)
             assert missed.value.maybe_applied
             assert overview.takes_ms(1 << 30) == free_ms

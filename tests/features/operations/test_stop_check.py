@@ -67,9 +67,9 @@ def test_who_takes_part_is_told_by_reports() -> None:
     down, behind = absences(members, overview)
     assert down == {"a": "a is down", "b": "b has not reported yet", "c": "c refuses writes"}
     assert behind == {
-        "e": "e is being sent what it has missed",
-        "f": "f has lost data, which the other replicas are bringing back",
-        "h": "h was away until a moment ago",
+        "e": "e is still receiving hints",
+        "f": "f has lost data, which the other replicas are restoring",
+        "h": "h has only just come back",
     }
 
 

@@ -29,7 +29,7 @@ def test_orders_reach_the_other_processes_of_the_node_only() -> None:
             assert await siblings.ask("add", 1) == ["n1+1", "n1~3+1"]
             with pytest.raises(InvalidRequest, match="not now"):
                 await siblings.ask("refuse")
-            with pytest.raises(InvalidRequest, match="n1 takes no order 'add' from n2"):
+            with pytest.raises(InvalidRequest, match="n1 does not accept the command 'add' from n2"):
                 await one.node("n2").peers.call(
                     NodeId("n1"), Kind.PROCESS, encode(ProcessRequest("add", (1,))), timeout_ms=1000
                 )

@@ -186,7 +186,7 @@ def cases() -> list[Case]:
 
 def limited() -> list[Case]:
     """Requests beyond a limit."""
-    fault = TooManyRequests("bucket 'b' may make 5 requests a second", retry_after_ms=1200)
+    fault = TooManyRequests("bucket 'b' may make 5 requests per second", retry_after_ms=1200)
     lines = Case(Route.LINES, "GET", 429, fault=fault)
     posted = replace(lines, method="POST", headers={"Content-Type": "application/x-ndjson"}, body=b"{}")
     found = [lines, replace(lines, method="HEAD"), replace(lines, method="DELETE", query="upload=u"), posted]

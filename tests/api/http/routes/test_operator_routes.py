@@ -130,7 +130,7 @@ def test_hints_and_repair_are_told_and_ordered() -> None:
             ("repair", 1),
             ("repair", None),
         ]
-        http.cluster.fault = Unavailable("not all hints are delivered after 5 ms")
+        http.cluster.fault = Unavailable("some hints are still undelivered after 5 ms")
         assert (await order(http, "/v1/hints/wait", {"timeout_ms": 5})).status == 503
 
     run(test)

@@ -36,7 +36,7 @@ def test_status_hints_and_repair_are_those_of_all_processes() -> None:
             hints = await whole_node.hints(asked.administration)
             assert kept > asked.hints.statistics().present
             assert [(owner["owner"], owner["hints"]) for owner in hints["owners"]] == [("n3", kept)]
-            with pytest.raises(Unavailable, match="not all hints are delivered"):
+            with pytest.raises(Unavailable, match="some hints are still undelivered"):
                 await whole_node.wait_hints(asked.administration, 3000)
             await one.restart("n3")
             assert (await whole_node.wait_hints(asked.administration, 9000))["delivered"] == kept
