@@ -70,7 +70,7 @@ def unpacked(message: frames.Frame, bytes_max: int) -> list[frames.Frame]:
     try:
         size = zstandard.frame_content_size(message.payload)
         if not 0 <= size <= bytes_max:
-            raise ProtocolError(f"a compressed frame of {size} bytes, where {bytes_max} are allowed")
+            raise ProtocolError(f"a compressed frame expands to {size} bytes, but the limit is {bytes_max}")
         data = decompressor.decompress(message.payload)
     except zstandard.ZstdError as error:
         raise ProtocolError(f"a compressed frame cannot be read: {error}") from None

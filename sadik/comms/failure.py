@@ -44,7 +44,7 @@ def decode_failure(payload: bytes, sender: NodeId) -> SadikError:
     try:
         failure = _DECODER.decode(payload)
     except DECODE_ERRORS as error:
-        return ProtocolError(f"node {sender} sent an error that is none: {error}")
+        return ProtocolError(f"node {sender} sent a malformed error reply: {error}")
     kind = _class_of(failure)
     if issubclass(kind, QuorumMissed):
         return kind(

@@ -85,9 +85,9 @@ def check_cluster(ours: Identity, theirs: Identity) -> str:
     if ours.cluster and theirs.cluster and ours.cluster != theirs.cluster:
         return f"this is cluster {ours.cluster}, not {theirs.cluster}"
     if ours.cluster_id and theirs.cluster_id and ours.hash != theirs.hash:
-        return f"node {ours.node} has the hash {ours.hash}, and node {theirs.node} has {theirs.hash}"
+        return f"node {ours.node} uses the hash {ours.hash}, but node {theirs.node} uses {theirs.hash}"
     if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
-        return f"this is another cluster of the name {ours.cluster}: its id is not the same"
+        return f"this is another cluster with the same name, {ours.cluster}: the cluster ids differ"
     return ""
 
 
@@ -120,7 +120,7 @@ class InboundHandshake:
     def on_hello(self, frame: Frame) -> GreetedPeer | Refuse:
         """Check a HELLO, and return the peer or a refusal. Raises ProtocolError for any other frame."""
         if frame.kind != Kind.HELLO:
-            raise ProtocolError(f"a frame of kind {frame.kind} instead of a HELLO")
+            raise ProtocolError(f"expected a HELLO, but got a frame of kind {frame.kind}")
         hello = _decode(frame, _HELLO)
         identity = Identity(
             hello.cluster, hello.cluster_id, NodeId(hello.node), hello.actor, hello.directory, hello.hash
@@ -130,7 +130,7 @@ class InboundHandshake:
         if isinstance(shared, Refuse):
             return shared
         if hello.lane not in LANES:
-            return Refuse(NOT_ADMITTED, f"there is no lane {hello.lane}")
+            return Refuse(NOT_ADMITTED, f"the HELLO names an unknown lane: {hello.lane}")
         if reason := check_cluster(self._identity, identity):
             if identity.cluster_id and hello.wanted == self._identity.node:
                 self.foreign_caller = identity.node
@@ -173,7 +173,7 @@ class OutboundHandshake:
     def on_challenge(self, frame: Frame) -> bytes:
         """Return the HELLO frame that answers a CHALLENGE. Raises ProtocolError for any other frame."""
         if frame.kind != Kind.CHALLENGE:
-            raise ProtocolError(f"a frame of kind {frame.kind} instead of a CHALLENGE")
+            raise ProtocolError(f"expected a CHALLENGE, but got a frame of kind {frame.kind}")
         me = self._identity
         transcript = _transcript(_decode(frame, _CHALLENGE).nonce, self._nonce, me, self.lane, self._wanted)
         self._hello_transcript = transcript
@@ -198,7 +198,7 @@ class OutboundHandshake:
         if frame.kind == Kind.REFUSE:
             return _decode(frame, _REFUSE)
         if frame.kind != Kind.WELCOME or self._hello_transcript is None:
-            raise ProtocolError(f"a frame of kind {frame.kind} instead of a WELCOME")
+            raise ProtocolError(f"expected a WELCOME, but got a frame of kind {frame.kind}")
         welcome = _decode(frame, _WELCOME)
         identity = Identity(
             welcome.cluster,
@@ -215,7 +215,7 @@ class OutboundHandshake:
         if reason := check_cluster(self._identity, identity):
             return Refuse(NOT_ADMITTED, reason)
         if self._wanted and identity.node != self._wanted:
-            return Refuse(NOT_ADMITTED, f"node {identity.node} answers, not {self._wanted}")
+            return Refuse(NOT_ADMITTED, f"expected node {self._wanted}, but node {identity.node} answered")
         return identity
 
 
@@ -264,4 +264,4 @@ def _decode(frame: Frame, decoder: msgspec.msgpack.Decoder[_Message]) -> _Messag
     try:
         return decoder.decode(frame.payload)
     except DECODE_ERRORS as error:
-        raise ProtocolError(f"a frame of kind {frame.kind} that is not one: {error}") from None
+        raise ProtocolError(f"malformed handshake frame of kind {frame.kind}: {error}") from None

@@ -187,7 +187,9 @@ class Link:
 
     def send_challenge(self) -> None:
         """Begin the handshake, as the side that was dialled."""
-        assert isinstance(self._greeting, InboundHandshake), "the dialled side speaks first"
+        assert isinstance(self._greeting, InboundHandshake), (
+            "the node that accepts a connection must send the first frame"
+        )
         self._timed_ping_ns = self.opened_ns
         self.write(self._greeting.challenge())
 
@@ -237,7 +239,7 @@ class Link:
             self._taken_bytes = taken
             self._taken_ns = now_ns
         elif now_ns - self._taken_ns >= timeout_ns:
-            return "it takes nothing"
+            return "it has stopped reading from the connection"
         if counters.frames_out != self._frames_out:
             self._frames_out = counters.frames_out
             self._sent_ns = now_ns
@@ -329,7 +331,7 @@ class Link:
 
     def _answer_hello(self, greeting: InboundHandshake, arrived: list[Frame]) -> None:
         if len(arrived) > 1:
-            raise ProtocolError("messages behind a HELLO that has no answer yet")
+            raise ProtocolError("received messages before the HELLO was answered")
         greeted = greeting.on_hello(arrived[0])
         if isinstance(greeted, Refuse):
             self._owner.on_refused(self, greeted)
@@ -381,7 +383,7 @@ class Link:
                         others = []
                     self._owner.on_view(self, message.payload)
             elif message.kind != Kind.PONG:
-                raise ProtocolError(f"a message of kind {message.kind} on a link that is up")
+                raise ProtocolError(f"unexpected message of kind {message.kind} on an established link")
             else:
                 self._on_pong(message.request)
         # Send no PONGs while congested, or a peer that pings but does not read would fill this node's memory.

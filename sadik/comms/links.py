@@ -157,7 +157,7 @@ class Links(ABC):
     def connect(self, node: NodeId, address: Address) -> None:
         """Keep both lanes to a node up, with backoff and jitter. A new address replaces the old one."""
         if node == self.identity.node:
-            raise ValueError(f"node {node} does not connect to itself")
+            raise ValueError(f"node {node} cannot connect to itself")
         for introduction in list(self._introductions.values()):
             if introduction.found == node:
                 self._drop_introduction(introduction)
@@ -259,7 +259,9 @@ class Links(ABC):
         if sum(dial is None for dial in self._handshaking.values()) >= HANDSHAKES_MAX:
             oldest = next(link for link, dial in self._handshaking.items() if dial is None)
             self._port.displaced += 1
-            log.warning("%d connections without a greeting: the oldest is closed", HANDSHAKES_MAX)
+            log.warning(
+                "%d connections have not completed their handshake; closing the oldest", HANDSHAKES_MAX
+            )
             self._close(oldest, "displaced")
         link = self._new_link(wire, InboundHandshake(self.identity, self._keys, self._entropy))
         self._handshaking[link] = None
@@ -337,11 +339,11 @@ class Links(ABC):
         self._dials.clear()
         self._introductions.clear()
         for link in list(self._handshaking):
-            self._close(link, "this node stops")
+            self._close(link, "this node is stopping")
         for links in self._up:
             for link in list(links.values()):
                 del links[link.identity.node]
-                self._close_gently(link, report="this node stops")
+                self._close_gently(link, report="this node is stopping")
 
     @property
     def is_closing(self) -> bool:
@@ -355,27 +357,27 @@ class Links(ABC):
         identity, lane, _ = greeted
         me = self.identity
         if (identity.node, identity.actor) == (me.node, me.actor):
-            return Refuse(MYSELF, "this is the node that dials")
+            return Refuse(MYSELF, "the node has connected to itself")
         if reason := self._receiver.admit(identity):
             return Refuse(NOT_ADMITTED, reason)
         existing = self._up[lane].get(identity.node)
         if existing is not None:
             if existing.identity.actor == identity.actor and self._is_live(existing):
-                return Refuse(LINKED, f"node {identity.node} has a link here already", me.node)
+                return Refuse(LINKED, f"node {identity.node} is already connected", me.node)
         elif len(self._up[lane]) >= NODES_MAX:
-            return Refuse(NOT_ADMITTED, f"more than {NODES_MAX} nodes")
+            return Refuse(NOT_ADMITTED, f"cannot connect to more than {NODES_MAX} nodes")
         dial = self._dials.get((identity.node, lane))
         greeted_by_us = dial is not None and dial.link is not None and dial.link.has_greeted
         if existing is None and greeted_by_us and me.node < identity.node:
-            return Refuse(LINKED, f"node {me.node} dials node {identity.node} at this moment", me.node)
+            return Refuse(LINKED, f"node {me.node} is already connecting to node {identity.node}", me.node)
         return None
 
     def on_welcomed(self, identity: Identity) -> Refuse | None:
         """Return the refusal for a node that has answered this one with WELCOME, or None to accept it."""
         if (identity.node, identity.actor) == (self.identity.node, self.identity.actor):
-            return Refuse(MYSELF, "this is the node that dials")
+            return Refuse(MYSELF, "the node has connected to itself")
         if reason := self._receiver.admit(identity):
-            return Refuse(NOT_ADMITTED, f"not let in here: {reason}")
+            return Refuse(NOT_ADMITTED, f"connection rejected: {reason}")
         return None
 
     def on_up(self, link: Link) -> None:
@@ -397,7 +399,7 @@ class Links(ABC):
                 self._report_down(closing, report)
         for links in self._up:
             if (other := links.get(node)) and other.identity.actor != identity.actor:
-                self._close(other, "the node has started again")
+                self._close(other, "the node has restarted")
         resting = self._up[BULK].get(node)
         if lane == DATA and resting is not None and not self._is_live(resting):
             # The fault that broke the data link before may have broken this one, too.
@@ -444,7 +446,7 @@ class Links(ABC):
                 self.foreign_callers.note(link.foreign_caller())
                 name = f" as node {link.identity.node}" if link.identity.node else ""
                 if self._log_throttle.is_due(f"{peer.rpartition(':')[0]}{name} {refusal.reason}"):
-                    log.warning("%s%s is not let in: %s", peer, name, refusal.reason)
+                    log.warning("rejected a connection from %s%s: %s", peer, name, refusal.reason)
             return
         link.end()
         dial.link = None
@@ -456,13 +458,13 @@ class Links(ABC):
             self._retry_later(dial, "")
         else:
             self.on_not_admitted(dial.node, refusal.reason)
-            self._retry_later(dial, f"does not let this node in: {refusal.reason}")
+            self._retry_later(dial, f"rejected this node: {refusal.reason}")
 
     def on_broken(self, link: Link, reason: str, *, protocol: bool) -> None:
         """End a broken link. ``protocol`` means that the other side has violated the protocol."""
         if protocol:
             self._port.broken += 1
-            log.warning("%s does not speak the protocol: %s", link.wire.peer(), reason)
+            log.warning("protocol error on the connection with %s: %s", link.wire.peer(), reason)
         self._close(link, reason)
 
     # Closing.
@@ -556,7 +558,7 @@ class Links(ABC):
             dial.reason = reason
             name = f"node {dial.node}" if dial.node else "the node"
             if dial.lane == BULK:
-                name += ", lane for repairs,"
+                name += " (bulk connection)"
             log.warning(f"{name} at %s, attempt %d: %s", dial.address, dial.failures, reason)
 
     def _is_dialled(self, introduction: Dial) -> bool:

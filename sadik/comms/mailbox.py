@@ -200,7 +200,7 @@ class MessageDelivery:
             self.deliver()
         except Exception:
             # If the error propagated, the event loop would close the link that delivered the input.
-            log.exception("some messages were not served")
+            log.exception("an internal error interrupted the handling of peer messages")
         finally:
             if self._steps:
                 self._run_steps()
@@ -212,7 +212,7 @@ class MessageDelivery:
             try:
                 step()
             except Exception:
-                log.exception("some messages were not served")
+                log.exception("an internal error interrupted the handling of peer messages")
         self._steps = []
 
     def _deliver_gathered(self) -> None:

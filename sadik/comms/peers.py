@@ -137,7 +137,7 @@ class Peers:
         self._stopped = True
         self._set_timer(math.inf)
         for request in list(self._waiting):
-            self._end(request, Unavailable("this node stops", maybe_applied=True))
+            self._end(request, Unavailable("this node is stopping", maybe_applied=True))
         # Remote callers get no reply: they learn of the shutdown when their links close.
         self._serving.clear()
         tasks = list(self._tasks)
@@ -205,7 +205,7 @@ class Peers:
 
     def _check_free(self, kind: int) -> None:
         if self.serves(kind):
-            raise ValueError(f"kind {kind} has a handler already")
+            raise ValueError(f"message kind {kind} already has a handler")
 
     async def call(
         self,
@@ -273,9 +273,9 @@ class Peers:
 
     def _send_request(self, node: NodeId, kind: int, payload: bytes, lane: int) -> int:
         if len(self._waiting) >= self._calls_max:
-            raise Overloaded(f"{self._calls_max} calls to other nodes wait for their replies")
+            raise Overloaded(f"too many calls to other nodes are in flight: the limit is {self._calls_max}")
         if self._stopped:
-            raise Unavailable("this node stops")
+            raise Unavailable("this node is stopping")
         if kind in _COPYING and not self.is_checked(node):
             raise Unavailable(f"node {node} cannot be reached")
         request = self.next_request()
@@ -293,7 +293,7 @@ class Peers:
             call.done(outcome)
         except Exception:
             # Other calls end in the same turn, and must not be lost.
-            log.exception("the end of a call of kind %d was not taken", call.kind)
+            log.exception("the completion callback of a call of kind %d failed", call.kind)
 
     def _set_timer(self, due_s: float) -> None:
         if self._timer is not None:
@@ -378,7 +378,7 @@ class Peers:
         self._unasked += 1
         if call is None and kind < REPLY and kind != Kind.ERROR:
             self._answer_error(
-                peer, lane, request, InvalidRequest(f"there is no request of kind {kind} here")
+                peer, lane, request, InvalidRequest(f"this node serves no request of kind {kind}")
             )
 
     def _serve(
@@ -387,7 +387,7 @@ class Peers:
         self._served += 1
         if len(self._serving) >= self._calls_max or self._stopped:
             self._overloaded += 1
-            error = Overloaded(f"node {self._links.identity.node} answers as many calls as it may")
+            error = Overloaded(f"node {self._links.identity.node} has reached its limit of concurrent calls")
             self._answer_error(peer, lane, request, error)
             return
         self._serving[self._served] = peer, lane, kind, request

@@ -174,7 +174,7 @@ class StreamLinks(Links):
             async with asyncio.timeout(self._timeout_ms / 1000):
                 await transport.connect(dial.address, lambda: self._protocol(attach, host))
         except TimeoutError:
-            silent = "the name server gives no answer" if self._names.lacks(host) else "no answer"
+            silent = "no answer from the name server" if self._names.lacks(host) else "no answer"
             self.on_failed(dial, attempt, silent)
         except OSError as error:
             self.on_failed(dial, attempt, error.strerror or str(error))
@@ -182,4 +182,4 @@ class StreamLinks(Links):
             self.on_failed(dial, attempt, str(error))
         except Exception as error:  # noqa: BLE001
             # Without an answer the address would never be dialled again.
-            self.on_failed(dial, attempt, f"the transport fails: {type(error).__name__}: {error}")
+            self.on_failed(dial, attempt, f"the transport failed: {type(error).__name__}: {error}")

@@ -155,7 +155,7 @@ class AssignmentTable:
                 slots.sort(key=lambda slot: -int(ranks[self.rows[partition, slot]]))
                 left = {slot: self._excess_without(partition, slot) for slot in slots}
                 best = min(slots, key=left.__getitem__)
-                assert left[best] < excess, "bounds can always be met"
+                assert left[best] < excess, "the spread bounds must be satisfiable"
                 self.put(partition, best, FREE)
 
     def _excess(self, partitions: slice) -> Matrix:
@@ -303,7 +303,7 @@ def put_in_order(rows: Matrix, scores: npt.NDArray[np.uint64], shuffled: Sequenc
             )
             # The nodes above and those below may be in groups that share no partition.
             chain = chain or shortest_chain(above, counts < high, takers)
-            assert chain, "an even choice exists"
+            assert chain, "an even assignment must exist"
             for giver, taker in pairwise(chain):
                 held = np.nonzero((rest[:, 0] == giver) & (rest[:, 1:] == taker).any(axis=1))[0]
                 partition = int(held[scores[held, taker].argmin()])

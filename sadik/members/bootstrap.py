@@ -50,7 +50,7 @@ WARNING_ATTEMPTS: Final = 15
 ATTEMPTS_PER_LOG_LINE: Final = 60
 """Number of attempts, about a minute, after which the log repeats the line."""
 
-RULE: Final = "the first seed founds the cluster as soon as all other seeds have answered that they have none"
+RULE: Final = "the first seed founds the cluster once all other seeds report that they belong to no cluster"
 
 _NO_NODE: Final = NodeId("")
 
@@ -124,7 +124,7 @@ def decode_answer(data: bytes) -> JoinAnswer:
     """Decode the answer to a JOIN. Raises ProtocolError: not such an answer."""
     answer = decoded(data, JoinAnswer)
     if not (answer.cluster_id or answer.awaits):
-        raise ProtocolError("the answer to a JOIN names no cluster")
+        raise ProtocolError("the reply to a JOIN request has no cluster id")
     return answer
 
 
@@ -166,7 +166,7 @@ def open_layout(node_info: NodeInfo, stored: Mapping[str, bytes]) -> LayoutState
     load_layout(state, stored)
     if state.layout.version and node_info.placement not in (None, state.layout.placement):
         log.warning(
-            "the cluster's placement is %s, not %s: the options count only when a cluster is founded, "
+            "the cluster's placement is %s, not %s: the options apply only when a cluster is founded, "
             "and `sadik plan --placement` changes it",
             *(state.layout.placement, node_info.placement),
         )
@@ -191,7 +191,7 @@ def away_ms(stored: Mapping[str, bytes], me: NodeId, wall_ms: int) -> int:
     if data is None:
         return 0
     if len(data) != 8:
-        raise CorruptRecord(f"the time this node was last alive has {len(data)} bytes, not 8")
+        raise CorruptRecord(f"the stored time of this node's last run has {len(data)} bytes, expected 8")
     if {node_of(member) for member in open_members(stored).present()} <= {node_of(me)}:
         return 0
     return max(0, wall_ms - int.from_bytes(data, "big"))
@@ -326,7 +326,7 @@ class _Joining:
     def answer(self, sender: NodeId, payload: bytes) -> bytes:
         """Answer the JOIN of another node. Raises Unavailable if this node does not wait for that one."""
         if self.node_at(self._first) != sender:
-            raise Unavailable(f"it waits for {', '.join(map(str, self.awaited))} itself")
+            raise Unavailable(f"it is itself waiting for {', '.join(map(str, self.awaited))}")
         return encode(JoinAnswer("", "", 0, "", 0, b"", b"", awaits=str(self._first)))
 
 

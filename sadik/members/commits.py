@@ -133,7 +133,9 @@ class Commits:
     def _settled_layout(self) -> Layout:
         current = self._state.layout
         if not current.is_settled:
-            raise InvalidRequest(f"data of layout {current.version} is still moving: try again after that")
+            raise InvalidRequest(
+                f"layout {current.version} is still rebalancing: try again when that has finished"
+            )
         return current
 
     async def _amend(self, current: Layout, change: Callable[[], None]) -> Layout:
@@ -153,11 +155,11 @@ class Commits:
         votes = await _gather_staggered(self._ask(node, request) for node in before.processes)
         error = missed(before, version, dict(zip(before.processes, votes, strict=True)))
         if not before.names and not self._may_found:
-            error = QuorumMissed("the first layout is committed at the node that founded the cluster")
+            error = QuorumMissed("the first layout must be committed at the node that founded the cluster")
         if error is not None:
             if not force:
                 raise error
-            log.warning("a layout is committed by force: %s", error)
+            log.warning("committing a layout by force, without a majority: %s", error)
 
     async def _publish(self, before: Layout, layout: Layout, force: bool) -> Layout:
         """Spread this node's current layout, and return it once a majority knows it.
@@ -171,7 +173,8 @@ class Commits:
             await self._gossip_to_majority(before, layout)
         if not is_stored:
             raise StorageError(
-                f"layout {layout.version} is committed, but {self._me} cannot keep it yet", maybe_applied=True
+                f"layout {layout.version} is committed, but {self._me} cannot store it yet",
+                maybe_applied=True,
             )
         return layout
 
@@ -185,10 +188,8 @@ class Commits:
             current.version == layout.version and current.target != layout.target
         )
         if known < before.majority or is_lost:
-            text = (
-                f"layout {layout.version} is committed here, but only {known} nodes know it: another one may"
-            )
-            raise Unavailable(f"{text} still take its place", maybe_applied=True)
+            text = f"layout {layout.version} is committed here, but only {known} nodes know it"
+            raise Unavailable(f"{text}: a concurrent commit may still replace it", maybe_applied=True)
 
     async def _ask(self, node: NodeId, request: VoteRequest) -> str:
         if node == self._me:

@@ -145,7 +145,9 @@ class Gossip:
         self._known: dict[NodeId, _PeerTables] = {}
 
     def add(self, table: SharedTable) -> None:
-        assert all(table.name != known.name for known in self._shared), "each table is shared once"
+        assert all(table.name != known.name for known in self._shared), (
+            "a gossip table must be registered only once"
+        )
         self._shared.append(table)
 
     def forget(self, node: NodeId) -> None:

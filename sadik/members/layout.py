@@ -166,7 +166,9 @@ class Layout:
         try:
             stored = msgspec.msgpack.decode(data, type=_StoredPlacedLayout)
             if not _FORMAT <= stored.format <= _FORMAT_PLACED:
-                raise ProtocolError(f"a layout of format {stored.format}, not {_FORMAT} to {_FORMAT_PLACED}")
+                raise ProtocolError(
+                    f"unsupported layout format {stored.format}, expected {_FORMAT} to {_FORMAT_PLACED}"
+                )
             width = _width(stored.replicas, stored.nodes)
             flat = np.frombuffer(stored.assignment, dtype="<u2").astype(np.uint16)
             layout = cls(
@@ -183,9 +185,9 @@ class Layout:
                 stored.seeds,
             )
         except (*DECODE_ERRORS, ValueError) as error:
-            raise ProtocolError(f"not a layout: {error}") from None
+            raise ProtocolError(f"invalid layout: {error}") from None
         if layout.encoded != data:
-            raise ProtocolError("a layout that is not in its one encoding")
+            raise ProtocolError("invalid layout: its encoding is not canonical")
         return layout
 
     @cached_property
@@ -244,7 +246,7 @@ class Layout:
 
     def advanced(self) -> Layout:
         """The next step of a layout that is not settled."""
-        assert self.before is not None, "a settled layout has no further step"
+        assert self.before is not None, "cannot advance a layout whose rebalancing is complete"
         step = self.step + 1
         return self.settled() if step == SETTLED else replace(self, step=step)
 
@@ -253,7 +255,9 @@ class Layout:
 
         Every write has reached the old replicas as well, so reads can ask them at once.
         """
-        assert self.before is not None, "a settled layout is changed by a commit alone"
+        assert self.before is not None, (
+            "a layout whose rebalancing is complete can be changed only by a commit"
+        )
         return replace(
             self.before,
             version=self.version + 1,
@@ -397,7 +401,7 @@ class Layout:
             fields = (document["version"], document["partitions"], document["replicas"], nodes, rows)
             return cls(*fields, placement=placement)
         except (KeyError, TypeError, ValueError) as error:
-            raise ProtocolError(f"not a layout document: {error}") from None
+            raise ProtocolError(f"invalid layout document: {error}") from None
 
     def __eq__(self, other: object) -> bool:
         return self.encoded == other.encoded if isinstance(other, Layout) else NotImplemented
@@ -434,8 +438,8 @@ def order_by_site(layout: Layout, copies: str) -> tuple[Order, int]:
 
 def too_many(names: Sequence[NodeId]) -> str:
     """The refusal of a layout with more than ``NODES_MAX`` holders."""
-    what = "nodes" if len(counts_of(names)) == len(names) else "processes of all nodes together"
-    return f"a layout has at most {NODES_MAX} {what}, not {len(names)}"
+    what = "nodes" if len(counts_of(names)) == len(names) else "processes in total"
+    return f"a layout can have at most {NODES_MAX} {what}, not {len(names)}"
 
 
 @lru_cache(maxsize=8)
@@ -461,7 +465,7 @@ def _check_processes(layout: Layout) -> None:
     if all(name in counts for name in names):
         return
     if {*names} != {process_name(node, at + 1) for node, count in counts.items() for at in range(count)}:
-        raise InvalidRequest("the processes of a node are numbered from 1, without a gap")
+        raise InvalidRequest("the processes of a node must be numbered consecutively from 1")
     if (to_processes(to_nodes(layout.assignment, names), names) != layout.assignment).any():
         raise InvalidRequest("a partition is assigned to the wrong process of a node")
 
@@ -477,13 +481,15 @@ def _check_shape(layout: Layout) -> None:
     if count > NODES_MAX:
         raise LimitReached(too_many(layout.names))
     if any(node.node >= other.node for node, other in zip(layout.nodes, layout.nodes[1:], strict=False)):
-        raise InvalidRequest("the nodes of a layout are sorted, each once")
+        raise InvalidRequest("the nodes of a layout must be sorted and unique")
     rows = layout.assignment
     if rows.dtype != np.uint16 or rows.shape != (partitions, _width(layout.replicas, layout.nodes)):
-        raise InvalidRequest(f"an assignment of {rows.dtype} {rows.shape} for {partitions} partitions")
+        raise InvalidRequest(
+            f"invalid assignment for {partitions} partitions: type {rows.dtype}, shape {rows.shape}"
+        )
     ascending = np.sort(rows, axis=1)
     if rows.size and (int(rows.max()) >= count or (ascending[:, 1:] == ascending[:, :-1]).any()):
-        raise InvalidRequest("a partition is assigned to a node twice, or to one that is not there")
+        raise InvalidRequest("a partition is assigned to a node twice, or to an unknown node")
 
 
 def _check_placement(layout: Layout) -> None:
@@ -492,23 +498,27 @@ def _check_placement(layout: Layout) -> None:
         return
     inherited = dict(layout.seeds)
     if layout.placement == BALANCED or not inherited.keys() <= layout.processes.keys():
-        raise InvalidRequest("only nodes of the layout have seeds, and none with the placement balanced")
+        raise InvalidRequest(
+            "placement seeds are allowed only for nodes of the layout, and not with the placement balanced"
+        )
     seeds = {inherited.get(node, node) for node in layout.processes}
     if len(seeds) < len(layout.processes) or not all(0 < len(seed) <= 80 for seed in seeds):
-        raise InvalidRequest("each node of a layout has a seed of its own, of 1 to 80 characters")
+        raise InvalidRequest("each node of a layout must have a unique placement seed of 1 to 80 characters")
 
 
 def _check_step(layout: Layout) -> None:
     before = layout.before
     if (before is None) != (layout.step == SETTLED) or not COPYING <= layout.step <= SETTLED:
         raise InvalidRequest(
-            f"a layout in step {layout.step} {'without' if before is None else 'with'} one before"
+            f"invalid layout: step {layout.step} {'without' if before is None else 'with'} a previous layout"
         )
     if layout.is_revert and layout.step != SWITCHED:
-        raise InvalidRequest(f"a layout that takes another back in step {layout.step}")
+        raise InvalidRequest(f"invalid layout: a revert cannot be in step {layout.step}")
     if before is not None and (
         before.before is not None
         or before.version >= layout.version
         or before.partitions != layout.partitions
     ):
-        raise InvalidRequest("the layout before is settled, older, and of as many partitions")
+        raise InvalidRequest(
+            "the previous layout must be settled and older, and have the same number of partitions"
+        )

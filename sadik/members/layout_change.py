@@ -106,9 +106,9 @@ def changed_nodes(layout: Layout, changes: Iterable[LayoutChange]) -> tuple[Layo
     if not after:
         raise InvalidRequest("the last node cannot leave")
     if len(after) > NODES_MAX:
-        raise LimitReached(f"a layout has at most {NODES_MAX} nodes, not {len(after)}")
+        raise LimitReached(f"a layout can have at most {NODES_MAX} nodes, not {len(after)}")
     if (total := sum(processes[node.node] for node in after)) > NODES_MAX:
-        raise LimitReached(f"a layout has at most {NODES_MAX} processes of all nodes together, not {total}")
+        raise LimitReached(f"a layout can have at most {NODES_MAX} processes in total, not {total}")
     return after
 
 
@@ -129,12 +129,12 @@ def _check_change(change: LayoutChange) -> None:
         change.placement.check()
     is_placement = change.action == "placement"
     if is_placement != (change.placement is not None) or (is_placement and change.node):
-        raise InvalidRequest("a change names either a node or a placement")
+        raise InvalidRequest("a change must name either a node or a placement")
     for name in (change.node, change.other):
         if node_of(name) != name:
-            raise InvalidRequest(f"{name} is a process of node {node_of(name)}: name the node")
+            raise InvalidRequest(f"{name} is a process of node {node_of(name)}: name the node instead")
     if not 1 <= change.processes <= PROCESSES_MAX:
-        raise InvalidRequest(f"a node has 1 to {PROCESSES_MAX} processes, not {change.processes}")
+        raise InvalidRequest(f"a node must have 1 to {PROCESSES_MAX} processes, not {change.processes}")
 
 
 def _add(
@@ -143,5 +143,5 @@ def _add(
     if name in layout.names:
         raise InvalidRequest(f"node {name} is in the layout already, and cannot replace {change.node}")
     if name in coming:
-        raise InvalidRequest(f"node {name} cannot come in twice ({change.action} {change.node})")
+        raise InvalidRequest(f"node {name} cannot be added twice ({change.action} {change.node})")
     coming[name] = LayoutNode(name, change.host, change.zone, capacity)

@@ -37,7 +37,7 @@ class LayoutNode(msgspec.Struct, frozen=True, array_like=True):
 def check_node(node: LayoutNode) -> None:
     """Raise ``InvalidRequest`` that names the fault of a node, if it has one."""
     if not MEMBER_NAME.fullmatch(node.node):
-        raise InvalidRequest(f"a node's name matches {LABEL.pattern}, not {node.node[:80]!r}")
+        raise InvalidRequest(f"a node's name must match {LABEL.pattern}, not {node.node[:80]!r}")
     for name, label in (("host", node.host), ("zone", node.zone)):
         if label and not LABEL.fullmatch(label):
             raise InvalidRequest(f"{name} of {node.node} must match {LABEL.pattern}, not {label[:80]!r}")

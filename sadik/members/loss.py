@@ -38,7 +38,7 @@ def chance_of_loss(layout: Layout, dead: int | None = None) -> float:
     count, width = len(layout.processes), layout.width
     dead = width if dead is None else dead
     if not 0 <= dead <= count:
-        raise InvalidRequest(f"0 to {count} nodes can be dead, not {dead}")
+        raise InvalidRequest(f"the number of dead nodes must be 0 to {count}, not {dead}")
     if dead < width or not count:
         return 0.0
     sets = replica_sets(layout)

@@ -246,7 +246,7 @@ class Membership:
         answered = await asyncio.gather(*(self._gossip_with(node, timeout_ms=timeout_ms) for node in others))
         # A node that knows of the departure closes its link, maybe before the other tables are equal.
         if not any(answered) and not any(self._gossip.has_same(node, self._table) for node in others):
-            raise Unavailable("no other node could be told that this one leaves", maybe_applied=True)
+            raise Unavailable("could not notify any other node that this node is leaving", maybe_applied=True)
 
     # The layout.
 
@@ -352,7 +352,7 @@ class Membership:
         """
         lacking = self._below(level, among or self.present())
         if unheard := [node for node, known in lacking.items() if known is None]:
-            reason = f"{what} wait for word of the version of node {', '.join(unheard)}: it is down"
+            reason = f"{what} need to know the version of node {', '.join(unheard)}, which is down"
             raise Unavailable(f"{reason}: {absence_advice(unheard, self.state.layout.names)}")
         if lacking:
             raise Unavailable(f"{what} need a newer version of Sadik on node {', '.join(lacking)}")
@@ -485,7 +485,7 @@ class Membership:
 
     def _on_gossip(self, sender: NodeId, payload: bytes) -> bytes:
         if sender not in self._links:
-            raise InvalidRequest(f"node {sender} is not a member here")
+            raise InvalidRequest(f"node {sender} is not a member of this cluster")
         self._counts["bytes_in"] += len(payload)
         self._learn(sender, payload)
         reply = self._message(sender)
@@ -496,8 +496,8 @@ class Membership:
         self._refuse_outdated(sender, decoded(payload, JoinRequest).level)
         layout = self.state.layout
         if not layout.version:
-            raise Unavailable(f"node {self.me} has not heard of its cluster's layout itself yet")
-        log.info("node %s asks for the facts of the cluster", sender)
+            raise Unavailable(f"node {self.me} has not received its cluster's layout yet")
+        log.info("node %s is asking to join the cluster", sender)
         return encode(
             JoinAnswer(
                 cluster=self.node_info.cluster,
@@ -512,7 +512,7 @@ class Membership:
 
     def _on_vote(self, sender: NodeId, payload: bytes) -> bytes:
         if sender not in self._links:
-            raise InvalidRequest(f"node {sender} is not a member here")
+            raise InvalidRequest(f"node {sender} is not a member of this cluster")
         return self.commits.answer(sender, payload)
 
     # Rounds.
@@ -594,7 +594,7 @@ class Membership:
                     break
         except SadikError as error:
             self._counts["failed"] += 1
-            log.debug("no gossip with node %s: %s", node, error)
+            log.debug("gossip with node %s failed: %s", node, error)
             if isinstance(error, InvalidRequest) and node in self._links and node not in self._gossiped:
                 self._refusals[node] = self._clock.monotonic_ns(), str(error)
                 if self._log_throttle.is_due(str(error)):
@@ -648,7 +648,7 @@ class Membership:
         self._last_gossip_ns = self._clock.monotonic_ns()
         if learned.rejected:
             self._counts["rejected"] += len(learned.rejected)
-            log.warning("gossip of node %s is not understood: %s", node, "; ".join(learned.rejected))
+            log.warning("cannot decode gossip from node %s: %s", node, "; ".join(learned.rejected))
         if learned.changed:
             self._counts["changes"] += 1
             self._apply_changes()
@@ -735,7 +735,7 @@ class Membership:
             self._persistence.store()
             self._levels.save()
         except (InvalidRequest, StorageError) as error:
-            log.warning("members and layout cannot be kept: %s", error)
+            log.warning("cannot store the membership and the layout: %s", error)
 
     def _update_view(self) -> None:
         """Make a new view if the layout, or the set of its nodes that are up, has changed."""

@@ -58,7 +58,9 @@ async def abandon_rebalancing(
 
     if layout.step != SWITCHED or not await until(lambda: not reason(), wait_ms):
         raise Unavailable(f"rebalancing is still blocked: {reason()}; try again", maybe_applied=True)
-    log.warning("layout %d is completed by force, without %s", layout.version, ", ".join(sorted(lost)))
+    log.warning(
+        "completing layout %d by force, without the nodes %s", layout.version, ", ".join(sorted(lost))
+    )
     members.advance(layout)
 
 
@@ -92,7 +94,7 @@ class NodeChanges:
         if not await until(lambda: names <= members.present(), timeout_ms):
             missing = ", ".join(sorted(names - members.present()))
             raise Unavailable(
-                f"not in the cluster of node {members.me}: {missing}; open new nodes with seeds"
+                f"not in the cluster of node {members.me}: {missing}; start new nodes with seeds"
             )
         await self._change("join", names, timeout_ms, force=False)
 

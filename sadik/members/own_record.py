@@ -88,7 +88,8 @@ class OwnRecord:
         if not self.fault:
             self._write(raised(self.record, known))
             log.warning(
-                "there was another record of this node; its incarnation is now %d", known.incarnation + 1
+                "gossip had another membership record for this node; raising its incarnation to %d",
+                known.incarnation + 1,
             )
 
     def on_refused(self, reason: str) -> None:
@@ -133,10 +134,10 @@ def admission(identity: Identity, node_info: NodeInfo, table: MemberTable, linke
     if node == node_info.node:
         return f"duplicate: {node} is this node's own id"
     if linked is not None and linked.actor != identity.actor:
-        return f"duplicate: node {node} is already here, as another process"
+        return f"duplicate: node {node} is already connected, as another process"
     if not identity.cluster_id:
         return ""
     known = table.get(node)
     if known is None and table.is_full:
-        return "the cluster has as many members as it can have"
+        return "the cluster has reached its maximum number of members"
     return refusal(known, identity.directory)

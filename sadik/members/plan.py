@@ -179,7 +179,7 @@ def violations(layout: Layout) -> list[str]:
     problems: list[str] = []
     width, wanted = layout.width, layout.replicas
     if width < wanted:
-        problems.append(f"{wanted} replicas are wanted and there are only {width} nodes")
+        problems.append(f"{wanted} replicas are configured, but there are only {width} nodes")
     bounds = SpreadBounds.of(layout.nodes, width)
     for word, groups, labels in (
         ("hosts", bounds.host_of, [node.host or node.node for node in layout.nodes]),
@@ -189,10 +189,10 @@ def violations(layout: Layout) -> list[str]:
         least = int(_distinct(groups[layout.assignment]).min())
         # If all nodes are in one zone, the operator has not asked for zones.
         if least < width and not (word == "zones" and total == 1):
-            all_there_are = "all there are" if least == total else f"of {total}"
+            all_there_are = "because there are no more" if least == total else f"out of {total}"
             problems.append(f"some partitions have their {width} replicas on {least} {word}, {all_there_are}")
     problems += [
-        f"host {host} is in several zones, so two replicas of a partition may meet on it"
+        f"host {host} is in several zones, so two replicas of a partition may both be on it"
         for host in _hosts_in_several_zones(layout)
     ]
     return problems + _uneven(layout, bounds)
@@ -225,14 +225,16 @@ def _uneven(layout: Layout, bounds: SpreadBounds) -> list[str]:
     if not off:
         return []
     worst = max(off, key=lambda number: abs(held[number] - asked[number]))
-    more = f", and {len(off) - 1} other nodes are off too" if len(off) > 1 else ""
+    more = f", and {len(off) - 1} other nodes are also unbalanced" if len(off) > 1 else ""
     fair = fair_shares(layout.nodes, layout.partitions, bounds, held)
-    why = "distinct nodes, hosts and zones allow no better"
+    why = "replicas must be on distinct nodes, hosts and zones"
     if any(map(is_off, held, fair)):
         why = (
-            f"the placement {layout.placement} is so uneven" if rough else "a better placement was not found"
+            f"the placement {layout.placement} is inherently uneven"
+            if rough
+            else "a better placement was not found"
         )
     return [
-        f"node {layout.names[worst]} holds {held[worst]} replicas and its capacity asks for {asked[worst]}"
+        f"node {layout.names[worst]} holds {held[worst]} replicas, but its fair share is {asked[worst]}"
         f"{more}: {why}"
     ]

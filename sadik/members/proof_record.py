@@ -23,7 +23,7 @@ from sadik.members.persistence import reading
 PROOFS: Final = "proofs"
 """The name of the stored value."""
 OLD_COPY: Final = (
-    "the data directory is an old copy: the other nodes have forgotten deletes that it lacks, so it would "
+    "the data directory is an old copy: the other nodes have purged tombstones that it lacks, so it would "
     "bring deleted data back. Move the directory away, and start with the same --node-id and a seed node. "
     "If you want the old data back, start once with --accept-old-copy"
 )
@@ -60,7 +60,7 @@ class GossipedProofs(Packed, frozen=True):
 
     def __post_init__(self) -> None:
         if self.recorded < self.forgotten:
-            raise ValueError("a node forgets by a proof that it has not stored")
+            raise ValueError("a node cannot have purged tombstones by a proof that it has not stored")
 
 
 class _StoredProofs(Packed, frozen=True):

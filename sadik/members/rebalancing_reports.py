@@ -85,8 +85,8 @@ class RebalancingReports(NodeRecordTable[RebalancingReport]):
         try:
             reports = _DECODER.decode(data)
         except DECODE_ERRORS as error:
-            raise ProtocolError(f"not reports on a layout: {error}") from None
-        return self._merge(reports, "reports on a layout")
+            raise ProtocolError(f"invalid rebalancing reports: {error}") from None
+        return self._merge(reports, "rebalancing reports")
 
 
 def _rank(report: RebalancingReport) -> tuple[int, int, bytes]:

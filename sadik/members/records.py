@@ -78,7 +78,7 @@ class NodeRecordTable(Generic[Record]):
         """
         new = {record.node for record in records if record.node not in self._records}
         if len(self._records) + len(new) > MEMBERS_MAX:
-            raise ProtocolError(f"more than {MEMBERS_MAX} {what}")
+            raise ProtocolError(f"gossip contains more than {MEMBERS_MAX} {what}")
         return self._join(records)
 
     def _join(self, records: Iterable[Record]) -> bool:

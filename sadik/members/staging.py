@@ -130,7 +130,7 @@ def plan_of(
     if not staged:
         refusal = "nothing is planned"
     elif not layout.is_settled:
-        refusal = f"the data of layout {layout.version} is still moving: commit when that is over"
+        refusal = f"layout {layout.version} is still rebalancing: commit when that has finished"
     else:
         try:
             after = next_layout(layout, staged, placements)
@@ -189,9 +189,9 @@ class LayoutState:
         try:
             shared = msgspec.msgpack.decode(data, type=_StagingGossip)
         except DECODE_ERRORS as error:
-            raise ProtocolError(f"not the state of a layout: {error}") from None
+            raise ProtocolError(f"invalid layout gossip: {error}") from None
         if any(not 0 <= change.stamp < _TIMESTAMP_MAX for change in shared.staged):
-            raise ProtocolError("a staged change with a stamp that no node gives")
+            raise ProtocolError("a staged layout change has an invalid timestamp")
         known = self.layout
         if shared.base and shared.base != known.digest:
             # The changes were staged on another layout. They are merged once gossip has aligned the layouts.
@@ -199,7 +199,9 @@ class LayoutState:
         is_known = shared.base or shared.layout == known.encoded
         received = known if is_known else Layout.decode(shared.layout)
         if received.partitions != known.partitions:
-            raise ProtocolError(f"a layout of {received.partitions} partitions, not {known.partitions}")
+            raise ProtocolError(
+                f"received a layout with {received.partitions} partitions, expected {known.partitions}"
+            )
         if (received.mark, received.digest) < (known.mark, known.digest):
             return False
         changed = received is not known and received != known
@@ -212,7 +214,7 @@ class LayoutState:
                 staged[change.node] = change
         # Two nodes that stage at the same time may exceed the limit together, although each respects it.
         if len(staged) > 2 * STAGED_MAX:
-            raise ProtocolError(f"more than {2 * STAGED_MAX} staged changes")
+            raise ProtocolError(f"gossip contains more than {2 * STAGED_MAX} staged changes")
         if not changed and staged == self._staged:
             return False
         self._set(received if changed else known, staged)
@@ -229,9 +231,9 @@ class LayoutState:
         """
         if self.layout.version == 0:
             # Otherwise this node's first version would compete with the founder's.
-            raise Unavailable("this node has not heard of the cluster's layout yet")
+            raise Unavailable("this node has not received the cluster's layout yet")
         if change.action == "revert":
-            raise InvalidRequest("a change is a join, leave, weight, replace or placement")
+            raise InvalidRequest("a change must be a join, leave, weight, replace or placement")
         if change.placement == self.layout.placement:
             if all(staged.placement is None for staged in self.staged):
                 raise InvalidRequest(f"the placement is {change.placement} already")
@@ -334,7 +336,7 @@ def vote(state: LayoutState, version: int, base: bytes) -> str:
     if version != known.version + 1:
         return f"the layout is at version {known.version}, so the next is {known.version + 1}, not {version}"
     if base != known.digest:
-        return f"another layout of version {known.version} is current here"
+        return f"this node has a different layout of version {known.version}"
     return ""
 
 

@@ -87,11 +87,13 @@ def check_member(member: Member) -> None:
             raise InvalidRequest(f"{name} of a member must match {LABEL.pattern}, not {label[:80]!r}")
     for number in (member.directory, member.actor, *member.former):
         if not 0 <= number < _UINT64:
-            raise InvalidRequest(f"directories and actors are uint64, not {number}")
+            raise InvalidRequest(f"directory and actor ids must be uint64, not {number}")
     if not 1 <= member.incarnation < 1 << 63:
         raise InvalidRequest(f"incarnation must be 1 to 2**63 - 1, not {member.incarnation}")
     if len(member.former) > FORMER_MAX:
-        raise InvalidRequest(f"at most {FORMER_MAX} former directories, not {len(member.former)}")
+        raise InvalidRequest(
+            f"a member can have at most {FORMER_MAX} former directories, not {len(member.former)}"
+        )
     if not 1 <= member.capacity <= CAPACITY_MAX:
         raise InvalidRequest(f"capacity must be 1 to {CAPACITY_MAX}, not {member.capacity}")
     if not 0 <= member.changed_ms < 1 << 63:
@@ -219,7 +221,9 @@ class MemberTable(NodeRecordTable[Member]):
         """
         check_member(record)
         if record.node not in self._records and self.is_full:
-            raise InvalidRequest(f"a cluster has at most {MEMBERS_MAX} members, those that left among them")
+            raise InvalidRequest(
+                f"a cluster can have at most {MEMBERS_MAX} members, including those that have left"
+            )
         return self._join([record])
 
     def remove(self, node: NodeId, *, is_up: bool, in_layout: bool, now_ms: int) -> Member:
@@ -242,7 +246,7 @@ class MemberTable(NodeRecordTable[Member]):
         if in_layout:
             raise InvalidRequest(f"node {node} is in the layout: plan its leave and commit that first")
         if is_up:
-            raise InvalidRequest(f"node {node} is up: only a node that is down for good is removed")
+            raise InvalidRequest(f"node {node} is up: only a node that is permanently down can be removed")
         gone = departed(known, now_ms)
         self._join([gone])
         return gone
@@ -258,7 +262,7 @@ class MemberTable(NodeRecordTable[Member]):
             for record in records:
                 check_member(record)
         except (*DECODE_ERRORS, InvalidRequest) as error:
-            raise ProtocolError(f"not a table of members: {error}") from None
+            raise ProtocolError(f"invalid membership table: {error}") from None
         return self._merge(records, "members")
 
 

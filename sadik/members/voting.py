@@ -75,7 +75,7 @@ def missed(layout: Layout, version: int, reasons: Mapping[NodeId, str]) -> Quoru
         return None
     spelled = "; ".join(f"{node}: {reason}" for node, reason in against)
     return QuorumMissed(
-        f"{agreed} of {len(reasons)} nodes agree to layout {version}, {layout.majority} must: {spelled}",
+        f"{agreed} of {len(reasons)} nodes agree to layout {version}, but {layout.majority} must: {spelled}",
         required=layout.majority,
         received=agreed,
         reasons=against,

@@ -58,7 +58,7 @@ def test_a_compressed_frame_that_is_none_ends_the_link() -> None:
     inner = frames.encode(Kind.COMPRESSED, 0, (compressor.compress(frame(b"x")),))
     for payload, said in (
         (b"no zstd", "cannot be read"),
-        (compressor.compress(bytes(LIMIT + 1)), "bytes, where"),
+        (compressor.compress(bytes(LIMIT + 1)), "bytes, but the limit is"),
         (compressor.compress(frame(b"x" * 100)[:-1]), "whole frames"),
         (compressor.compress(inner), "whole frames"),
     ):

@@ -245,7 +245,9 @@ def test_node_with_another_hash_is_refused_by_name(ours: str, theirs: str) -> No
     us, them = sides(US._replace(hash=ours), THEM._replace(hash=theirs, cluster_id="f" * 32))
     hello = only_frame(them.on_challenge(only_frame(us.challenge())))
     assert b"blake3" not in hello.payload
-    assert us.on_hello(hello) == Refuse(NOT_ADMITTED, f"node a has the hash {ours}, and node b has {theirs}")
+    assert us.on_hello(hello) == Refuse(
+        NOT_ADMITTED, f"node a uses the hash {ours}, but node b uses {theirs}"
+    )
 
 
 @pytest.mark.parametrize("other", [THEM._replace(hash="sha256"), THEM._replace(cluster_id="")])

@@ -171,7 +171,7 @@ def test_lane_that_does_not_exist_is_refused() -> None:
         stranger = await Stranger.connect(a.address)
         answer = await Dialler(stranger, await stranger.read()).hello(SECRET, lane=7)
         assert answer.kind == Kind.REFUSE
-        assert b"no lane 7" in answer.payload
+        assert b"unknown lane: 7" in answer.payload
         await stranger.close()
 
     run(story)
@@ -304,7 +304,10 @@ def test_peer_that_sends_and_does_not_read_is_given_up() -> None:
             peer.send(Kind.PING)
             await asyncio.sleep(0.02)
         # Linux itself finds out too, in about the same time.
-        assert a.recorder.downs()[0] in ("it takes nothing", "[Errno 110] Connection timed out")
+        assert a.recorder.downs()[0] in (
+            "it has stopped reading from the connection",
+            "[Errno 110] Connection timed out",
+        )
         await peer.close()
 
     run(story, QUICK)
@@ -367,8 +370,8 @@ def test_sockets_of_links_are_not_left_to_the_kernels_patience() -> None:
     ("packet", "reason"),
     [
         (HTTP, "bytes that are no frame"),
-        (frames.encode(Kind.WELCOME, 0, (b"",)), "instead of a CHALLENGE"),
-        (frames.encode(Kind.CHALLENGE, 0, (b"",)), "that is not one"),
+        (frames.encode(Kind.WELCOME, 0, (b"",)), "expected a CHALLENGE"),
+        (frames.encode(Kind.CHALLENGE, 0, (b"",)), "malformed handshake frame"),
         (frames.encode(Kind.REFUSE, 0, (encode(Refuse(0, "come back tomorrow")),)), "come back tomorrow"),
         (b"", "the other side"),
     ],
@@ -463,7 +466,7 @@ def test_node_of_another_version_is_refused_by_a_line_that_says_what_to_do(
     )
     lines = [record.getMessage() for record in caplog.records if told in record.getMessage()]
     assert any(line.startswith("node b at") for line in lines), lines
-    assert sum("does not speak" in line for line in lines) >= 2, lines
+    assert sum("protocol error" in line for line in lines) >= 2, lines
     assert all(line.endswith("the data stays") for line in lines)
 
 

@@ -81,7 +81,7 @@ def test_peer_that_takes_nothing_is_given_up() -> None:
         b.transport._timeout_ns = 10**15
         a.send(b, bytes(2 * WINDOW_BYTES))
         await pass_ms(TIMEOUT_MS + HEARTBEAT_MS + 4 * TICK_MS)
-        assert a.recorder.downs() == ["it takes nothing"]
+        assert a.recorder.downs() == ["it has stopped reading from the connection"]
 
     run(story)
 

@@ -248,7 +248,7 @@ def test_what_does_not_get_sent_at_the_stop_is_given_up() -> None:
         assert a.transport.is_closing
         await pass_ms(TIMEOUT_MS + 2 * TICK_MS)
         assert not a.transport.is_closing
-        assert a.recorder.downs() == ["this node stops"]
+        assert a.recorder.downs() == ["this node is stopping"]
         await stopping
 
     run(story)

@@ -115,7 +115,7 @@ def test_lone_messages_are_answered_at_once_and_still_in_one_frame(caplog) -> No
             with suppress(ZeroDivisionError):
                 post.soon.pop(0)()
     assert post.frames() == [[1, 2]] * 100
-    assert steps.count(0) == caplog.text.count("not served") > 50
+    assert steps.count(0) == caplog.text.count("interrupted the handling") > 50
 
 
 def test_a_failure_among_lone_messages_drops_no_later_step() -> None:

@@ -369,7 +369,7 @@ def test_stop_ends_what_waits_and_what_is_answered() -> None:
         await two.b.stop()
         assert ended == ["served"]
         await two.a.stop()
-        with pytest.raises(Unavailable, match="stops") as caught:
+        with pytest.raises(Unavailable, match="is stopping") as caught:
             await call
         assert caught.value.maybe_applied
         with pytest.raises(Unavailable) as caught:
@@ -463,9 +463,9 @@ def test_kind_has_one_handler() -> None:
         two.a.on_batch(Kind.SETS, lambda batch: None)
         two.a.serve(Kind.COUNT, lambda node, payload: b"")
         for kind in (Kind.SETS, Kind.COUNT):
-            with pytest.raises(ValueError, match="has a handler already"):
+            with pytest.raises(ValueError, match="already has a handler"):
                 two.a.serve(kind, lambda node, payload: b"")
-            with pytest.raises(ValueError, match="has a handler already"):
+            with pytest.raises(ValueError, match="already has a handler"):
                 two.a.on_batch(kind, lambda batch: None)
 
     run(story)
@@ -477,7 +477,7 @@ def test_error_that_is_none_is_the_peers_fault() -> None:
             Kind.COUNT,
             lambda batch: [two.b.send(node, Kind.ERROR, frame.request, (b"\xc1",)) for node, frame in batch],
         )
-        with pytest.raises(ProtocolError, match="node b sent an error that is none"):
+        with pytest.raises(ProtocolError, match="node b sent a malformed error reply"):
             await two.a.call(B, Kind.COUNT, b"", timeout_ms=1000)
 
     run(story)

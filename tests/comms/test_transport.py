@@ -357,7 +357,7 @@ STRANGERS = {
     "another secret": ({"secret": b"another secret here"}, {}, "do not have the same secret"),
     "no secret": ({"secret": None}, {}, "the other one has none"),
     "another cluster": ({}, {"cluster": "d"}, "cluster c, not d"),
-    "another cluster of the name": ({}, {"cluster_id": "f" * 32}, "its id is not the same"),
+    "another cluster of the name": ({}, {"cluster_id": "f" * 32}, "the cluster ids differ"),
 }
 
 
@@ -378,8 +378,8 @@ def test_stranger_is_not_let_in_and_both_logs_say_why(
 
     run(story)
     lines = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert any("is not let in" in line and reason in line for line in lines), lines
-    assert any("does not let this node in" in line and reason in line for line in lines), lines
+    assert any("rejected a connection from" in line and reason in line for line in lines), lines
+    assert any("rejected this node" in line and reason in line for line in lines), lines
 
 
 def test_node_that_is_not_born_yet_is_let_in(run: Run) -> None:

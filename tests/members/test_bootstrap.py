@@ -155,7 +155,7 @@ def test_members_and_layout_that_cannot_be_read_stop_the_start() -> None:
     ("reason", "told"),
     [
         ("cannot be reached: Connection refused", ""),
-        ("does not let this node in: no secret", "does not let this node in: no secret"),
+        ("rejected this node: no secret", "rejected this node: no secret"),
         (HANDSHAKE_TOO_LONG, "the handshake took too long, is it the --peer address of a node?"),
     ],
 )

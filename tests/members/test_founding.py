@@ -151,7 +151,10 @@ def test_a_seed_that_is_away_is_waited_for(late: int, caplog: pytest.LogCaptureF
         assert clusters(cluster) == set()
         assert f"{host_of(late)}:{PEER_PORT} (not reached)" in caplog.text
         if late:
-            assert f"{host_of(0)}:{PEER_PORT} (it waits for {host_of(late)}:{PEER_PORT}" in caplog.text
+            assert (
+                f"{host_of(0)}:{PEER_PORT} (it is itself waiting for {host_of(late)}:{PEER_PORT}"
+                in caplog.text
+            )
         nodes[late].start()
         await meet(cluster, 10)
 

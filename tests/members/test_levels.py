@@ -69,7 +69,7 @@ def test_a_dead_member_that_was_downgraded_does_not_count_as_new(is_heard: bool)
             await (restart if is_heard else start)(one, "n1")
             with pytest.raises(Unavailable, match="n3 cannot be reached"):
                 await convert(one)
-            reason = "newer version of Sadik on node n3" if is_heard else "version of node n3: it is down"
+            reason = "newer version of Sadik on node n3" if is_heard else "version of node n3, which is down"
             with pytest.raises(Unavailable, match=reason):
                 one.node("n1").members.check_level(HOMES, "homes")
             await start(one, "n3")

@@ -34,5 +34,5 @@ def test_a_sample_of_the_cases_comes_near(monkeypatch):
 def test_edges():
     assert chance_of_loss(Layout.empty(8)) == size_of_loss(Layout.empty(8)) == 0
     assert chance_of_loss(layout_of(nodes_of(2))) == 1
-    with pytest.raises(InvalidRequest, match="0 to 2 nodes can be dead, not 3"):
+    with pytest.raises(InvalidRequest, match="dead nodes must be 0 to 2, not 3"):
         chance_of_loss(layout_of(nodes_of(2)), 3)

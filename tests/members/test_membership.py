@@ -386,7 +386,7 @@ def test_leaving_unheard_is_said_so() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         await runners[0].end.cut(runners[1].end)
-        with pytest.raises(Unavailable, match="no other node") as caught:
+        with pytest.raises(Unavailable, match="any other node") as caught:
             await runners[1].members.leave()
         assert caught.value.maybe_applied
         assert runners[1].states["birch"] == "left"

@@ -121,7 +121,7 @@ def test_next_change_waits_for_the_data_of_the_last_one() -> None:
     state = staged(Layout.founded(LayoutNode(A), 8), LayoutChange("join", B), LayoutChange("join", C))
     assert state.committed(state.plan()).width == 3
     state.stage(LayoutChange("leave", B))
-    assert state.plan().refusal == "the data of layout 2 is still moving: commit when that is over"
+    assert state.plan().refusal == "layout 2 is still rebalancing: commit when that has finished"
     state.advance()
     state.advance()
     assert state.plan().refusal == ""
@@ -147,27 +147,27 @@ def test_keys_of_buckets_with_other_n_change_owners_elsewhere() -> None:
     [
         (nodes_of(3), []),
         (nodes_of(6, hosts=3, zones=3), []),
-        (nodes_of(2), ["3 replicas are wanted and there are only 2 nodes"]),
+        (nodes_of(2), ["3 replicas are configured, but there are only 2 nodes"]),
         (
             nodes_of(6, hosts=2),
-            ["some partitions have their 3 replicas on 2 hosts, all there are"],
+            ["some partitions have their 3 replicas on 2 hosts, because there are no more"],
         ),
         (
             nodes_of(6, zones=2),
-            ["some partitions have their 3 replicas on 2 zones, all there are"],
+            ["some partitions have their 3 replicas on 2 zones, because there are no more"],
         ),
         (
             (*nodes_of(3), LayoutNode(NodeId("vast"), zone="z0", capacity=900)),
             [
-                "node vast holds 64 replicas and its capacity asks for 144, and 3 other nodes are off too: "
-                "distinct nodes, hosts and zones allow no better"
+                "node vast holds 64 replicas, but its fair share is 144, "
+                "and 3 other nodes are also unbalanced: replicas must be on distinct nodes, hosts and zones"
             ],
         ),
         (
             (*nodes_of(4), LayoutNode(NodeId("w1"), "x", "z0"), LayoutNode(NodeId("w2"), "x", "z1")),
             [
-                "some partitions have their 3 replicas on 2 zones, all there are",
-                "host x is in several zones, so two replicas of a partition may meet on it",
+                "some partitions have their 3 replicas on 2 zones, because there are no more",
+                "host x is in several zones, so two replicas of a partition may both be on it",
             ],
         ),
     ],

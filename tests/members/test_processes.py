@@ -123,16 +123,16 @@ def test_plan_shows_whole_nodes() -> None:
         (A, 64, 0),
         (B, 64, 64),
     ]
-    assert document["violations"] == ["3 replicas are wanted and there are only 2 nodes"]
+    assert document["violations"] == ["3 replicas are configured, but there are only 2 nodes"]
 
 
 def test_changes_that_do_not_fit() -> None:
     state = LayoutState(layout_of(nodes_of(4)).with_processes(dict.fromkeys((A, B, C, D), 60)))
     with pytest.raises(InvalidRequest, match=f"{A}~2 is a process of node {A}: name the node"):
         state.stage(LayoutChange("leave", NodeId(f"{A}~2")))
-    with pytest.raises(LimitReached, match="at most 256 processes of all nodes together, not 257"):
+    with pytest.raises(LimitReached, match="at most 256 processes in total, not 257"):
         state.stage(LayoutChange("join", NodeId("new"), processes=17))
-    with pytest.raises(LimitReached, match="at most 256 processes of all nodes together, not 260"):
+    with pytest.raises(LimitReached, match="at most 256 processes in total, not 260"):
         layout_of(nodes_of(5)).with_processes({node.node: 52 for node in nodes_of(5)})
 
 
@@ -154,7 +154,7 @@ def test_layouts_with_wrong_processes_are_refused() -> None:
     layout = layout_of(nodes_of(1)).with_processes({A: 2})
     with pytest.raises(InvalidRequest, match="wrong process"):
         replace(layout, assignment=layout.assignment[::-1])
-    with pytest.raises(InvalidRequest, match="without a gap"):
+    with pytest.raises(InvalidRequest, match="numbered consecutively"):
         replace(layout, nodes=(layout.nodes[0], LayoutNode(NodeId(f"{A}~3"))))
     for name in ("~2", "a~1", "a~65", "a~02", "a~2~2", "a" * 63 + "~2"):
         with pytest.raises(InvalidRequest):

@@ -194,7 +194,7 @@ def test_vote_agrees_to_the_next_version_of_the_same_layout_only() -> None:
     rival = LayoutState(Layout.founded(LayoutNode(C), 16))
     assert vote(state, 2, plan.before.digest) == ""
     assert "version 0" in vote(behind, 2, plan.before.digest)
-    assert "another layout of version 1" in vote(rival, 2, plan.before.digest)
+    assert "a different layout of version 1" in vote(rival, 2, plan.before.digest)
     state.committed(plan)
     assert "version 2" in vote(state, 2, plan.before.digest)
 

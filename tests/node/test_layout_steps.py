@@ -263,7 +263,7 @@ def test_copies_do_not_become_fewer_unnoticed_while_nodes_leave() -> None:
             await one.wait_until(one.is_settled, within_s=60)
             leave = [{"action": "leave", "node": name} for name in ("n4", "n5")]
             await change_layout(one, *leave)
-            with pytest.raises(InvalidRequest, match="moving"):
+            with pytest.raises(InvalidRequest, match="rebalancing"):
                 await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=3))
 
     run(story())
@@ -284,7 +284,7 @@ def test_n_does_not_change_while_the_bucket_moves(count, spares, change) -> None
         async with cluster(count, engine="log", partitions=16, spares=spares) as one:
             assert (await one.set("n1", b"k", b"v")).ok
             await change_layout(one, *change)
-            with pytest.raises(InvalidRequest, match="moving"):
+            with pytest.raises(InvalidRequest, match="rebalancing"):
                 await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
 
     run(story())

@@ -477,7 +477,7 @@ def test_no_acknowledged_write_is_lost_while_a_buckets_properties_change(seed: i
                 await asyncio.sleep(0.001)
             for outcome in await asyncio.gather(*changes, return_exceptions=True):
                 # Another N has to wait until the data of the last one has moved.
-                assert outcome is None or "wait until" in str(outcome) or "moving" in str(outcome)
+                assert outcome is None or "wait until" in str(outcome) or "rebalancing" in str(outcome)
             await one.wait_until(one.is_settled, within_s=60)
             (n,) = {buckets_of(one, name).n for name in one.names}
             await one.wait_until(one.no_hints, within_s=60)

@@ -170,7 +170,8 @@ def test_another_secret_under_load(tmp_path: Path) -> None:
                 acknowledged = writer.result()
             assert len(acknowledged) > 100
             assert (cluster[0].metric("sadik_old_secret_total") > 0) == (known == "old")
-            assert [node.log.read_text().count("not let in") for node in cluster.nodes] == [0, 0, 0]
+            for rejection in ("not let in", "rejected a connection"):
+                assert [node.log.read_text().count(rejection) for node in cluster.nodes] == [0, 0, 0]
             with SyncClient(addresses, secret="the new secret of all") as client:
                 found = client.get_many(acknowledged)
             assert {key: reply.value for key, reply in found.items()} == {

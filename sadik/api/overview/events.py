@@ -21,6 +21,7 @@ _SAME_EVENT_MS: Final = 10_000
 """Equal lines of several nodes within this time are one event. Nodes notice a failure at different times."""
 _LEFT_OUT: Final = re.compile(
     r"asking .* which cluster to join|node \S+ asks for the facts of the cluster|hints for \S+ wait for "
+    r"|node \S+ is asking to join the cluster|hinted handoff to node \S+ will be retried "
     r"|.*, attempt \d+: "
 )
 _DOWN: Final = re.compile(r"(node \S+ is down): ")

@@ -46,7 +46,9 @@ class Placement(msgspec.Struct, frozen=True, array_like=True):
     def check(self) -> None:
         """Raise ``InvalidRequest`` if no layout may name this placement. It need not be installed."""
         if not _NAME.fullmatch(self.name):
-            raise InvalidRequest(f"the name of a placement matches {_NAME.pattern}, not {self.name[:80]!r}")
+            raise InvalidRequest(
+                f"the name of a placement must match {_NAME.pattern}, not {self.name[:80]!r}"
+            )
         if not (self.name in _VNODES_DEFAULT) <= self.vnodes <= VNODES_MAX:
             raise InvalidRequest(f"vnodes must be 1 to {VNODES_MAX}, not {self.vnodes}")
         if self.vnodes and self.name == BALANCED.name:

@@ -69,7 +69,9 @@ class Failback(BackgroundWorker):
                 if errors := await asyncio.gather(*map(self._hand_over, self._due())):
                     failures = failures + 1 if any(errors) else 0
                 if any(errors):
-                    log.warning("another site keeps serving this site's keys: %s", max(errors))
+                    log.warning(
+                        "failback failed, so another site keeps serving this site's keys: %s", max(errors)
+                    )
                     await asyncio.sleep(_RETRIES.after(failures) / 1000)
             self._wake.clear()
             await self._wake.wait()
@@ -92,7 +94,7 @@ class Failback(BackgroundWorker):
         """Run one hand-over. Returns the reason for a failure, or ``""``."""
         try:
             async with self._pauses.pause_and_replicate(request, request.returning):
-                log.info("%s caught up with the site that stood in", ", ".join(request.returning))
+                log.info("failback: %s caught up with the fallback site", ", ".join(request.returning))
         except SadikError as error:
             return str(error)
         return ""

@@ -297,7 +297,9 @@ class BucketLister:
         """Send another node a SCAN call, and validate its reply."""
         reply = await self._endpoint.call(node, request)
         if reply.last and not request.after < reply.last <= request.stop:
-            raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
+            raise ProtocolError(
+                f"node {node} listed keys up to {reply.last.hex()}, outside the requested range"
+            )
         bucket = self._buckets.get(request.bucket)
         found = {digest_in_bucket(bucket, key): key for key in reply.keys}
         if reply.last and reply.last < (end := min(request.stop, _end_of(position_of(reply.last)))):
@@ -396,9 +398,9 @@ class BucketLister:
 
     async def _answer(self, sender: NodeId, request: ScanRequest) -> ScanReply:
         if len(request.after) not in (0, DIGEST_BYTES) or len(request.stop) != DIGEST_BYTES:
-            raise ProtocolError("a scan without a range")
+            raise ProtocolError("invalid scan request: its range of digests is malformed")
         if request.count < 1:
-            raise ProtocolError(f"a scan of {request.count} keys")
+            raise ProtocolError(f"invalid scan request: count must be at least 1, not {request.count}")
         found, last, gaps = await self._list_local(request)
         return ScanReply(list(found.values()), last, gaps)
 

@@ -250,7 +250,7 @@ class WritePauses(Feature):
         if request.metadata:
             buckets.merge(request.metadata)
         if request.repairs and not await self._exchange.compare_with_live(_REPAIR_MS):
-            raise Unavailable("its anti-entropy has not reached all nodes that are up")
+            raise Unavailable("it could not complete anti-entropy with all live nodes")
         is_drained = not request.repairs and await self._hold_or_release(sender, request)
         absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converting else set()
         # Confirm the pause of a conversion only once no write can still be in flight here.
@@ -262,7 +262,7 @@ class WritePauses(Feature):
                 raise Unavailable(f"it has a link to node {min(returned)}, which must take part")
             await self.before_reply(name)
             if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
-                raise Unavailable("its requests under way do not end")
+                raise Unavailable("its requests in flight did not finish in time")
             if conversion.is_switching or not conversion.generation:
                 # The log is ordered, so syncing this record makes all earlier ones durable too.
                 await self._sync.on_disk(buckets.store(bucket))
@@ -323,7 +323,7 @@ class WritePauses(Feature):
 
 def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
     """Name the node in its error, and drop the part after ";", which states the outcome at that node."""
-    return Unavailable(f"node {node} does not confirm: {str(error).partition(';')[0]}")
+    return Unavailable(f"node {node} did not confirm the write pause: {str(error).partition(';')[0]}")
 
 
 async def wait_for_switch(buckets: BucketRegistry, name: bytes) -> None:

@@ -115,7 +115,7 @@ class PropertyChanges:
         for site in sites_of(copies):
             if site not in existing:
                 names = ", ".join(sorted(existing - {""})) or "none: start nodes with --zone"
-                raise InvalidRequest(f"no node of the layout is in zone {site}; there are {names}")
+                raise InvalidRequest(f"no node of the layout is in zone {site}; known zones: {names}")
         # Count the primaries in the current layout, and in the next one if data is moving.
         if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
             raise InvalidRequest(
@@ -133,7 +133,7 @@ class PropertyChanges:
             if not is_resized:
                 raise
             reason = str(error).partition(";")[0]
-            text = f"n has changed to {n}, but the rest has failed: {reason}; repeat it after the rebalancing"
+            text = f"n has changed to {n}, but the other changes failed: {reason}; retry after rebalancing"
             raise Unavailable(text, maybe_applied=True) from error
 
     async def _resize(self, bucket: Bucket, n: Copies) -> bool:
@@ -141,7 +141,9 @@ class PropertyChanges:
         layout, name = self._members.view.layout, bucket.name
         changing = {resized.bucket: resized.after for resized in layout.resized}
         if changing.get(name, n) != n:
-            raise InvalidRequest(f"n of this bucket is becoming {changing[name]}: wait until that is done")
+            raise InvalidRequest(
+                f"n of this bucket is already changing to {changing[name]}: wait until that is done"
+            )
         if name in changing or n == bucket.properties.n:
             return False
         # Each is a table of preference lists, and the number of primaries in them.

@@ -103,7 +103,7 @@ class ProofLeader(BackgroundWorker):
         """Run proofs among ``nodes`` until a member fails or changes its epoch, which raises."""
         is_partial, cluster = {*nodes} != self._members.present(), self._participant.cluster()
         if is_partial:
-            self._members.check_level(levels.ABSENCES, "proofs", among=nodes)
+            self._members.check_level(levels.ABSENCES, "tombstone purges during an outage", among=nodes)
         self._initial_replies = await self._ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
         if len({cluster, *(reply.cluster for reply in self._initial_replies.values())}) > 1:
             raise Unavailable("the members have different layouts, members or links")
@@ -166,7 +166,7 @@ class ProofLeader(BackgroundWorker):
             replies |= await self._ask(requests)
             for node in requests:
                 if replies[node].epoch != self._initial_replies[node].epoch:
-                    raise Unavailable(f"node {node} has seen a restart, a broken link, a move or a restore")
+                    raise Unavailable(f"node {node} reports a restart, link change, rebalancing or restore")
             requests = {node: request for node, request in requests.items() if replies[node].waits}
             if not requests:
                 return replies
@@ -181,5 +181,5 @@ class ProofLeader(BackgroundWorker):
         self._waited_s += seconds
         if reason and self._waited_s >= _PAUSES_PER_LINE * self.pause_s:
             self._waited_s = 0.0
-            log.info("tombstones are kept: %s", reason)
+            log.info("tombstones cannot be purged yet: %s", reason)
         await asyncio.sleep(seconds)

@@ -115,7 +115,7 @@ class PartialProofs:
                 items = [(hint.digest, hint.name, hint.set if with_sets else b"") for hint in hints]
                 answers = await ask(node, items) if items else b""
                 if len(answers) != len(items):
-                    raise ProtocolError(f"node {node} gives {len(answers)} answers for {len(items)} hints")
+                    raise ProtocolError(f"node {node} sent {len(answers)} answers for {len(items)} hints")
                 hints = list(compress(hints, answers))
             return hints
 
@@ -133,7 +133,7 @@ class PartialProofs:
         The test merges the hint into the local version set, and purges the tombstones below ``proven``.
         """
         if not self._has_census:
-            raise Unavailable("a primary has no census")
+            raise Unavailable("a primary has not finished scanning its records")
         return bytes(self._is_obsolete(hint, proven) for hint in hints)
 
     def _is_obsolete(self, hint: Item, proven: int) -> bool:

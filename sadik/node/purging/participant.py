@@ -37,7 +37,7 @@ from sadik.node.rebalancing.service import RebalancingService
 from sadik.node.repair.anti_entropy.rounds import AntiEntropy
 from sadik.node.repair.hints.store import HintStore
 
-_REMOVING_ELEMENTS: Final = "removes the elements of deleted keys"
+_REMOVING_ELEMENTS: Final = "is still removing the elements of deleted keys"
 
 
 class ProofParticipant:
@@ -162,7 +162,7 @@ class ProofParticipant:
 
     async def _answer(self, sender: NodeId, request: ProofRequest) -> ProofReply:
         if sender != self._members.me and sender not in self._members.linked():
-            raise InvalidRequest(f"node {sender} is not a member here")
+            raise InvalidRequest(f"node {sender} is not a member of this cluster")
         waits, obsolete = "", b""
         if request.step == ProofStep.SUSPEND:
             self.suspend()
@@ -192,11 +192,11 @@ class ProofParticipant:
             case ProofStep.DRAIN:
                 return await self._drain()
             case ProofStep.GIVE_BACK if not self._rebalancing.is_cleaned_up():
-                return "moves data"
+                return "is still rebalancing"
             case ProofStep.COMPARE:
                 self._exchange.merges_busy_keys = True
                 if self._exchange.last_complete_round <= request.after:
-                    return "has not completed its next round of exchange"
+                    return "has not completed its next anti-entropy round"
             case ProofStep.CENSUS:
                 return await self._take_census(request)
             case ProofStep.DISCARD:
@@ -225,20 +225,20 @@ class ProofParticipant:
         """Run the DRAIN step. Hints for nodes that are down may stay, because DISCARD handles them."""
         down, absent = self._members.view.down, self._members.absent()
         if not down <= absent:
-            return "does not see all nodes"
+            return "cannot reach all nodes"
         if down.issuperset(self._hints.waiting):
             others = sorted(self.group() - {self._members.me})
             try:
                 await self._barrier.drain(others, TIMEOUT_MS // 3, ALL_ABSENT if absent else "")
             except SadikError as error:
-                return f"waits, because {error}"
+                return f"is waiting: {error}"
         waiting = {*self._hints.waiting} - down
-        return f"has hints for node {min(waiting)}" if waiting else ""
+        return f"still has hints for node {min(waiting)}" if waiting else ""
 
     async def _take_census(self, request: ProofRequest) -> str:
         state = self._partial
         if not await state.take_census() or state is not self._partial:
-            return "takes its census"
+            return "is still scanning its records"
         if self._store.census is None:
             state.census.purged_before = self._record.purged_here
         self._store.census = state.census
@@ -253,10 +253,10 @@ class ProofParticipant:
             return (
                 ""
                 if await self._partial.discard_hints(proof, self._members.absent(), ask)
-                else "checks its hints"
+                else "is still checking its hints"
             )
         except SadikError as error:
-            return f"waits, because {error}"
+            return f"is waiting: {error}"
 
     def cluster(self) -> bytes:
         """Return a digest of the layout, members and links, on which a proof's members must agree."""

@@ -217,7 +217,7 @@ class PartitionCleanup:
                 is_stored |= await self._hand_to(node, page, fingerprints, layout)
             except (ProtocolError, Unavailable) as error:
                 failed.add(node)
-                log.info("node %s cannot take over what it is a replica of now: %s", node, error)
+                log.info("cannot hand off keys to their new replica, node %s: %s", node, error)
                 if len(self.progress.errors) < ERRORS_KEPT:
                     self.progress.errors.append(f"{node}: {error}")
         return is_stored
@@ -235,7 +235,7 @@ class PartitionCleanup:
             reply = await messages.ask(partial(self._call, node), request, messages.Flags)
             stop = asked + len(reply.flags)
             if not asked < stop <= page.taken:
-                raise ProtocolError(f"{len(reply.flags)} answers for {page.taken - asked} keys")
+                raise ProtocolError(f"the peer sent {len(reply.flags)} answers for {page.taken - asked} keys")
             is_stored[asked:stop] = np.frombuffer(reply.flags, np.uint8) == messages.EQUAL
             asked = stop
         if not is_stored.all():

@@ -43,7 +43,7 @@ def decode_request(payload: Buffer) -> CopyRequest:
     """Decode a request, or raise ``ProtocolError``. The caller checks its partitions."""
     request = decoded(payload, CopyRequest)
     if len(request.after) not in (0, DIGEST_BYTES):
-        raise ProtocolError(f"a digest of {len(request.after)} bytes")
+        raise ProtocolError(f"the cursor has {len(request.after)} bytes, expected {DIGEST_BYTES}")
     return request
 
 
@@ -51,5 +51,5 @@ def decode_page(payload: Buffer, after: bytes) -> CopyPage:
     """Decode a page. Raises ``ProtocolError`` if it is malformed, or does not go beyond ``after``."""
     page = decoded(payload, CopyPage)
     if page.last and (len(page.last) != DIGEST_BYTES or page.last <= after):
-        raise ProtocolError("a page of a copy that does not go on")
+        raise ProtocolError("invalid page of records: its cursor is malformed or does not advance")
     return page

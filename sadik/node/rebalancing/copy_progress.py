@@ -78,7 +78,7 @@ class CopyProgressStore:
         for name, value in engine.system_items():
             if name == _NAME:
                 self._written = value
-                with reading("data that moves"):
+                with reading("rebalancing progress"):
                     self._load(msgspec.msgpack.decode(value, type=_StoredProgress))
 
     def for_copies(self, version: int, n: Copies) -> PartitionProgress:

@@ -100,5 +100,7 @@ class CopySource:
         """The digest ranges of the requested partitions. Adjacent partitions are one range."""
         partitions = unpack(request.partitions, 2)
         if not 1 <= len(partitions) <= PARTITIONS_MAX:
-            raise ProtocolError(f"{len(partitions)} partitions asked for, must be 1 to {PARTITIONS_MAX}")
+            raise ProtocolError(
+                f"a request must name 1 to {PARTITIONS_MAX} partitions, not {len(partitions)}"
+            )
         return partition_ranges(partitions, self._bits)

@@ -299,7 +299,7 @@ class PartitionFetcher:
         await self._throttle.rest(self._clock.monotonic_ns() - self._resumed_ns, bytes_moved)
 
     def _note_failure(self, node: NodeId, error: SadikError) -> None:
-        log.info("what node %s has cannot be had now: %s", node, error)
+        log.info("cannot fetch records from node %s: %s", node, error)
         if len(self.progress.errors) < ERRORS_KEPT:
             self.progress.errors.append(f"{node}: {error}")
 

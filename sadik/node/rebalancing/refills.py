@@ -87,5 +87,5 @@ class Refill:
             self._progress.keys_repaired += statuses.count(replica.MERGED)
             self._progress.bytes_sent += len(page.packet)
             if max(statuses, default=0) >= NOT_STORED:
-                raise Unavailable("its disk or its memory takes no more data")
+                raise Unavailable("the node cannot store more data: its disk or memory is full or failing")
         return page.last

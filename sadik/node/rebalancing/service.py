@@ -405,7 +405,9 @@ class RebalancingService(BackgroundWorker):
             neighbours = selection.first_at_new_site(me, old, new, zones)
             for node in sorted({*neighbours.values()} & {*self._members.linked()}):
                 if not self._members.reports.is_whole(node, layout.mark):
-                    self._incomplete_reasons = {layout.mark: f"node {node} first copies the data to its site"}
+                    self._incomplete_reasons = {
+                        layout.mark: f"waiting for node {node} to copy the data to this site"
+                    }
                     return
             compared = await self._fetcher.fetch_partitions(
                 layout.mark, change.copies, old, sites, neighbours
@@ -479,7 +481,7 @@ def _replicas(
 ) -> tuple[dict[int, list[NodeId]], dict[int, list[NodeId]]]:
     """Return the old and the new replicas of some partitions."""
     before = layout.before
-    assert before is not None, "data is only fetched from a layout before"
+    assert before is not None, "fetching requires a previous layout"
     replicas, new_replicas = owners_of(before, change.before), owners_of(layout, change.copies)
     old = {row: [before.names[number] for number in replicas[row].tolist()] for row in partitions}
     new = {row: [layout.names[number] for number in new_replicas[row].tolist()] for row in partitions}

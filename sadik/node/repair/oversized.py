@@ -52,7 +52,11 @@ class OversizedSets:
             # A name is: the bucket's length (1 byte), the bucket, the key's length (2 bytes), the key.
             bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : key_bytes(name)][:200]
             self._noted[digest] = OversizedKey(bucket, key, len(stored))
-            log.warning("the siblings of key %r of bucket %r fit into no message", key, bucket)
+            log.warning(
+                "cannot replicate key %r of bucket %r: its siblings exceed the size limit of a message",
+                key,
+                bucket,
+            )
         return False
 
     def keys(self) -> list[OversizedKey]:

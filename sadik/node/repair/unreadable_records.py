@@ -102,7 +102,7 @@ class UnreadableRecords:
         if is_unreadable and self.may_give_up(local.space) and engine.is_rotten(digest):
             engine.remove(digest)
             progress.keys_given_up += 1
-            log.warning("%s is unreadable and given up: no other replica has it", digest.hex())
+            log.warning("removed the corrupt record %s: no other replica has it", digest.hex())
         return self._local_replica.read_key(digest).stored is not None
 
     async def _ask_all(
@@ -117,7 +117,7 @@ class UnreadableRecords:
                 reply = await messages.ask(partial(self._call, node), request, messages.Items)
                 answers = read_items([digest], reply, self._local_replica)
             except SadikError as error:
-                log.debug("node %s does not say whether it has %s: %s", node, digest.hex(), error)
+                log.debug("cannot ask node %s for the record %s: %s", node, digest.hex(), error)
                 silent.add(node)
                 return None
             if not answers or ((remote := answers[0]) is not None and remote.stored is None):

@@ -13,7 +13,7 @@ from typing import Final
 STARTS: Final = "it is catching up after startup"
 SUSPECTED: Final = "it did not respond to another node"
 SLOW: Final = "it is much slower than its peers"
-OVERLOADED: Final = "too many of its requests wait for other nodes"
+OVERLOADED: Final = "too many of its requests are waiting for other nodes"
 
 _FIRST_BACKOFF_TIMEOUTS: Final = 10
 """The first backoff period, in multiples of ``--takeover-ms``."""

@@ -125,7 +125,7 @@ class EarlierUpdates:
         self, pending: PendingBatch, node: NodeId, index: list[int], outcome: bytes | Exception
     ) -> None:
         """Fail the operations at ``index`` whose keys a primary reports as used, or all after an error."""
-        text = f"node {node} may have taken the key over meanwhile; may have been applied"
+        text = f"node {node} may have taken over as coordinator of the key; may have been applied"
         for i in index:
             if not isinstance(outcome, bytes) or pending.batch.digest(i)[:8] in outcome:
                 refusals.end(pending.batch, i, Unavailable(text, maybe_applied=True))

@@ -139,7 +139,7 @@ class Takeover:
 
     def _load_scope(self, kind: type[_Scope], stored: bytes | None, *, is_shared: bool) -> _Scope:
         """Make a scope from its stored epochs. This node starts demoted in one that it shares with others."""
-        with reading("epochs"):
+        with reading("takeover epochs"):
             epochs = {} if stored is None else decoded(stored, RoutingState).epochs
         view = self._view
         if view.me >= 0 and is_shared:

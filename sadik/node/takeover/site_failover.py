@@ -60,7 +60,7 @@ class SiteFailover:
         stored: bytes | None,
         store: Callable[[bytes], None],
     ) -> None:
-        with reading("stale replicas"):
+        with reading("list of stale replicas"):
             self.marks: Marks = {} if stored is None else decoded(stored, _StoredMarks).marks
         self.is_enabled = False
         self.unmarked: dict[bytes, frozenset[NodeId]] = {}

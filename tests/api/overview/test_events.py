@@ -31,6 +31,8 @@ def audit(change: str, given: dict[str, object], user: str = "default", outcome:
             "layout 3: changing node n1 from 2 to 1 process",
         ),
         ("node n3 asks for the facts of the cluster", ""),
+        ("node n3 is asking to join the cluster", ""),
+        ("hinted handoff to node n3 will be retried in 2.0 s: n3: no answer", ""),
         ("asking 127.0.0.1:7381 which cluster to join", ""),
         ("node n3 at 127.0.0.1:7401, attempt 8: cannot be reached: Connection refused", ""),
         ("hints for n3 wait for 2.0 s: the view has changed", ""),

@@ -338,7 +338,7 @@ def test_a_node_whose_page_ends_where_it_began_fails_the_listing() -> None:
             for name in ("n1", "n2", "n3"):
                 del one.node(name).peers._served_kinds[Kind.SCAN]
                 one.node(name).peers.serve(Kind.SCAN, stand_still)
-            with pytest.raises((ProtocolError, Unavailable), match="was not asked for"):
+            with pytest.raises((ProtocolError, Unavailable), match="outside the requested range"):
                 await one.node("n4").listing.page(b"0", 1000, 10)
 
     run(story())

@@ -50,5 +50,5 @@ def test_a_plan_says_when_too_few_tokens_are_uneven():
     def told(vnodes):
         return violations(first_layout(nodes_of(12), 1024, 3, Placement("tokens", vnodes)))
 
-    assert told(1)[0].endswith("the placement tokens with 1 vnode is so uneven")
+    assert told(1)[0].endswith("the placement tokens with 1 vnode is inherently uneven")
     assert told(1024) == []

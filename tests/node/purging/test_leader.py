@@ -98,4 +98,4 @@ def test_a_slow_member_is_polled_and_logged_every_half_hour(pauses, lines, caplo
     members = Members(ProofStep.COMPARE, waits="is busy")
     assert members.lead(pauses - 0.01) == [*START, "COMPARE"]
     assert members.leader.waits == "node n2 is busy"
-    assert caplog.messages == ["tombstones are kept: node n2 is busy"] * lines
+    assert caplog.messages == ["tombstones cannot be purged yet: node n2 is busy"] * lines

@@ -1,4 +1,4 @@
-"""Messages of a copy: whatever comes is one, or a protocol error; a page that does not go on is none."""
+"""Messages of a copy: whatever comes is one, or a protocol error; a page that does not advance is none."""
 
 from __future__ import annotations
 
@@ -32,5 +32,5 @@ def test_garbage_is_a_protocol_error_and_nothing_else(payload: bytes) -> None:
 @pytest.mark.parametrize("last", [AFTER, b"\x04" * 16, b"\x06", b"\x06" * 17])
 def test_page_that_does_not_go_on_is_refused(last: bytes) -> None:
     """A node that always answered so would be asked for ever."""
-    with pytest.raises(ProtocolError, match="does not go on"):
+    with pytest.raises(ProtocolError, match="does not advance"):
         decode_page(encode(CopyPage(b"", last)), AFTER)

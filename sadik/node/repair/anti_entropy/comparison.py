@@ -167,7 +167,7 @@ class MerkleComparison:
             for n in begun.counts:
                 check_copies(n)
         except InvalidRequest as error:
-            raise ProtocolError(f"not a number of copies: {error}") from error
+            raise ProtocolError(f"the peer sent an invalid replication factor: {error}") from error
         # Use the lists of both nodes, because a node that has lost its data has no trees.
         for n in sorted({*self._trees.counts, *begun.counts}, key=in_order) if only is None else [only]:
             await self._compare(n)
@@ -221,7 +221,7 @@ class MerkleComparison:
         request = messages.Roots(self._begin.layout, n, messages.pack(partitions, 2), roots)
         reply = await messages.ask(self._call, request, messages.Flags)
         if len(reply.flags) != len(partitions) or max(reply.flags) > messages.UNBUILT:
-            raise ProtocolError(f"no flags of {len(partitions)} partitions: {reply.flags[:32]!r}")
+            raise ProtocolError(f"invalid reply for {len(partitions)} Merkle roots: {reply.flags[:32]!r}")
         self._incomplete.update(messages.unpack(reply.unreadable, 2))
         return reply.flags
 
@@ -251,13 +251,17 @@ class MerkleComparison:
             reply = await messages.ask(self._call, request, messages.Children)
             for partition in messages.unpack(reply.unbuilt, 2):
                 if differing.pop(partition, None) is None:
-                    raise ProtocolError(f"partition {partition} is said to be unbuilt, and was not asked for")
+                    raise ProtocolError(
+                        f"the peer reported on partition {partition}, which was not requested"
+                    )
                 self._progress.unbuilt += 1
                 self._incomplete.add(partition)
             child_bytes = merkle.LEAF_BYTES if level + 1 == shape.depth else merkle.HASH_BYTES
             block = child_bytes * (child_width // width)
             if len(reply.hashes) != block * sum(map(len, differing.values())) // 4:
-                raise ProtocolError(f"{len(reply.hashes)} bytes of children, in blocks of {block}")
+                raise ProtocolError(
+                    f"the reply has the wrong number of Merkle hashes: {len(reply.hashes)} bytes"
+                )
             at = 0
             for partition, packed in differing.items():
                 end = at + block * len(packed) // 4
@@ -364,7 +368,7 @@ class MerkleComparison:
             request = messages.Sets(b"".join(keys), messages.pack(fingerprints, 8), listed)
             reply = await messages.ask(self._call, request, messages.Items)
             if not 1 <= len(reply.status) <= len(part):
-                raise ProtocolError(f"{len(reply.status)} answers for {len(part)} keys")
+                raise ProtocolError(f"the peer sent {len(reply.status)} answers for {len(part)} keys")
             self._progress.keys_refused += reply.oversized
             await self._reconcile(part, local_keys, read_items(keys, reply, self._local_replica))
             candidates = candidates[len(reply.status) :]
@@ -462,7 +466,7 @@ def read_listing(listing: messages.Listing) -> dict[bytes, int]:
     digests = messages.split(listing.digests, DIGEST_BYTES)
     fingerprints = messages.unpack(listing.fingerprints, 8)
     if len(digests) != len(fingerprints) or len(digests) > messages.PAGE_KEYS_MAX:
-        raise ProtocolError(f"a page of {len(digests)} keys and {len(fingerprints)} fingerprints")
+        raise ProtocolError(f"invalid key listing: {len(digests)} keys and {len(fingerprints)} fingerprints")
     return dict(zip(digests, fingerprints, strict=True))
 
 
@@ -473,12 +477,12 @@ def read_page(reply: messages.Listing, leaves: Sequence[int], after: bytes, bits
     """
     fingerprints = read_listing(reply)
     if reply.last and (len(reply.last) != DIGEST_BYTES or reply.last <= after):
-        raise ProtocolError("a page of keys that does not go on")
+        raise ProtocolError("invalid key listing: its cursor is malformed or does not advance")
     wanted = frozenset(leaves)
     rest = 8 * DIGEST_BYTES - bits
     for before, key in pairwise([after, *fingerprints]):
         if key <= before or int.from_bytes(key, "big") >> rest not in wanted:
-            raise ProtocolError("a page of keys out of order, or with keys that nobody asked for")
+            raise ProtocolError("invalid key listing: its keys are out of order, or were not requested")
     return fingerprints
 
 
@@ -503,9 +507,11 @@ def read_items(
             stored = local_replica.without_purgeable(name, whole, False) if whole else b""
             peer_keys.append(KeyState(name, stored, whole=whole, has_changed=status == messages.CHANGED))
         else:
-            raise ProtocolError(f"a key of status {status}, or without its version set")
+            raise ProtocolError(
+                f"the peer sent a key with the invalid status {status}, or without its version set"
+            )
     if next(version_sets, None) is not None:
-        raise ProtocolError("more version sets than keys that differ")
+        raise ProtocolError("the peer sent more version sets than keys that differ")
     return peer_keys
 
 
@@ -513,7 +519,7 @@ def _check_set(key: bytes, name: bytes, stored: bytes, hasher: Hasher | None) ->
     """Raise ``ProtocolError`` unless a peer's version set is valid, and belongs to the requested key."""
     try:
         if digest.name_digest(name, b"", hasher)[8:] != key[8:]:
-            raise ProtocolError("a version set of a key that nobody asked for")
+            raise ProtocolError("the peer sent the version set of a key that was not requested")
         versions.validate(stored)
     except (InvalidRequest, CorruptRecord) as error:
-        raise ProtocolError(f"a peer sent what is no version set: {error}") from error
+        raise ProtocolError(f"the peer sent an invalid version set: {error}") from error

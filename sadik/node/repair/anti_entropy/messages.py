@@ -202,21 +202,21 @@ def decode_exchange_request(payload: Buffer) -> ExchangeRequest:
     try:
         request: ExchangeRequest = _REQUEST_DECODER.decode(payload)
     except DECODE_ERRORS as error:
-        raise ProtocolError(f"not a question of an exchange: {error}") from error
+        raise ProtocolError(f"invalid anti-entropy request: {error}") from error
     return request
 
 
 def split(packed: bytes, size: int) -> list[bytes]:
     """Split a packed array into its items. Raises ``ProtocolError`` if bytes are left over."""
     if len(packed) % size:
-        raise ProtocolError(f"{len(packed)} bytes are no elements of {size}")
+        raise ProtocolError(f"an array of {len(packed)} bytes cannot be split into {size}-byte items")
     return [packed[at : at + size] for at in range(0, len(packed), size)]
 
 
 def unpack(packed: bytes, size: int) -> list[int]:
     """The numbers of a packed array, of 2, 4 or 8 bytes each. Raises as ``split``."""
     if len(packed) % size:
-        raise ProtocolError(f"{len(packed)} bytes are no numbers of {size}")
+        raise ProtocolError(f"an array of {len(packed)} bytes cannot be split into {size}-byte numbers")
     numbers: list[int] = np.frombuffer(packed, dtype=f"<u{size}").tolist()
     return numbers
 

@@ -54,7 +54,7 @@ class ExchangeResponder:
             case messages.Keys():
                 leaves = _numbers(request.leaves, 4, messages.LEAVES_MAX, 1 << self._local_replica.bits)
                 if len(request.after) not in (0, DIGEST_BYTES):
-                    raise ProtocolError(f"a digest of {len(request.after)} bytes")
+                    raise ProtocolError(f"the cursor has {len(request.after)} bytes, expected {DIGEST_BYTES}")
                 return encode(self._local_replica.list_keys(request.n, leaves, request.after))
             case messages.Sets():
                 return encode(self._items(request))
@@ -66,7 +66,9 @@ class ExchangeResponder:
         partitions = _numbers(request.partitions, 2, messages.PARTITIONS_MAX, self._trees.partitions)
         peer_roots = messages.split(request.roots, merkle.HASH_BYTES)
         if len(peer_roots) != len(partitions):
-            raise ProtocolError(f"{len(peer_roots)} roots for {len(partitions)} partitions")
+            raise ProtocolError(
+                f"the request has {len(peer_roots)} Merkle roots for {len(partitions)} partitions"
+            )
         if request.layout != self._begin().layout:
             return messages.Flags(_OTHER_LAYOUT, b"")
         local_roots = messages.split(
@@ -83,7 +85,7 @@ class ExchangeResponder:
         """Return the hashes of the children of some inner tree nodes, unless the trees are being built."""
         shape = self._trees.tree(request.n, 0)
         if not 0 <= request.level < shape.depth:
-            raise ProtocolError(f"trees have no inner nodes on level {request.level}")
+            raise ProtocolError(f"the Merkle trees have no inner nodes on level {request.level}")
         width = shape.width(request.level)
         nodes = _numbers(request.nodes, 4, messages.NODES_MAX, width * self._trees.partitions)
         hashes: list[bytes] = []
@@ -104,7 +106,8 @@ class ExchangeResponder:
         are_aligned = len(digests) == len(peer_fingerprints) == len(listed_fingerprints)
         if not (are_aligned and 1 <= len(digests) <= messages.SETS_KEYS_MAX):
             raise ProtocolError(
-                f"{len(digests)} keys, {len(peer_fingerprints)} and {len(listed_fingerprints)} fingerprints"
+                f"invalid request for version sets: {len(digests)} keys, "
+                f"{len(peer_fingerprints)} current and {len(listed_fingerprints)} listed fingerprints"
             )
         status = bytearray()
         sets: list[tuple[bytes, bytes]] = []
@@ -132,7 +135,9 @@ class ExchangeResponder:
         """Check for each key whether the local version set has the peer's fingerprint."""
         count = len(request.digests) // DIGEST_BYTES
         if not 1 <= count <= messages.SAME_KEYS_MAX or len(request.fingerprints) != 8 * count:
-            raise ProtocolError(f"{count} keys and {len(request.fingerprints)} bytes of fingerprints")
+            raise ProtocolError(
+                f"invalid request: {count} keys and {len(request.fingerprints)} bytes of fingerprints"
+            )
         if request.layout != self._begin().layout:
             return messages.Flags(_OTHER_LAYOUT, b"")
         stored = self._local_replica.engine.read_batch(count, request.digests, messages.PAGE_BYTES_MAX)
@@ -144,7 +149,9 @@ def _numbers(packed: bytes, size: int, count_max: int, below: int) -> list[int]:
     """Unpack and check a non-empty list of ascending numbers of ``size`` bytes each."""
     numbers = messages.unpack(packed, size)
     if not 1 <= len(numbers) <= count_max:
-        raise ProtocolError(f"{len(numbers)} numbers asked for, must be 1 to {count_max}")
+        raise ProtocolError(
+            f"a request must name 1 to {count_max} partitions or tree nodes, not {len(numbers)}"
+        )
     if numbers[-1] >= below or any(first >= second for first, second in pairwise(numbers)):
-        raise ProtocolError(f"numbers must ascend and be below {below}")
+        raise ProtocolError(f"the requested partitions or tree nodes must ascend and be below {below}")
     return numbers

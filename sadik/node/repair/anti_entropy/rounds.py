@@ -363,7 +363,7 @@ class AntiEntropy(BackgroundWorker):
                     continue
                 has_all_peers = False
                 if all_peers:
-                    self._note_error(node, "is being sent its hints")
+                    self._note_error(node, "skipped, because hinted handoff to it is in progress")
             await self._record_failure_of(
                 self._me, self._repair_unreadable(is_full_round=all_peers and partition is None)
             )
@@ -416,7 +416,7 @@ class AntiEntropy(BackgroundWorker):
             )
             if not left and not self._errors:
                 await self.accept_lost_regions()
-                log.warning("what could not be read is given up: all other nodes have been compared with")
+                log.warning("discarded the unreadable parts of the log after anti-entropy with all nodes")
 
     async def _exchange(self, node: NodeId, partition: int | None, *, all_peers: bool) -> None:
         """Compare one partition, or all shared ones, with a node, unless that node is down."""

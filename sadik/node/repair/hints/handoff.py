@@ -118,7 +118,7 @@ def sets_to_send(hints: Sequence[Hint], local_sets: LocalSets, bytes_max: int) -
         try:
             sets.append(None if local_set is None else versions.merge(local_set, hint.set))
         except (CorruptRecord, LimitReached) as error:
-            log.warning("a hint cannot be sent with what is stored here: %s", error)
+            log.warning("cannot merge a hint with the local record, so the hint is kept: %s", error)
             sets.append(None)
         bytes_max -= len(sets[-1] or b"")
     return sets
@@ -256,7 +256,7 @@ class HintedHandoff(BackgroundWorker):
         except Exception as error:
             # Catch everything, because an error here would cancel the deliveries to all other owners.
             delivery.error = f"{type(error).__name__}: {error}"
-            log.exception("a bug ended the delivery of hints for %s", delivery.owner)
+            log.exception("hinted handoff to node %s failed with an internal error", delivery.owner)
         finally:
             delivery.running = False
         is_clean = not delivery.error and not delivery.kept and delivery.after is None
@@ -270,9 +270,16 @@ class HintedHandoff(BackgroundWorker):
                 log.info("%d hints for node %s are delivered", delivery.delivered, delivery.owner)
         else:
             why = delivery.error or (
-                f"{delivery.kept} were not taken" if delivery.kept else "the view has changed"
+                f"{delivery.kept} hints were rejected or unreadable"
+                if delivery.kept
+                else "the layout or the set of live nodes has changed"
             )
-            log.info("hints for %s wait for %.1f s: %s", delivery.owner, pause_ms / 1000, why)
+            log.info(
+                "hinted handoff to node %s will be retried in %.1f s: %s",
+                delivery.owner,
+                pause_ms / 1000,
+                why,
+            )
         delivery.due_ns = self._clock.monotonic_ns() + pause_ms * 1_000_000
 
     # Delivery to a single owner

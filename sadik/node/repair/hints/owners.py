@@ -77,7 +77,7 @@ def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
         count = PAGE_HINTS
     for space, hint_digest in corrupt:
         if space in unknown:
-            log.warning("a hint is unreadable and removed; nobody can tell whose it was")
+            log.warning("removed a corrupt hint whose target node is unknown")
             engine.remove(hint_digest)
     return owners
 
@@ -87,5 +87,5 @@ def try_decode(value: bytes | bytearray | None, name: bytes, hint_digest: bytes)
     try:
         return None if value is None else decode(value, name, hint_digest)
     except CorruptRecord as error:
-        log.warning("what is stored in the place of a hint makes no sense: %s", error)
+        log.warning("cannot decode a stored hint: %s", error)
         return None

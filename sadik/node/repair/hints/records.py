@@ -70,16 +70,16 @@ def decode(value: bytes | bytearray, name: bytes = b"", hint_digest: bytes = b""
     """
     data = bytes(value)
     if len(data) < kernel.HEADER_BYTES:
-        raise CorruptRecord(f"a hint of {len(data)} bytes")
+        raise CorruptRecord(f"the hint is truncated: it has only {len(data)} bytes")
     version, flags, length, _, stored_ms, key = _HEADER.unpack_from(data)
     stop = kernel.HEADER_BYTES + length
     version_set = data[stop:]
     if version != _VERSION or not 1 <= flags <= kernel.KEY | kernel.SET or len(data) < stop or not length:
-        raise CorruptRecord(f"a hint of version {version}, flags {flags}, {len(data)} bytes")
+        raise CorruptRecord(f"invalid hint header: version {version}, flags {flags}, {len(data)} bytes")
     try:
         owner = NodeId(data[kernel.HEADER_BYTES : stop].decode())
     except UnicodeDecodeError as error:
-        raise CorruptRecord(f"a hint for a node without a name: {error}") from error
+        raise CorruptRecord(f"the node id in a hint is not valid UTF-8: {error}") from error
     return Hint(owner, key, name, version_set, bool(flags & kernel.KEY), stored_ms, hint_digest)
 
 
@@ -98,7 +98,7 @@ class OwnerRange:
         """Derive the range from a node id. Raises ``InvalidRequest`` unless the id has 1 to 255 bytes."""
         self._name = owner.encode()
         if not 1 <= len(self._name) <= 255:
-            raise InvalidRequest(f"a node id has 1 to 255 bytes, not {len(self._name)}")
+            raise InvalidRequest(f"a node id must have 1 to 255 bytes, not {len(self._name)}")
         self.owner = owner
         self.hash = digest.digest(self._name)
         number = 1 + int.from_bytes(self.hash[9:13], "big") % ((1 << 30) - 1)

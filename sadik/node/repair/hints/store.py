@@ -191,7 +191,7 @@ class HintStore:
             CorruptRecord: An item's version set is empty or malformed.
         """
         if not all(version_set for _, _, version_set in items):
-            raise CorruptRecord("an empty version set")
+            raise CorruptRecord("cannot store a hint with an empty version set")
         self._merge(self._owner(owner), items, local=False, forced=is_only_copy)
         return self._ticket
 
@@ -220,7 +220,7 @@ class HintStore:
             before = hints.get(hint_digest)
             old = before or Hint(owner.owner, digest, b"", b"", local, now_ms, hint_digest)
             if (old.owner, old.digest) != (owner.owner, digest):
-                raise LimitReached("a hint for another key has the place of this one")
+                raise LimitReached("cannot store the hint: its digest collides with the hint of another key")
             merged = versions.merge(old.set, incoming) if incoming else old.set
             # A new value renews the hint's age, so that it does not expire with the old ones.
             stored_ms = old.stored_ms if merged == old.set else now_ms
@@ -256,7 +256,7 @@ class HintStore:
             # Ask the engine only when the estimate runs out, because that costs as much as a small batch.
             self._free_bytes = self._bytes_max - self._engine.statistics().live_bytes
             if size > self._free_bytes:
-                raise LimitReached(f"hints fill the {self._bytes_max} bytes they may have")
+                raise LimitReached(f"the hint store is full: its limit is {self._bytes_max} bytes")
         self._free_bytes -= size
 
     def _owner(self, node: NodeId) -> HintOwner:
@@ -269,7 +269,7 @@ class HintStore:
         if (owner := self._owners.get(node)) is not None:
             return owner
         if len(self._owners) >= OWNERS_MAX:
-            raise LimitReached(f"hints are kept for {OWNERS_MAX} nodes at most")
+            raise LimitReached(f"cannot store hints for more than {OWNERS_MAX} nodes")
         now_ms = self._clock.wall_ms()
         return HintOwner(node, now_ms, now_ms)
 

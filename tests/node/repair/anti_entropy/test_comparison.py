@@ -369,7 +369,7 @@ def test_refused_sets_are_counted_and_stop_nothing() -> None:
 def test_copies_that_are_none_are_a_protocol_error(copies: str) -> None:
     talk = Talk(Side(1), Side(2))
     talk.distort = lambda reply: encode(Begun("", [copies]))
-    with pytest.raises(ProtocolError, match="not a number of copies"):
+    with pytest.raises(ProtocolError, match="invalid replication factor"):
         talk.run()
 
 

@@ -358,7 +358,7 @@ def test_a_bug_in_one_delivery_does_not_end_the_others(caplog):
             await until(lambda: not cluster.store.owners())
 
     asyncio.run(story())
-    assert "a bug ended the delivery of hints for b" in caplog.text
+    assert "hinted handoff to node b failed with an internal error" in caplog.text
 
 
 def test_a_hint_added_during_its_delivery_is_delivered_again():
@@ -545,7 +545,9 @@ def test_waiting_does_not_sit_out_long_pauses():
             cluster.store.add_sets(B, [item_of(1)])
             cluster.away = [B]
             cluster.replay.on_view(sight(A, B))
-            await until(lambda: B in cluster.replay._deliveries and cluster.replay._deliveries[B].begun > 0)
+            await until(
+                lambda: B in cluster.replay._deliveries and cluster.replay._deliveries[B].rounds_begun > 0
+            )
             await until(lambda: not cluster.replay.statistics().delivering)
             cluster.replay._deliveries[B].due_ns = 1 << 62
             cluster.away = []
