@@ -84,8 +84,8 @@ def test_a_hash_whose_fields_have_expired_begins_again_without_its_expiry(store)
         field = change(store, [b"hash", FIELD], "expire_field", expires_at_ms, 0)
         assert (field.element, field.payload, field.expires_at_ms) == (FIELD, b"1", expires_at_ms)
         assert [*map(field_heads.first_timestamp, versions.decode(field.stored)[1])] == [written]
-    marked = change(store, [b"hash"], "expect_lapse").stored
-    assert change(store, [b"hash"], "expect_lapse").stored == marked
+    marked = change(store, [b"hash"], "expect_field_expiry").stored
+    assert change(store, [b"hash"], "expect_field_expiry").stored == marked
     assert change(store, [b"hash"], "open", typed.HASH).expires_at_ms == END_MS
     store.clock.pass_ms(5)
     assert change(store, [b"hash"], "open", typed.HASH).expires_at_ms == -1
