@@ -88,7 +88,7 @@ def test_payloads_without_a_struct_on_one_side() -> None:
     assert f"| PUBLISH | {fields(PublishedMessage)} | |" in CONTROL
     assert f"| USE | {fields(UsageMessage)} | |" in CONTROL
     assert f"| STEP | {fields(history.HistorySample)} | |" in CONTROL
-    assert f"| HISTORY | | {fields(history.Hour)} |" in CONTROL
+    assert f"| HISTORY | | {fields(history.HistoryReply)} |" in CONTROL
 
 
 def test_questions_on_collections_have_the_fields_of_the_document() -> None:
