@@ -88,7 +88,7 @@ def test_purging_an_element_counts_as_a_use_of_a_long_lived_collection(proven, u
     assert node.sweeper.last_used(key.digest) == timestamp_at(used)
 
 
-def test_sifting_selects_proven_records_and_keys_with_elements():
+def test_the_filter_selects_proven_records_and_keys_with_elements():
     node = Replica()
     hiding, old = node.plant(delete(50), fields=[delete(50)]), node.plant(delete(49), key=b"old")
     node.plant(delete(50), key=b"bare")

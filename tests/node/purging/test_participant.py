@@ -31,7 +31,7 @@ def test_a_drain_needs_all_nodes_and_no_hints():
     member.view.down = {"n2"}
     assert member.ask(ProofStep.DRAIN).waits == "cannot reach all nodes"
     member.view.down, member.hints.waiting = set(), ["n2"]
-    assert member.ask(ProofStep.DRAIN).waits == "has hints for node n2"
+    assert member.ask(ProofStep.DRAIN).waits == "still has hints for node n2"
     member.hints.waiting, member.drain_error = [], Unavailable("n2 is slow")
     assert member.ask(ProofStep.DRAIN).waits == "is waiting: n2 is slow"
     member.drain_error = None
