@@ -4,9 +4,8 @@ from sadik.commands.core.arguments cimport check_value_bytes, option_word, parse
 from sadik.commands.core.call cimport Call
 from sadik.commands.handlers.datatypes.list_positions cimport mark_of
 from sadik.commands.handlers.datatypes.ordered cimport OrderedCollection
-from sadik.commands.handlers.streams.entry_ids cimport (
-    first_rank, id_text, id_text_in, in_own_range, last_id_of, last_name_of, next_name, parse_id,
-)
+from sadik.commands.handlers.streams.entry_ids cimport first_rank, id_text, id_text_in, in_own_range
+from sadik.commands.handlers.streams.entry_ids cimport last_id_of, last_name_of, next_name, parse_id
 from sadik.commands.handlers.streams.stream_series cimport link
 from sadik.kernels.native cimport resp, typed
 from sadik.node.data.records cimport DotSource
