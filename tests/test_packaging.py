@@ -154,7 +154,7 @@ def test_installed_libraries_have_types_and_help(python, tmp_path):
 
 
 def test_installed_wheel_runs_its_compiled_modules(python, tmp_path):
-    code = "from sadik.commands import loop; print(loop.__file__)"
+    code = "from sadik.commands.execution import loop; print(loop.__file__)"
     assert run(python, "-I", "-c", code, cwd=tmp_path).endswith(".so\n")
 
 

@@ -201,7 +201,7 @@ def test_an_import_without_room_is_refused_before_its_first_write(sadik, inside,
             call("SET", f"k{number}", "x" * 100_000)
         call("SAVE")
     monkeypatch.setattr("sadik.features.capacity.INDEX_BYTES", 1 << 40)
-    monkeypatch.setattr("sadik.cli.transfer.redis.survey._RECORD_BYTES", 1 << 30)
+    monkeypatch.setattr("sadik.cli.transfer.redis.survey.RECORD_BYTES", 1 << 30)
     ran = sadik("import", tmp_path / "dump.rdb")
     assert (ran.code != 0, "would need about" in ran.err, inside("DBSIZE")) == (True, True, 0)
     assert (sadik("import", "--force", tmp_path / "dump.rdb").code, inside("DBSIZE")) == (0, 60)

@@ -28,8 +28,8 @@ FAULTS = ("SIGKILL", "SIGINT", "SIGTERM", "quota", "crash")
 LARGE = "large"
 _PADDING = WHOLE_BYTES // 200
 _UPLOADING = (
-    "from sadik.cli import line_requests, main; line_requests._REQUEST_BYTES = 2 << 20; "
-    "raise SystemExit(main.main())"
+    "from sadik.cli import main; from sadik.cli.transfer import line_requests; "
+    "line_requests._REQUEST_BYTES = 2 << 20; raise SystemExit(main.main())"
 )
 _SIZES = {
     "set": "scard",
