@@ -32,7 +32,6 @@ SETTING: Final = "notify-keyspace-events"
 _LETTERS: Final = "Ag$lshzxeKEtmdn"
 _ALL: Final = "g$lshzxetd"
 _EVENTS: Final = {
-    """The names of the events of each class."""
     "g": "copy_to del expire move_from move_to persist rename_from rename_to restore",
     "$": "append incrby incrbyfloat pfadd set setbit setrange",
     "l": "linsert lpop lpush lrem lset ltrim rpop rpush sortstore",
@@ -47,6 +46,7 @@ _EVENTS: Final = {
     "m": "keymiss",
     "n": "new",
 }
+"""The names of the events of each class."""
 _CLASS_OF: Final = {event: letter for letter, events in _EVENTS.items() for event in events.split()}
 _PAGE_FIELDS: Final = 8
 _PAGE_BYTES: Final = 1 << 20
