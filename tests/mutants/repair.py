@@ -93,28 +93,28 @@ def a_corrupt_hint_goes_without_an_account() -> Iterator[None]:
 @mutant("H1", caught_by=("H1", "D2", "C1", "T1"), profiles=("flapping", "fallbacks"))
 def hints_go_without_an_answer() -> Iterator[None]:
     """A hint is removed when it has been sent, not when its owner has it on disk."""
-    ask = HintedHandoff._ask
+    ask = HintedHandoff._push_to
 
     async def sent(self: Any, walk: Any, node: NodeId, items: list[Item]) -> bytes:
         await ask(self, walk, node, items)
         walk.failed = ""
         return bytes(len(items))
 
-    with replaced(HintedHandoff, "_ask", sent):
+    with replaced(HintedHandoff, "_push_to", sent):
         yield
 
 
 @mutant("H1", caught_by=("H1", "D2", "C1", "T1", "M6"), profiles=("fallbacks",))
 def hints_go_to_the_wrong_node() -> Iterator[None]:
     """A hint is delivered to the next node in the layout, not to its owner."""
-    ask = HintedHandoff._ask
+    ask = HintedHandoff._push_to
 
     async def next_one(self: Any, walk: Any, node: NodeId, items: list[Item]) -> bytes:
         names = sorted(self._layout)
         other = names[(names.index(node) + 1) % len(names)]
         return await ask(self, walk, other, items)
 
-    with replaced(HintedHandoff, "_ask", next_one):
+    with replaced(HintedHandoff, "_push_to", next_one):
         yield
 
 

@@ -46,7 +46,7 @@ def an_increment_is_written_again_though_it_counts() -> Iterator[None]:
 def hints_of_elements_go_nowhere() -> Iterator[None]:
     """The delivery of hints knows only keys. Hints for elements of collections are counted as delivered, and
     dropped."""
-    ask = HintedHandoff._ask
+    ask = HintedHandoff._push_to
 
     async def keys_alone(self: Any, to: Any, node: NodeId, items: list[Item]) -> bytes:
         is_key = [key_bytes(name) == len(name) for _, name, _ in items]
@@ -54,7 +54,7 @@ def hints_of_elements_go_nowhere() -> Iterator[None]:
         status = iter(await ask(self, to, node, keys) if keys else b"")
         return bytes(next(status) if own else 0 for own in is_key)
 
-    with replaced(HintedHandoff, "_ask", keys_alone):
+    with replaced(HintedHandoff, "_push_to", keys_alone):
         yield
 
 
