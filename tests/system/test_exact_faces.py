@@ -119,7 +119,7 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
         page.open("about:blank")
         page.open(address(first, "#/keys/stock/apples"))
         says(page, "The partition has no leader.")
-        ranges = "import('./dashboard/exact.js').then((it) => JSON.stringify(it.buckets(%s, 16)))"
+        ranges = "import('./dashboard/strong.js').then((it) => JSON.stringify(it.strongBuckets(%s, 16)))"
         assert "1, 4–6 and 9" in page.run(ranges % "[{bucket: 'b', without_majority: [1, 4, 5, 6, 9]}]")
         assert [one for one in page.complaints if "status of 412" not in one and "of 503" not in one] == []
     capsys.readouterr()

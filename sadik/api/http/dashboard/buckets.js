@@ -3,35 +3,45 @@
 import { h } from "./elements.js";
 import { readable } from "./names.js";
 import { table } from "./tables.js";
-import { bytes, count, counted, share } from "./units.js";
+import { bytes, count, counted, percent } from "./units.js";
 
 const BUCKETS = [
   ["Bucket", "", ({ bucket }) => h("a", { class: "given", href: `#/keys/${bucket}` }, readable(bucket))],
   ["Type", "", kind],
-  ["Keys", "number", (one) => count(one.keys)],
-  ["Size", "number", (one) => bytes(one.bytes)],
+  ["Keys", "number", (bucket) => count(bucket.keys)],
+  ["Size", "number", (bucket) => bytes(bucket.bytes)],
   ["Limit", "number", limit],
-  ["Hit ratio", "number", ({ hits, misses }) => (hits + misses ? `${share(hits / (hits + misses))} of ${count(hits + misses)}` : "no reads")],
-  ["Evicted keys", "number", (one) => count(one.evicted)],
+  [
+    "Hit ratio",
+    "number",
+    ({ hits, misses }) =>
+      hits + misses ? `${percent(hits / (hits + misses))} of ${count(hits + misses)}` : "no reads",
+  ],
+  ["Evicted keys", "number", (bucket) => count(bucket.evicted)],
 ];
 const QUEUES = [
-  ["Key", "", (one) => h("span", { class: "given" }, readable(one.key))],
-  ["Bucket", "", (one) => h("span", { class: "given" }, readable(one.bucket))],
-  ["Type", "", (one) => one.type],
-  ["Length", "number", (one) => count(one.length)],
-  ["Consumer groups", "", (one) => (one.groups.length ? one.groups.map(group) : "none")],
+  ["Key", "", (queue) => h("span", { class: "given" }, readable(queue.key))],
+  ["Bucket", "", (queue) => h("span", { class: "given" }, readable(queue.bucket))],
+  ["Type", "", (queue) => queue.type],
+  ["Length", "number", (queue) => count(queue.length)],
+  ["Consumer groups", "", (queue) => (queue.groups.length ? queue.groups.map(groupLine) : "none")],
 ];
 
 export function bucketsView({ overview: { refused, buckets, queues } }) {
   if (refused) return h("p", { class: "empty" }, `Permission denied: ${refused}.`);
   return [
     section("Largest buckets", BUCKETS, buckets, "Hits and evictions are counted since the nodes started."),
-    section("Longest lists and streams", QUEUES, queues, "A list or stream appears once a node has loaded it into memory."),
+    section(
+      "Longest lists and streams",
+      QUEUES,
+      queues,
+      "A list or stream appears once a node has loaded it into memory.",
+    ),
   ];
 }
 
-function section(title, columns, found, note) {
-  const rows = found.map((one) => ({ ...one, name: `${one.bucket}/${one.key}` }));
+function section(title, columns, entries, note) {
+  const rows = entries.map((entry) => ({ ...entry, name: `${entry.bucket}/${entry.key}` }));
   return h(
     "section",
     {},
@@ -41,16 +51,18 @@ function section(title, columns, found, note) {
   );
 }
 
-function kind(one) {
-  const name = { plain: "eventually consistent", exact: "strongly consistent" }[one.kind] ?? one.kind;
-  return [name, one.kind === "cache" && one.policy, one.together && "together"].filter(Boolean).join(", ");
+function kind(bucket) {
+  const name = { plain: "eventually consistent", exact: "strongly consistent" }[bucket.kind] ?? bucket.kind;
+  return [name, bucket.kind === "cache" && bucket.policy, bucket.together && "together"]
+    .filter(Boolean)
+    .join(", ");
 }
 
-function limit({ bytes: used, bytes_max: most }) {
-  return most ? `${Math.round((100 * used) / most)} % of ${bytes(most)}` : "none";
+function limit({ bytes: used, bytes_max: maximum }) {
+  return maximum ? `${Math.round((100 * used) / maximum)} % of ${bytes(maximum)}` : "none";
 }
 
-function group(one) {
-  const name = h("b", { class: "given" }, readable(one.group));
-  return h("div", {}, name, `: lag ${count(one.lag)}, ${count(one.pending)} pending`);
+function groupLine(group) {
+  const name = h("b", { class: "given" }, readable(group.group));
+  return h("div", {}, name, `: lag ${count(group.lag)}, ${count(group.pending)} pending`);
 }

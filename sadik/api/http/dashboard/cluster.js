@@ -1,15 +1,26 @@
-// The whole cluster: what is wrong, figures, replicas, nodes, what is under way, and what happened.
+// The whole cluster: problems, statistics, replicas, nodes, background activity and events.
 
 import { h } from "./elements.js";
 import { health } from "./health.js";
 import { history } from "./history.js";
 import { links } from "./links.js";
 import { stateLabel } from "./members.js";
-import { moves, otherWork } from "./moves.js";
-import { pageOf } from "./node.js";
+import { rebalancing, backgroundJob } from "./rebalancing.js";
+import { dashboardUrl } from "./api.js";
 import { siteMap } from "./sites.js";
 import { head, row, table } from "./tables.js";
-import { bytes, count, counted, duration, listed, milliseconds, plural, rate, share, time } from "./units.js";
+import {
+  bytes,
+  count,
+  counted,
+  duration,
+  listed,
+  milliseconds,
+  plural,
+  rate,
+  percent,
+  time,
+} from "./units.js";
 
 export function clusterView(cluster) {
   const { overview, layout } = cluster;
@@ -20,34 +31,35 @@ export function clusterView(cluster) {
     ];
   }
   return [
-    !cluster.isSilent && verdict(overview),
+    !cluster.isUnreachable && healthSummary(overview),
     overview.links && links(cluster),
     overview.sites.length > 0 && siteMap(overview),
-    figures(overview.total),
+    statistics(overview.total),
     history(cluster),
     h(
       "div",
       { class: "columns" },
       health(overview, layout),
-      h("div", { class: "stack" }, nodes(overview), errors(overview), underWay(overview)),
+      h("div", { class: "stack" }, nodes(overview), errors(overview), backgroundActivity(overview)),
     ),
     h("div", { class: "columns even" }, events(overview), staleness(overview)),
   ];
 }
 
-function verdict({ troubles, nodes, exact = [] }) {
-  // Dead nodes come first, because they explain the other troubles.
-  const worst = troubles.find(({ text }) => /^(Nodes?|Site) .* (is|are) down( or cut off)?$/.test(text)) ?? troubles[0];
-  const others = troubles.filter((one) => one !== worst);
-  const up = nodes.filter((one) => one.state === "alive").length;
+function healthSummary({ troubles: problems, nodes, exact = [] }) {
+  // Dead nodes come first, because they explain the other problems.
+  const worst =
+    problems.find(({ text }) => /^(Nodes?|Site) .* (is|are) down( or cut off)?$/.test(text)) ?? problems[0];
+  const others = problems.filter((problem) => problem !== worst);
+  const up = nodes.filter((node) => node.state === "alive").length;
   const some = up === nodes.length ? `All ${up}` : `${up} of ${nodes.length}`;
   const all = nodes.length === 1 ? "The only node" : `${some} nodes`;
   const isServed =
     nodes.every(({ in_layout, report }) => !in_layout || !isRefusing(report?.health)) &&
-    exact.every((one) => !one.without_majority.length);
+    exact.every((bucket) => !bucket.without_majority.length);
   return h(
     "section",
-    { class: `verdict ${worst ? troubles[0].level : "well"}`, role: "status" },
+    { class: `verdict ${worst ? problems[0].level : "well"}`, role: "status" },
     h("h2", {}, worst ? `${worst.text}.` : "The cluster is healthy."),
     worst?.advice && h("p", {}, withCode(worst.advice), "."),
     h("p", {}, `${all} ${plural(up, "is", "are")} up${isServed ? ", and every key has a quorum" : ""}.`),
@@ -68,7 +80,7 @@ const isRefusing = (health) => Boolean(health?.reads_refused || health?.writes_r
 /** Text with commands between backticks. */
 const withCode = (text) => text.split("`").map((part, number) => (number % 2 ? h("code", {}, part) : part));
 
-function figure(label, value, note, type) {
+function statistic(label, value, note, type) {
   return h(
     "div",
     { class: type || null },
@@ -78,9 +90,9 @@ function figure(label, value, note, type) {
   );
 }
 
-function figures(total) {
+function statistics(total) {
   const { requests, siblings, hints } = total;
-  const failed = total.errors.reduce((sum, one) => sum + (one.cause === "cluster" ? one.count : 0), 0);
+  const failed = total.errors.reduce((sum, error) => sum + (error.cause === "cluster" ? error.count : 0), 0);
   const seconds = requests.history;
   return h(
     "dl",
@@ -91,26 +103,26 @@ function figures(total) {
       h("dt", {}, "Requests/s"),
       h("dd", {}, rate(requests.per_second)),
       h("dd", { class: "note" }, `peak ${rate(Math.max(0, ...seconds))} in the last minute`),
-      lastMinute(seconds),
+      sparkline(seconds),
     ),
-    figure("p50", milliseconds(requests.p50_ms), "median latency"),
-    figure("p99", milliseconds(requests.p99_ms), "99th percentile"),
-    figure("p99.9", milliseconds(requests.p999_ms), "99.9th percentile"),
-    figure(
+    statistic("p50", milliseconds(requests.p50_ms), "median latency"),
+    statistic("p99", milliseconds(requests.p99_ms), "99th percentile"),
+    statistic("p99.9", milliseconds(requests.p999_ms), "99.9th percentile"),
+    statistic(
       "Failed",
       count(failed),
       failed ? `${plural(failed, "request")} in the last minute` : "none in the last minute",
       failed && "error",
     ),
-    figure("Hints", count(hints), hints ? "awaiting handoff" : "none pending"),
-    figure(
+    statistic("Hints", count(hints), hints ? "awaiting handoff" : "none pending"),
+    statistic(
       "Siblings",
       count(siblings.keys),
       siblings.keys
         ? `${plural(siblings.keys, "key with", "keys with up to")} ${counted(siblings.most, "value")}`
         : "none at the last count",
     ),
-    figure(
+    statistic(
       total.keys_are_all ? "Keys" : "Keys, at least",
       count(total.keys),
       `${bytes(total.stored_bytes)} on all disks`,
@@ -119,11 +131,11 @@ function figures(total) {
 }
 
 /** The last minute as a line; without requests it lies at the bottom. */
-function lastMinute(seconds) {
-  const most = Math.max(1, ...seconds);
+function sparkline(seconds) {
+  const maximum = Math.max(1, ...seconds);
   const start = 60 - seconds.length;
   const points = seconds
-    .map((one, second) => `${start + second},${(30 - (28 * one) / most).toFixed(1)}`)
+    .map((requests, second) => `${start + second},${(30 - (28 * requests) / maximum).toFixed(1)}`)
     .join(" ");
   return h(
     "svg",
@@ -144,34 +156,36 @@ const CAUSES = {
 /** Every error that a client got in the last minute; nothing if there is none. */
 function errors({ total, nodes }) {
   if (!total.errors.length) return null;
-  const at = ({ code }) =>
-    nodes.filter(({ report }) => report?.errors.some((one) => one.code === code)).map((one) => one.node);
+  const nodesWith = ({ code }) =>
+    nodes
+      .filter(({ report }) => report?.errors.some((error) => error.code === code))
+      .map((node) => node.node);
   const columns = [
     ["Error", "", ({ code, cause }) => h("span", { class: cause === "cluster" ? "error" : null }, code)],
-    ["Requests", "number", (one) => count(one.count)],
+    ["Requests", "number", (error) => count(error.count)],
     ["Cause", "", ({ cause }) => CAUSES[cause]],
-    ["Nodes", "", (one) => listed(at(one))],
+    ["Nodes", "", (error) => listed(nodesWith(error))],
   ];
-  const rows = total.errors.map((one) => ({ ...one, name: one.code }));
+  const rows = total.errors.map((error) => ({ ...error, name: error.code }));
   return h("section", { class: "errors" }, h("h2", {}, "Errors in the last minute"), table(columns, rows));
 }
 
 /** A node's memory, with its limit once half of that is used. */
-function memory({ memory_bytes: used, status: { memory_max_bytes: most } }) {
-  if (!most) return bytes(used);
-  const both = `${bytes(used)} of ${bytes(most)}`;
-  return h("span", { title: both }, used > most / 2 ? both : bytes(used));
+function memory({ memory_bytes: used, status: { memory_max_bytes: maximum } }) {
+  if (!maximum) return bytes(used);
+  const both = `${bytes(used)} of ${bytes(maximum)}`;
+  return h("span", { title: both }, used > maximum / 2 ? both : bytes(used));
 }
 
 function nodes(overview) {
   const columns = [
-    ["Node", "", nameOf],
+    ["Node", "", nodeLabel],
     ["Requests/s", "number", ({ report }) => rate(report.requests.per_second)],
     ["p99", "number", ({ report }) => milliseconds(report.requests.p99_ms)],
     ["CPU", "number", ({ report }) => `${Math.round(100 * report.cpu)} %`],
     ["Memory", "number", ({ report }) => memory(report)],
     ["Data", "number", ({ report }) => bytes(report.status.stored_bytes)],
-    ["Disk free", "number", ({ report }) => diskLeft(report)],
+    ["Disk free", "number", ({ report }) => diskFree(report)],
     [
       "Clock",
       "number",
@@ -180,20 +194,30 @@ function nodes(overview) {
     ["Up since", "since", ({ report }) => time(report.started_ms, overview.time_ms)],
   ];
   const others = columns.length - 1;
-  const line = (one) => {
-    if (one.report) return row(columns, one);
-    const why = one.state === "alive" ? one.missing : `for ${duration(overview.time_ms - one.since_ms)}`;
-    const name = h("th", { scope: "row" }, nameOf(one));
-    return h("tr", { key: `${one.node} absent`, class: "absent" }, name, h("td", { colspan: others }, why));
+  const line = (node) => {
+    if (node.report) return row(columns, node);
+    const reason =
+      node.state === "alive" ? node.missing : `for ${duration(overview.time_ms - node.since_ms)}`;
+    const name = h("th", { scope: "row" }, nodeLabel(node));
+    return h(
+      "tr",
+      { key: `${node.node} absent`, class: "absent" },
+      name,
+      h("td", { colspan: others }, reason),
+    );
   };
   const { sites } = overview;
   const groups = sites.length
-    ? sites.map((one) =>
+    ? sites.map((site) =>
         h(
           "tbody",
-          { key: `site ${one.site}` },
-          h("tr", { class: "site" }, h("th", { scope: "rowgroup", colspan: columns.length }, siteOf(one))),
-          overview.nodes.filter(({ zone }) => zone === one.site).map(line),
+          { key: `site ${site.site}` },
+          h(
+            "tr",
+            { class: "site" },
+            h("th", { scope: "rowgroup", colspan: columns.length }, siteHeading(site)),
+          ),
+          overview.nodes.filter(({ zone }) => zone === site.site).map(line),
         ),
       )
     : h("tbody", {}, overview.nodes.map(line));
@@ -210,32 +234,31 @@ function nodes(overview) {
   );
 }
 
-function nameOf(one) {
+function nodeLabel(node) {
   return [
-    one.http ? h("a", { href: pageOf(one), title: "Open this node's dashboard" }, one.node) : one.node,
-    stateLabel(one, one.in_layout ? "" : ", spare"),
-    one.passed_over ? h("div", { class: "note" }, `demoted: ${one.passed_over}`) : null,
+    node.http
+      ? h("a", { href: dashboardUrl(node), title: "Open this node's dashboard" }, node.node)
+      : node.node,
+    stateLabel(node, node.in_layout ? "" : ", spare"),
+    node.passed_over ? h("div", { class: "note" }, `demoted: ${node.passed_over}`) : null,
   ];
 }
 
-function diskLeft({ disk_free_bytes: free, disk_size_bytes: size }) {
+function diskFree({ disk_free_bytes: free, disk_size_bytes: size }) {
   if (free === null) return "in memory";
   return h("span", { title: size && `of ${bytes(size)}` }, bytes(free));
 }
 
-/** A site's name, and how long messages to the others take there and back. */
-function siteOf({ site, round_trips_ms }) {
+/** A site's name, and its round-trip time to each other site. */
+function siteHeading({ site, round_trips_ms }) {
   const times = Object.entries(round_trips_ms).map(
     ([other, ms]) => `${other || "no zone"} ${milliseconds(ms)}`,
   );
-  return [
-    site || "No zone",
-    times.length > 0 && h("span", { class: "note" }, ` RTT to ${listed(times)}`),
-  ];
+  return [site || "No zone", times.length > 0 && h("span", { class: "note" }, ` RTT to ${listed(times)}`)];
 }
 
-function underWay(overview) {
-  const repairs = overview.nodes.filter((one) => one.report?.repair.running);
+function backgroundActivity(overview) {
+  const repairs = overview.nodes.filter((node) => node.report?.repair.running);
   const owners = new Map();
   for (const { report } of overview.nodes) {
     for (const { owner, hints, oldest_ms } of report?.hints.owners ?? []) {
@@ -243,9 +266,9 @@ function underWay(overview) {
       owners.set(owner, { hints: known.hints + hints, oldest_ms: Math.min(known.oldest_ms, oldest_ms) });
     }
   }
-  const found = [
-    overview.moves.running && moves(overview.moves),
-    ...overview.moves.work.map(otherWork),
+  const activities = [
+    overview.moves.running && rebalancing(overview.moves),
+    ...overview.moves.work.map(backgroundJob),
     ...[...owners].map(([owner, { hints, oldest_ms }]) =>
       h(
         "li",
@@ -270,21 +293,17 @@ function underWay(overview) {
     "section",
     {},
     h("h2", {}, "Background activity"),
-    found.length
-      ? h("ul", { class: "work" }, found)
-      : h(
-          "p",
-          { class: "empty" },
-          "No rebalancing, hinted handoff or anti-entropy in progress.",
-        ),
+    activities.length
+      ? h("ul", { class: "work" }, activities)
+      : h("p", { class: "empty" }, "No rebalancing, hinted handoff or anti-entropy in progress."),
   );
 }
 
 function staleness({ total, exact }) {
   const { reads, observed, predicted } = total.staleness;
-  const most = Math.max(0, ...predicted.map((one) => one.r));
-  const numbers = Array.from({ length: most }, (_, number) => number + 1);
-  const stale = new Map(predicted.map((one) => [`${one.r} ${one.w}`, one.stale]));
+  const maximum = Math.max(0, ...predicted.map((prediction) => prediction.r));
+  const numbers = Array.from({ length: maximum }, (_, number) => number + 1);
+  const stale = new Map(predicted.map((prediction) => [`${prediction.r} ${prediction.w}`, prediction.stale]));
   return h(
     "section",
     {},
@@ -294,9 +313,9 @@ function staleness({ total, exact }) {
       {},
       observed === null
         ? "No reads yet."
-        : `${share(observed)} of ${counted(reads, "read")} missed a write that started earlier.`,
+        : `${percent(observed)} of ${counted(reads, "read")} missed a write that started earlier.`,
     ),
-    most > 1 && [
+    maximum > 1 && [
       h(
         "p",
         { class: "note", id: "predicted" },
@@ -316,7 +335,7 @@ function staleness({ total, exact }) {
             "tr",
             {},
             h("th", { scope: "row" }, `R=${r}`),
-            numbers.map((w) => h("td", {}, share(stale.get(`${r} ${w}`)))),
+            numbers.map((w) => h("td", {}, percent(stale.get(`${r} ${w}`)))),
           ),
         ),
       ),
@@ -325,22 +344,22 @@ function staleness({ total, exact }) {
   );
 }
 
-function events({ events: found, time_ms }) {
+function events({ events: entries, time_ms }) {
   return h(
     "section",
     { class: "events" },
     h("h2", {}, "Events"),
-    found.length
+    entries.length
       ? h(
           "ol",
           {},
-          found.map((one) =>
+          entries.map((event) =>
             h(
               "li",
-              { class: one.level, key: `${one.time_ms} ${one.text}` },
-              h("time", { datetime: new Date(one.time_ms).toISOString() }, time(one.time_ms, time_ms)),
-              h("span", {}, one.text),
-              h("span", { class: "note" }, one.nodes.join(", ")),
+              { class: event.level, key: `${event.time_ms} ${event.text}` },
+              h("time", { datetime: new Date(event.time_ms).toISOString() }, time(event.time_ms, time_ms)),
+              h("span", {}, event.text),
+              h("span", { class: "note" }, event.nodes.join(", ")),
             ),
           ),
         )

@@ -1,8 +1,8 @@
 // Hashes, lists, sets and sorted sets: their elements page by page, and changes to them.
 
 import { h } from "./elements.js";
-import { bytesOf, preview } from "./names.js";
-import { binary, read } from "./node.js";
+import { fromBase64, preview } from "./names.js";
+import { binaryString, getJson } from "./api.js";
 import { count, counted } from "./units.js";
 
 const ITEMS_MAX = 25;
@@ -15,14 +15,14 @@ const TYPES = {
 };
 
 /** A page of a collection, the highest scores first. If any name is binary, the whole page is base64. */
-export async function collection(path, holds, cursor = "0") {
-  const query = `${path}?count=${ITEMS_MAX}&cursor=${cursor}${holds === "zset" ? "&reverse=1" : ""}`;
-  const page = { path, holds, start: cursor };
+export async function fetchPage(path, keyType, cursor = "0") {
+  const query = `${path}?count=${ITEMS_MAX}&cursor=${cursor}${keyType === "zset" ? "&reverse=1" : ""}`;
+  const page = { path, keyType, start: cursor };
   try {
-    return { ...page, ...(await read(query)) };
+    return { ...page, ...(await getJson(query)) };
   } catch (error) {
     if (error.problem?.code !== "ENCODING") throw error;
-    return { ...page, ...(await read(`${query}&encoding=base64`)), isBase64: true };
+    return { ...page, ...(await getJson(`${query}&encoding=base64`)), isBase64: true };
   }
 }
 
@@ -31,26 +31,30 @@ export async function collection(path, holds, cursor = "0") {
  *
  * `go` shows another page by its cursor; `post` sends a change to the route, and says what is done.
  */
-export function items(found, { go, post, isBusy }) {
-  const { holds, isBase64 } = found;
-  const [type, word, heads] = TYPES[holds];
-  const shown = isBase64 ? (text) => preview(bytesOf(text)) : (text) => text;
-  const given = isBase64 ? (text) => btoa(binary(text)) : (text) => text;
-  const isRanked = holds === "zset" || holds === "list";
-  const first = isRanked ? Number(found.start) + (holds === "zset" ? 1 : 0) : 0;
-  const rows = found.fields
-    ? Object.entries(found.fields).map(([field, text]) => ({
+export function collectionPage(page, { go, post, isBusy }) {
+  const { keyType, isBase64 } = page;
+  const [type, noun, headings] = TYPES[keyType];
+  const display = isBase64 ? (text) => preview(fromBase64(text)) : (text) => text;
+  const encode = isBase64 ? (text) => btoa(binaryString(text)) : (text) => text;
+  const isRanked = keyType === "zset" || keyType === "list";
+  const first = isRanked ? Number(page.start) + (keyType === "zset" ? 1 : 0) : 0;
+  const rows = page.fields
+    ? Object.entries(page.fields).map(([field, text]) => ({
         name: field,
-        cells: [shown(field), shown(text)],
+        cells: [display(field), display(text)],
       }))
-    : (found.members ?? found.elements).map((one, place) => {
-        if (holds === "list") return { name: one, place, cells: [count(first + place), shown(one)] };
-        if (one.member === undefined) return { name: one, cells: [shown(one)] };
-        return { name: one.member, cells: [count(first + place), shown(one.member), one.score] };
+    : (page.members ?? page.elements).map((element, index) => {
+        if (keyType === "list")
+          return { name: element, index, cells: [count(first + index), display(element)] };
+        if (element.member === undefined) return { name: element, cells: [display(element)] };
+        return {
+          name: element.member,
+          cells: [count(first + index), display(element.member), element.score],
+        };
       });
   const edit = (row) => (event) => {
     const { elements } = event.target.closest("section").querySelector("form");
-    const [name, value] = row.cells.slice(holds === "zset" ? 1 : 0);
+    const [name, value] = row.cells.slice(keyType === "zset" ? 1 : 0);
     elements.name.value = name;
     elements.value.value = value;
     elements.value.focus();
@@ -58,40 +62,40 @@ export function items(found, { go, post, isBusy }) {
   const submit = (event) => {
     event.preventDefault();
     const { name, value } = event.target.elements;
-    const key = given(name.value);
-    if (holds === "set") post({ add: [key] }, `Added ${name.value}.`);
-    else if (holds === "list") post({ push_right: [key] }, `Appended ${name.value}.`);
-    else if (holds === "hash") post({ set: { [key]: given(value.value) } }, `Saved ${name.value}.`);
+    const key = encode(name.value);
+    if (keyType === "set") post({ add: [key] }, `Added ${name.value}.`);
+    else if (keyType === "list") post({ push_right: [key] }, `Appended ${name.value}.`);
+    else if (keyType === "hash") post({ set: { [key]: encode(value.value) } }, `Saved ${name.value}.`);
     else post({ add: { [key]: Number(value.value) } }, `${name.value} has score ${value.value}.`);
     event.target.reset();
   };
   return [
-    h("h3", {}, `${type} of ${counted(found.size, word)}`),
+    h("h3", {}, `${type} of ${counted(page.size, noun)}`),
     h(
       "form",
       { class: "row", onsubmit: submit },
       h(
         "label",
         {},
-        heads.at(isRanked ? 1 : 0),
+        headings.at(isRanked ? 1 : 0),
         h("input", { name: "name", required: true, spellcheck: "false" }),
       ),
-      holds === "hash" &&
+      keyType === "hash" &&
         h("label", { class: "wide" }, "Value", h("input", { name: "value", spellcheck: "false" })),
-      holds === "zset" &&
+      keyType === "zset" &&
         h("label", {}, "Score", h("input", { name: "value", type: "number", step: "any", required: true })),
-      h("button", { disabled: isBusy }, { set: "Add", list: "Push" }[holds] ?? "Set"),
+      h("button", { disabled: isBusy }, { set: "Add", list: "Push" }[keyType] ?? "Set"),
     ),
     h(
       "table",
-      { class: `items ${holds}` },
+      { class: `items ${keyType}` },
       h(
         "thead",
         {},
         h(
           "tr",
           {},
-          heads.map((one) => h("th", { scope: "col" }, one)),
+          headings.map((heading) => h("th", { scope: "col" }, heading)),
           h("td"),
         ),
       ),
@@ -101,18 +105,18 @@ export function items(found, { go, post, isBusy }) {
         rows.map((row) =>
           h(
             "tr",
-            { key: row.place ?? row.name },
+            { key: row.index ?? row.name },
             row.cells.map((text) => h("td", {}, text)),
             h(
               "td",
               { class: "actions" },
-              (holds === "hash" || holds === "zset") &&
+              (keyType === "hash" || keyType === "zset") &&
                 h(
                   "button",
                   {
                     type: "button",
                     class: "quiet",
-                    "aria-label": `Edit ${shown(row.name)}`,
+                    "aria-label": `Edit ${display(row.name)}`,
                     onclick: edit(row),
                   },
                   "Edit",
@@ -123,8 +127,8 @@ export function items(found, { go, post, isBusy }) {
                   type: "button",
                   class: "quiet",
                   disabled: isBusy,
-                  "aria-label": `Remove ${shown(row.name)}`,
-                  onclick: () => post({ remove: [row.name] }, `Removed ${shown(row.name)}.`),
+                  "aria-label": `Remove ${display(row.name)}`,
+                  onclick: () => post({ remove: [row.name] }, `Removed ${display(row.name)}.`),
                 },
                 "Remove",
               ),
@@ -136,10 +140,10 @@ export function items(found, { go, post, isBusy }) {
     h(
       "div",
       { class: "row pages" },
-      found.start !== "0" &&
+      page.start !== "0" &&
         h("button", { type: "button", disabled: isBusy, onclick: () => go("0") }, "First page"),
-      found.cursor !== null &&
-        h("button", { type: "button", disabled: isBusy, onclick: () => go(found.cursor) }, "Next page"),
+      page.cursor !== null &&
+        h("button", { type: "button", disabled: isBusy, onclick: () => go(page.cursor) }, "Next page"),
     ),
   ];
 }

@@ -1,4 +1,4 @@
-// A small virtual DOM: `h` describes elements, and `show` updates the document to match.
+// A small virtual DOM: `h` describes elements, and `render` updates the document to match.
 //
 // Elements that still fit are kept, so focus, selection, scrolling and typed text survive a refresh.
 // Text goes only into text nodes and attributes, so users' data can never become markup.
@@ -7,16 +7,16 @@ const SVG = "http://www.w3.org/2000/svg";
 
 /**
  * Describe an element. Functions among the attributes are listeners (`onclick`); null and false leave an
- * attribute out. An element with another `key` than the one in its place is made anew.
+ * attribute out. An element with another `key` than the one in its place is recreated.
  */
 export function h(tag, attributes, ...children) {
   return { tag, attributes: attributes ?? {}, children };
 }
 
-/** Make `parent` contain what is described, and nothing else. */
-export function show(parent, ...described) {
+/** Update the children of `parent` to match the descriptions, and remove all others. */
+export function render(parent, ...descriptions) {
   let next = parent.firstChild;
-  for (const child of described.flat(Infinity)) {
+  for (const child of descriptions.flat(Infinity)) {
     if (child === null || child === undefined || child === false) continue;
     next = typeof child === "object" ? element(parent, next, child) : text(parent, next, String(child));
   }
@@ -27,38 +27,38 @@ export function show(parent, ...described) {
   }
 }
 
-function text(parent, place, wanted) {
-  if (place?.nodeType !== Node.TEXT_NODE) {
-    parent.insertBefore(document.createTextNode(wanted), place);
-    return place;
+function text(parent, existing, content) {
+  if (existing?.nodeType !== Node.TEXT_NODE) {
+    parent.insertBefore(document.createTextNode(content), existing);
+    return existing;
   }
-  if (place.data !== wanted) place.data = wanted;
-  return place.nextSibling;
+  if (existing.data !== content) existing.data = content;
+  return existing.nextSibling;
 }
 
-function element(parent, place, { tag, attributes, children }) {
-  let found = place;
-  if (place?.localName !== tag || place.key !== attributes.key) {
-    const space = tag === "svg" ? SVG : parent.namespaceURI;
-    found = document.createElementNS(space, tag);
-    found.key = attributes.key;
-    if (place?.nodeType === Node.ELEMENT_NODE) place.replaceWith(found);
-    else parent.insertBefore(found, place);
+function element(parent, existing, { tag, attributes, children }) {
+  let domNode = existing;
+  if (existing?.localName !== tag || existing.key !== attributes.key) {
+    const namespace = tag === "svg" ? SVG : parent.namespaceURI;
+    domNode = document.createElementNS(namespace, tag);
+    domNode.key = attributes.key;
+    if (existing?.nodeType === Node.ELEMENT_NODE) existing.replaceWith(domNode);
+    else parent.insertBefore(domNode, existing);
   }
-  const wanted = new Map();
+  const newAttributes = new Map();
   // An element that stays in its place may have been one with other listeners.
-  for (const name of found.listeners ?? []) found[name] = null;
-  found.listeners = Object.keys(attributes).filter((name) => name.startsWith("on"));
+  for (const name of domNode.listeners ?? []) domNode[name] = null;
+  domNode.listeners = Object.keys(attributes).filter((name) => name.startsWith("on"));
   for (const [name, value] of Object.entries(attributes)) {
-    if (name.startsWith("on")) found[name] = value;
+    if (name.startsWith("on")) domNode[name] = value;
     else if (name !== "key" && value !== null && value !== undefined && value !== false) {
-      wanted.set(name, value === true ? "" : String(value));
+      newAttributes.set(name, value === true ? "" : String(value));
     }
   }
-  for (const name of found.getAttributeNames()) if (!wanted.has(name)) found.removeAttribute(name);
-  for (const [name, value] of wanted) {
-    if (found.getAttribute(name) !== value) found.setAttribute(name, value);
+  for (const name of domNode.getAttributeNames()) if (!newAttributes.has(name)) domNode.removeAttribute(name);
+  for (const [name, value] of newAttributes) {
+    if (domNode.getAttribute(name) !== value) domNode.setAttribute(name, value);
   }
-  show(found, children);
-  return found.nextSibling;
+  render(domNode, children);
+  return domNode.nextSibling;
 }

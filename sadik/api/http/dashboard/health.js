@@ -1,7 +1,7 @@
 // The section "Replicas": partitions by their live replicas, and the keys that each node holds.
 
 import { h } from "./elements.js";
-import { buckets } from "./exact.js";
+import { strongBuckets } from "./strong.js";
 import { keysHeld, memberOf, presence } from "./members.js";
 import { togetherBuckets } from "./together.js";
 import { count, counted } from "./units.js";
@@ -24,9 +24,9 @@ export function health(overview, layout) {
     h(
       "ul",
       { class: "blocks", "aria-label": "Nodes and the keys that they hold" },
-      layout.nodes.map((one) => block(one, memberOf(overview, one.node), layout)),
+      layout.nodes.map((node) => block(node, memberOf(overview, node.node), layout)),
     ),
-    exact && buckets(exact, layout.partitions),
+    exact && strongBuckets(exact, layout.partitions),
     together && togetherBuckets(together),
   );
 }
@@ -39,26 +39,26 @@ function sentence([name, , , general], live) {
 }
 
 /** One sentence if all partitions are in the same state, or else a bar with the number in each state. */
-function replicas({ health: found, live_replicas }, all) {
-  const alike = PARTITIONS.find(([name]) => found[name] === all);
-  if (alike) return h("p", { class: alike[1] }, sentence(alike, live_replicas));
+function replicas({ health: partitions, live_replicas }, partitionCount) {
+  const uniform = PARTITIONS.find(([name]) => partitions[name] === partitionCount);
+  if (uniform) return h("p", { class: uniform[1] }, sentence(uniform, live_replicas));
   let end = 0;
   return [
     h(
       "svg",
       { class: "parts", viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true" },
       PARTITIONS.map(([name, type]) => {
-        const width = (100 * found[name]) / all;
+        const width = (100 * partitions[name]) / partitionCount;
         end += width;
         return h("rect", { class: type, x: end - width, width, height: 10 });
       }),
     ),
-    h("p", { class: "note" }, `${counted(all, "partition")}:`),
+    h("p", { class: "note" }, `${counted(partitionCount, "partition")}:`),
     h(
       "ul",
       { class: "shares" },
       PARTITIONS.map(([name, type, text]) =>
-        h("li", { class: type }, h("i", { class: "dot" }), h("b", {}, count(found[name])), ` ${text}`),
+        h("li", { class: type }, h("i", { class: "dot" }), h("b", {}, count(partitions[name])), ` ${text}`),
       ),
     ),
   ];

@@ -1,18 +1,18 @@
 // The keys of a bucket: a search by prefix, page by page, with the type and size of each key.
 
-import { copies, waits } from "./copies.js";
+import { replicationText, quorumText } from "./replication.js";
 import { h } from "./elements.js";
 import { keyView } from "./key.js";
-import { escaped, readable, textOf } from "./names.js";
-import { read } from "./node.js";
+import { escaped, readable, decodeName } from "./names.js";
+import { getJson } from "./api.js";
 import { table } from "./tables.js";
 import { bytes, count, counted, duration } from "./units.js";
-import { worker } from "./work.js";
+import { taskRunner } from "./tasks.js";
 
 const KEYS_MAX = 50;
 /** Requests for one page of a rare prefix: each looks at 50,000 keys. */
 const ROUNDS_MAX = 20;
-const HELD = {
+const TYPE_LABELS = {
   string: (size) => ["value", bytes(size)],
   set: (size) => ["set", counted(size, "member")],
   hash: (size) => ["hash", counted(size, "field")],
@@ -21,15 +21,15 @@ const HELD = {
   zset: (size) => ["sorted set", counted(size, "member")],
 };
 
-/** `page` is the last page that was asked for; null: none yet. */
+/** `page` is the most recently fetched page, or null. */
 const state = { target: null, page: null, failure: "", busy: false };
-const work = worker(state);
+const runTask = taskRunner(state);
 
-/** `how` is "find" for a search by prefix, and "keys" for a single key. */
-export function keysView(cluster, [named, ...rest], how) {
+/** `mode` is "find" for a search by prefix, and "keys" for a single key. */
+export function keysView(cluster, [named, ...rest], mode) {
   const bucket = named || "0";
   const name = rest.join("/");
-  if (how === "keys" && name) return [form(bucket, name), keyView(cluster, bucket, name)];
+  if (mode === "keys" && name) return [form(bucket, name), keyView(cluster, bucket, name)];
   const target = `${bucket}/${name}`;
   if (state.target !== target) {
     Object.assign(state, { target, page: null });
@@ -45,40 +45,43 @@ export function keysView(cluster, [named, ...rest], how) {
 
 /** Fetch the next page of keys. It is empty only at the end, or if too many keys were searched. */
 const list = (cluster, bucket, prefix, cursor = "0", number = 1) =>
-  work(cluster, async () => {
+  runTask(cluster, async () => {
     const path = `v1/kv/${bucket}?count=${KEYS_MAX}&details=1&prefix=${prefix}`;
-    const [{ buckets }, properties] = await Promise.all([read("v1/buckets"), read(`v1/buckets/${bucket}`)]);
-    const found = [];
-    for (let round = 0; round < ROUNDS_MAX && cursor !== null && found.length < KEYS_MAX / 2; round += 1) {
-      const { keys, details, cursor: next } = await read(`${path}&cursor=${cursor}`);
-      found.push(...keys.map((name, place) => ({ name, ...details[place] })));
+    const [{ buckets }, properties] = await Promise.all([
+      getJson("v1/buckets"),
+      getJson(`v1/buckets/${bucket}`),
+    ]);
+    const entries = [];
+    for (let round = 0; round < ROUNDS_MAX && cursor !== null && entries.length < KEYS_MAX / 2; round += 1) {
+      const { keys, details, cursor: next } = await getJson(`${path}&cursor=${cursor}`);
+      entries.push(...keys.map((name, index) => ({ name, ...details[index] })));
       cursor = next;
     }
     // A search for a whole name has found the key.
-    if (prefix && number === 1 && cursor === null && found.length === 1 && found[0].name === prefix) {
+    if (prefix && number === 1 && cursor === null && entries.length === 1 && entries[0].name === prefix) {
       location.replace(`#/keys/${bucket}/${prefix}`);
     }
-    found.sort((one, other) => (readable(one.name) < readable(other.name) ? -1 : 1));
-    return { page: { found, cursor, number, buckets, properties } };
+    entries.sort((first, second) => (readable(first.name) < readable(second.name) ? -1 : 1));
+    return { page: { entries, cursor, number, buckets, properties } };
   });
 
 function form(bucket, name) {
-  const isText = textOf(bucket) !== null && textOf(name) !== null;
+  const isText = decodeName(bucket) !== null && decodeName(name) !== null;
   const submit = (event) => {
     event.preventDefault();
     const { bucket: inBucket, name: ofKey, raw } = event.target.elements;
     const segment = raw.checked ? (text) => text.replaceAll("/", "%2F") : escaped;
-    let wanted;
+    let segments;
     try {
-      wanted = [inBucket.value, ofKey.value].map(segment);
+      segments = [inBucket.value, ofKey.value].map(segment);
     } catch {
       return ofKey.setCustomValidity("Invalid text: it contains an incomplete character.");
     }
     // Only text can be searched for: other bytes are the name of a key.
-    const how = wanted[1] && textOf(wanted[1]) !== null ? "find" : "keys";
+    const mode = segments[1] && decodeName(segments[1]) !== null ? "find" : "keys";
     // A repeated search asks the node again.
     state.target = null;
-    const hash = `#/${how}/${wanted.join("/")}`;
+    const hash = `#/${mode}/${segments.join("/")}`;
     if (location.hash === hash) dispatchEvent(new Event("hashchange"));
     else location.hash = hash;
   };
@@ -114,31 +117,31 @@ function form(bucket, name) {
   );
 }
 
-function page(cluster, bucket, prefix, { found, cursor, number, buckets, properties }) {
+function page(cluster, bucket, prefix, { entries, cursor, number, buckets, properties }) {
   const { n, r, w, consistent } = properties;
   const now_ms = cluster.overview.time_ms;
-  const others = buckets.filter((one) => one !== bucket);
-  const of = prefix ? `with prefix ${readable(prefix)}` : `in bucket ${readable(bucket)}`;
+  const others = buckets.filter((name) => name !== bucket);
+  const scope = prefix ? `with prefix ${readable(prefix)}` : `in bucket ${readable(bucket)}`;
   const go = (from, to) => () => list(cluster, bucket, prefix, from, to);
   const none =
-    cursor === null ? `There are no ${number > 1 ? "more " : ""}keys ${of}.` : "None found so far.";
+    cursor === null ? `There are no ${number > 1 ? "more " : ""}keys ${scope}.` : "None found so far.";
   return h(
     "section",
     {},
-    h("h2", {}, `Keys ${of}`, number > 1 && `, page ${count(number)}`),
-    found.length
+    h("h2", {}, `Keys ${scope}`, number > 1 && `, page ${count(number)}`),
+    entries.length
       ? table(
           [
             ["Key", "", ({ name }) => h("a", { href: `#/keys/${bucket}/${name}` }, readable(name))],
-            ["Type", "", ({ type, size }) => HELD[type](size)[0]],
-            ["Size", "number", ({ type, size }) => HELD[type](size)[1]],
+            ["Type", "", ({ type, size }) => TYPE_LABELS[type](size)[0]],
+            ["Size", "number", ({ type, size }) => TYPE_LABELS[type](size)[1]],
             [
               "Expires",
               "number",
               ({ expires_at_ms: ms }) => (ms === null ? "never" : `in ${duration(ms - now_ms)}`),
             ],
           ],
-          found,
+          entries,
         )
       : h("p", { class: "empty" }, none),
     h(
@@ -149,15 +152,15 @@ function page(cluster, bucket, prefix, { found, cursor, number, buckets, propert
         h(
           "button",
           { type: "button", disabled: state.busy, onclick: go(cursor, number + 1) },
-          found.length ? "Next page" : "Continue search",
+          entries.length ? "Next page" : "Continue search",
         ),
     ),
     h(
       "p",
       { class: "note" },
-      `Each key has ${copies(n)}. ${waits(r, w, consistent)}`,
+      `Each key has ${replicationText(n)}. ${quorumText(r, w, consistent)}`,
       others.length > 0 && " Other buckets:",
-      others.map((one) => [" ", h("a", { href: `#/keys/${one}` }, readable(one))]),
+      others.map((name) => [" ", h("a", { href: `#/keys/${name}` }, readable(name))]),
     ),
   );
 }

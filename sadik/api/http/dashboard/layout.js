@@ -1,25 +1,25 @@
-// The layout: who has a part of the data, changes to it, and their plan before the commit.
+// The layout: the nodes that hold data, a form to stage changes, and the plan to commit.
 
 import { h } from "./elements.js";
 import { keysHeld, memberOf, stateLabel } from "./members.js";
-import { moves } from "./moves.js";
-import { order, read } from "./node.js";
-import { owners } from "./owners.js";
+import { rebalancing } from "./rebalancing.js";
+import { sendJson, getJson } from "./api.js";
+import { partitionRing } from "./partitions.js";
 import { table } from "./tables.js";
-import { ring } from "./tokens.js";
-import { bytes, count, counted, duration, share } from "./units.js";
-import { worker } from "./work.js";
+import { tokenRing } from "./tokens.js";
+import { bytes, count, counted, duration, percent } from "./units.js";
+import { taskRunner } from "./tasks.js";
 
 const ACTIONS = { join: "Add", leave: "Remove", replace: "Replace", weight: "Change the capacity of" };
 /** `done` says what this page has committed last, until something is staged. */
-const state = { plan: null, mark: null, failure: "", busy: false, action: "join", done: "" };
-const work = worker(state);
+const state = { plan: null, signature: null, failure: "", busy: false, action: "join", done: "" };
+const runTask = taskRunner(state);
 
 export function layoutView(cluster) {
   const { overview, layout } = cluster;
-  if (state.mark !== layout.mark) {
-    state.mark = layout.mark;
-    work(cluster, async () => ({ plan: await read("v1/layout/plan") }));
+  if (state.signature !== layout.signature) {
+    state.signature = layout.signature;
+    runTask(cluster, async () => ({ plan: await getJson("v1/layout/plan") }));
   }
   const { plan } = state;
   const isCopying = layout.step === "copying";
@@ -35,7 +35,7 @@ export function layoutView(cluster) {
         `${counted(layout.partitions, "partition")}, each on ${counted(held, "node")}.`,
         layout.placement !== "balanced" && ` The placement is ${placement(layout)}.`,
       ),
-      overview.moves.running && h("ul", { class: "work" }, moves(overview.moves)),
+      overview.moves.running && h("ul", { class: "work" }, rebalancing(overview.moves)),
       isCopying &&
         !layout.staged.length &&
         h(
@@ -43,50 +43,46 @@ export function layoutView(cluster) {
           { type: "button", disabled: state.busy, onclick: () => revert(cluster) },
           `Revert to layout ${overview.moves.base_version}`,
         ),
-      holders(cluster),
-      owners(cluster),
-      ring(cluster),
+      nodeTable(cluster),
+      partitionRing(cluster),
+      tokenRing(cluster),
     ),
     h(
       "section",
       {},
       h("h2", {}, "Change the layout"),
-      change(cluster),
+      changeForm(cluster),
       state.failure && h("p", { class: "error", role: "alert" }, state.failure),
       h("p", { class: "well", role: "status" }, state.done),
       plan &&
         (plan.changes.length
-          ? planned(cluster, plan)
+          ? planSection(cluster, plan)
           : !state.done &&
-            h(
-              "p",
-              { class: "empty" },
-              "Nothing is planned. Changes take effect when you commit the plan.",
-            )),
+            h("p", { class: "empty" }, "Nothing is planned. Changes take effect when you commit the plan.")),
     ),
   ];
 }
 
-const stage = (cluster, wanted) =>
-  work(cluster, async () => {
-    const plan = await order("POST", "v1/layout/stage", wanted);
+const stage = (cluster, change) =>
+  runTask(cluster, async () => {
+    const plan = await sendJson("POST", "v1/layout/stage", change);
     return { plan, done: "" };
   });
 const revert = (cluster) =>
-  work(cluster, async () => ({ plan: await order("DELETE", "v1/layout/stage"), done: "" }));
+  runTask(cluster, async () => ({ plan: await sendJson("DELETE", "v1/layout/stage"), done: "" }));
 
 const commit = (cluster, { version, name: plan, bytes: size }) =>
-  work(cluster, async () => {
-    const layout = await order("POST", "v1/layout/commit", { version, plan });
+  runTask(cluster, async () => {
+    const layout = await sendJson("POST", "v1/layout/commit", { version, plan });
     const done = `Layout ${version} is committed.${size ? ` Rebalancing will transfer ${bytes(size)}.` : ""}`;
     cluster.adopt(layout);
-    cluster.look();
-    return { plan: await read("v1/layout/plan"), done };
+    cluster.poll();
+    return { plan: await getJson("v1/layout/plan"), done };
   });
 
 const nodeColumn = (overview) => ["Node", "", ({ node }) => [node, stateLabel(memberOf(overview, node))]];
 
-const holders = ({ overview, layout }) =>
+const nodeTable = ({ overview, layout }) =>
   table(
     [
       nodeColumn(overview),
@@ -95,25 +91,25 @@ const holders = ({ overview, layout }) =>
       ["Capacity", "number", ({ capacity }) => capacity],
       ...(layout.placement === "tokens" ? [["Tokens", "number", ({ tokens }) => count(tokens)]] : []),
       ["Partitions", "number", ({ partitions }) => count(partitions)],
-      ["Holds", "number", (one) => keysHeld(one, layout)],
+      ["Holds", "number", (entry) => keysHeld(entry, layout)],
     ],
     layout.nodes,
   );
 
-function change(cluster) {
+function changeForm(cluster) {
   const { overview, layout } = cluster;
-  const held = layout.nodes.map((one) => one.node);
-  const spare = overview.nodes.map((one) => one.node).filter((node) => !held.includes(node));
+  const inLayout = layout.nodes.map((entry) => entry.node);
+  const spare = overview.nodes.map((entry) => entry.node).filter((node) => !inLayout.includes(node));
   const { action } = state;
-  const choices = action === "join" ? spare : held;
+  const choices = action === "join" ? spare : inLayout;
   const options = (names) => names.map((name) => h("option", { value: name, key: name }, name));
   const submit = (event) => {
     event.preventDefault();
     const { node, other, capacity } = event.target.elements;
-    const wanted = { action, node: node.value };
-    if (other) wanted.with = other.value;
-    if (capacity?.value) wanted.capacity = Number(capacity.value);
-    stage(cluster, wanted);
+    const change = { action, node: node.value };
+    if (other) change.with = other.value;
+    if (capacity?.value) change.capacity = Number(capacity.value);
+    stage(cluster, change);
   };
   const needsSpare = action === "join" || action === "replace";
   return h(
@@ -165,14 +161,15 @@ function change(cluster) {
   );
 }
 
-const placement = ({ placement: name, vnodes }) => (vnodes ? `${name} with ${counted(vnodes, "vnode")}` : name);
+const placement = ({ placement: name, vnodes }) =>
+  vnodes ? `${name} with ${counted(vnodes, "vnode")}` : name;
 
 function loss({ before, after }) {
-  const now = before.dead === after.dead ? ` (now ${share(before.chance)})` : "";
-  return `Probability of data loss with ${counted(after.dead, "dead node")}: ${share(after.chance)}${now}.`;
+  const now = before.dead === after.dead ? ` (now ${percent(before.chance)})` : "";
+  return `Probability of data loss with ${counted(after.dead, "dead node")}: ${percent(after.chance)}${now}.`;
 }
 
-function inWords(change) {
+function changeText(change) {
   const { action, node, with: other, capacity } = change;
   if (action === "placement") return `Change the placement to ${placement(change)}`;
   if (action === "replace") return `Replace ${node} with ${other}`;
@@ -180,17 +177,17 @@ function inWords(change) {
   return `${ACTIONS[action]} ${node}${capacity ? ` with capacity ${capacity}` : ""}`;
 }
 
-const bar = ({ before, after }, most) =>
+const bar = ({ before, after }, maximum) =>
   h(
     "svg",
     { viewBox: "0 0 100 8", preserveAspectRatio: "none", "aria-hidden": "true" },
-    h("rect", { class: "before", width: (100 * before) / most, height: 8 }),
-    h("rect", { class: "after", width: (100 * after) / most, height: 4, y: 2 }),
+    h("rect", { class: "before", width: (100 * before) / maximum, height: 8 }),
+    h("rect", { class: "after", width: (100 * after) / maximum, height: 4, y: 2 }),
   );
 
-function planned(cluster, plan) {
-  const most = Math.max(1, ...plan.nodes.flatMap((one) => [one.before, one.after]));
-  const took = duration(plan.duration_ms);
+function planSection(cluster, plan) {
+  const maximum = Math.max(1, ...plan.nodes.flatMap((entry) => [entry.before, entry.after]));
+  const estimate = duration(plan.duration_ms);
   const isPossible = !plan.refusal && !plan.under_way;
   return h(
     "div",
@@ -199,7 +196,7 @@ function planned(cluster, plan) {
     h(
       "ul",
       {},
-      plan.changes.map((one) => h("li", {}, inWords(one))),
+      plan.changes.map((change) => h("li", {}, changeText(change))),
     ),
     plan.refusal && h("p", { class: "error" }, `This cannot be committed: ${plan.refusal}.`),
     plan.under_way && h("p", { class: "warning" }, `Cannot commit yet: ${plan.under_way}.`),
@@ -210,15 +207,15 @@ function planned(cluster, plan) {
           ["Partitions now", "number", ({ before }) => count(before)],
           ["After commit", "number", ({ after }) => count(after)],
           ["Incoming", "number", ({ receives }) => count(receives)],
-          ["Size", "number", (one) => bytes(one.bytes)],
-          [h("span", { class: "hidden" }, "Before and after"), "bar", (one) => bar(one, most)],
+          ["Size", "number", (entry) => bytes(entry.bytes)],
+          [h("span", { class: "hidden" }, "Before and after"), "bar", (entry) => bar(entry, maximum)],
         ],
         plan.nodes,
       ),
-      h("p", {}, `${counted(plan.moves, "replica")} to move, ${bytes(plan.bytes)}, in about ${took}.`),
+      h("p", {}, `${counted(plan.moves, "replica")} to move, ${bytes(plan.bytes)}, in about ${estimate}.`),
       h("p", {}, loss(plan.loss)),
-      [...plan.violations, ...(plan.warnings ?? [])].map((one) =>
-        h("p", { class: "warning" }, `${one[0].toUpperCase()}${one.slice(1)}.`),
+      [...plan.violations, ...(plan.warnings ?? [])].map((warning) =>
+        h("p", { class: "warning" }, `${warning[0].toUpperCase()}${warning.slice(1)}.`),
       ),
     ],
     h(
@@ -234,11 +231,7 @@ function planned(cluster, plan) {
         },
         `Commit layout ${plan.version}`,
       ),
-      h(
-        "button",
-        { type: "button", disabled: state.busy, onclick: () => revert(cluster) },
-        "Discard plan",
-      ),
+      h("button", { type: "button", disabled: state.busy, onclick: () => revert(cluster) }, "Discard plan"),
     ),
   );
 }

@@ -1,24 +1,24 @@
-// The buttons by which a demo with several sites is split and healed.
+// Buttons that create and heal network partitions between the sites of a demo.
 
 import { h } from "./elements.js";
-import { order } from "./node.js";
+import { sendJson } from "./api.js";
 import { milliseconds } from "./units.js";
-import { worker } from "./work.js";
+import { taskRunner } from "./tasks.js";
 
 const state = { busy: false, failure: "", changed: null };
-const work = worker(state);
+const runTask = taskRunner(state);
 /** An overview may be this much older than a change. */
 const STALE_MS = 4000;
 
 export function links(cluster) {
   const { far_ms, sites, cut } = Date.now() < state.changed?.until ? state.changed : cluster.overview.links;
   const change = (next) => async () => ({
-    changed: { ...(await order("POST", "v1/links", { cut: next })), until: Date.now() + STALE_MS },
+    changed: { ...(await sendJson("POST", "v1/links", { cut: next })), until: Date.now() + STALE_MS },
   });
   const button = (site) => {
     const isCut = cut.includes(site);
-    const next = isCut ? cut.filter((one) => one !== site) : [...cut, site];
-    const onclick = () => work(cluster, change(next));
+    const next = isCut ? cut.filter((other) => other !== site) : [...cut, site];
+    const onclick = () => runTask(cluster, change(next));
     return [h("button", { type: "button", onclick }, `${isCut ? "Reconnect" : "Isolate"} ${site}`), " "];
   };
   return h(

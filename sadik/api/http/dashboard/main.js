@@ -1,16 +1,16 @@
 // The page's frame: it shows the chosen view, and polls the node every two seconds while the tab is visible.
 
-import { h, show } from "./elements.js";
+import { h, render } from "./elements.js";
 import { bucketsView } from "./buckets.js";
 import { clusterView } from "./cluster.js";
-import { refresh } from "./history.js";
+import { refreshHistory } from "./history.js";
 import { keysView } from "./keys.js";
 import { layoutView } from "./layout.js";
-import { isLoggedIn, logOut, pageOf, read } from "./node.js";
+import { isLoggedIn, logOut, dashboardUrl, getJson } from "./api.js";
 import { darkScheme } from "./rings.js";
 import { time } from "./units.js";
 
-const EVERY_MS = 2000;
+const POLL_MS = 2000;
 const VIEWS = {
   "": ["Cluster", clusterView],
   buckets: ["Buckets", bucketsView],
@@ -18,13 +18,13 @@ const VIEWS = {
   layout: ["Layout", layoutView],
 };
 /** Views that have another address as well. */
-const OTHERS = { find: "keys" };
+const VIEW_ALIASES = { find: "keys" };
 
 const main = document.getElementById("main");
 const state = { overview: null, layout: null, seen_ms: 0, failure: "" };
 let timer = 0;
 
-/** Everything that views share: the last overview, its layout, and a way to be drawn again. */
+/** Everything that views share: the last overview, its layout, and functions to redraw and to poll. */
 const cluster = {
   get overview() {
     return state.overview;
@@ -32,48 +32,48 @@ const cluster = {
   get layout() {
     return state.layout;
   },
-  get isSilent() {
+  get isUnreachable() {
     return Boolean(state.failure);
   },
   draw,
-  look,
+  poll,
   /** Show a layout that was committed here: the next overview may be older. */
   adopt(layout) {
-    state.layout = { mark: "", ...layout };
+    state.layout = { signature: "", ...layout };
     draw();
   },
 };
 
 function draw() {
   const [name = "", ...rest] = location.hash.replace(/^#\/?/, "").split("/");
-  const wanted = Object.hasOwn(OTHERS, name) ? OTHERS[name] : name;
-  const known = Object.hasOwn(VIEWS, wanted) ? wanted : "";
+  const requested = Object.hasOwn(VIEW_ALIASES, name) ? VIEW_ALIASES[name] : name;
+  const known = Object.hasOwn(VIEWS, requested) ? requested : "";
   const [title, view] = VIEWS[known];
   const { overview } = state;
-  show(
+  render(
     document.getElementById("pages"),
     Object.entries(VIEWS).map(([path, [text]]) =>
       h("a", { href: `#/${path}`, "aria-current": path === known ? "page" : null }, text),
     ),
   );
   document.title = `${overview ? `${overview.cluster} – ` : ""}${title} – Sadik`;
-  show(document.getElementById("title"), overview ? overview.cluster : "Sadik");
-  show(
+  render(document.getElementById("title"), overview ? overview.cluster : "Sadik");
+  render(
     document.getElementById("source"),
     overview && ["connected to ", h("b", {}, overview.node)],
     isLoggedIn() && h("button", { type: "button", class: "quiet", onclick: logOut }, "Log out"),
   );
-  show(
+  render(
     main,
-    state.failure ? silence(overview) : !overview && h("p", { class: "empty" }, "Loading …"),
+    state.failure ? noResponseNotice(overview) : !overview && h("p", { class: "empty" }, "Loading …"),
     overview && h("div", { key: known, class: `view ${known || "cluster"}` }, view(cluster, rest, name)),
   );
 }
 
 /** The notice at the top of the page while the node does not answer. */
-function silence(overview) {
+function noResponseNotice(overview) {
   const others = (overview?.nodes ?? []).filter(
-    (one) => one.http && one.node !== overview.node && one.report,
+    (node) => node.http && node.node !== overview.node && node.report,
   );
   return h(
     "section",
@@ -86,19 +86,21 @@ function silence(overview) {
       overview && ` The data below is from ${time(state.seen_ms, Date.now())}.`,
       others.length > 0 && [
         " Try another node: ",
-        others.map((one) => [" ", h("a", { href: pageOf(one) }, one.node)]),
+        others.map((node) => [" ", h("a", { href: dashboardUrl(node) }, node.node)]),
       ],
     ),
   );
 }
 
-/** The overview. A user without the right gets only the public facts, and the reason in `refused`. */
-async function overviewOf() {
+/** The overview. A user without permission gets only the public status, and the reason in `refused`. */
+async function fetchOverview() {
   try {
-    return await read("v1/overview");
+    return await getJson("v1/overview");
   } catch (error) {
     if (error.problem?.code !== "NOPERM") throw error;
-    const [status, { members }, moves] = await Promise.all(["v1/status", "v1/members", "v1/moves"].map(read));
+    const [status, { members }, moves] = await Promise.all(
+      ["v1/status", "v1/members", "v1/moves"].map(getJson),
+    );
     return {
       refused: error.message,
       time_ms: Date.now(),
@@ -107,29 +109,29 @@ async function overviewOf() {
       layout: { version: moves.version, step: moves.step, staged: 0 },
       sites: [],
       nodes: members
-        .filter((one) => one.state !== "left")
-        .map((one) => ({ ...one, missing: "", report: null })),
+        .filter((node) => node.state !== "left")
+        .map((node) => ({ ...node, missing: "", report: null })),
       moves,
     };
   }
 }
 
-/** Ask for the overview, and for the layout if it has changed. */
-async function look() {
+/** Fetch the overview, and the layout if its signature (version, step, staged changes, node count) has changed. */
+async function poll() {
   clearTimeout(timer);
   try {
-    const [overview] = await Promise.all([overviewOf(), refresh()]);
+    const [overview] = await Promise.all([fetchOverview(), refreshHistory()]);
     const { version, step, staged } = overview.layout;
-    const mark = [version, step, staged, overview.nodes.length].join();
-    if (state.layout?.mark !== mark) state.layout = { mark, ...(await read("v1/layout")) };
+    const signature = [version, step, staged, overview.nodes.length].join();
+    if (state.layout?.signature !== signature) state.layout = { signature, ...(await getJson("v1/layout")) };
     Object.assign(state, { overview, seen_ms: Date.now(), failure: "" });
   } catch (error) {
     state.failure = error.problem ? `${error.message}.` : "Is it running?";
   }
   draw();
   clearTimeout(timer);
-  // All browsers ask in the same second, so a node makes one answer for all of them.
-  if (!document.hidden) timer = setTimeout(look, EVERY_MS - (Date.now() % EVERY_MS));
+  // All browsers poll in the same second, so they share the node's cached overview.
+  if (!document.hidden) timer = setTimeout(poll, POLL_MS - (Date.now() % POLL_MS));
 }
 
 // The skip link must not change the address, because the address chooses the view.
@@ -144,6 +146,6 @@ addEventListener("hashchange", () => {
 });
 addEventListener("resize", draw);
 darkScheme.addEventListener("change", draw);
-document.addEventListener("visibilitychange", () => document.hidden || look());
+document.addEventListener("visibilitychange", () => document.hidden || poll());
 draw();
-look();
+poll();

@@ -4,12 +4,15 @@ const strict = new TextDecoder("utf-8", { fatal: true });
 const SHOWN_MAX = 20_000;
 const HEX_MAX = 256;
 
-/** A name as one segment of a path. Throws `URIError` for half a character. */
+/** A name as one segment of a path. Throws `URIError` for a lone surrogate. */
 export const escaped = (text) =>
-  encodeURIComponent(text).replace(/[!'()*]/g, (one) => `%${one.charCodeAt(0).toString(16).toUpperCase()}`);
+  encodeURIComponent(text).replace(
+    /[!'()*]/g,
+    (character) => `%${character.charCodeAt(0).toString(16).toUpperCase()}`,
+  );
 
 /** The text of a percent-encoded name, or null if it is binary. */
-export function textOf(segment) {
+export function decodeName(segment) {
   try {
     return decodeURIComponent(segment);
   } catch {
@@ -18,12 +21,12 @@ export function textOf(segment) {
 }
 
 /** A percent-encoded name for people. */
-export const readable = (segment) => textOf(segment) ?? segment;
+export const readable = (segment) => decodeName(segment) ?? segment;
 
-export const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+export const fromBase64 = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 
 /** The text of a value, or null if it is binary. */
-export function textIn(bytes) {
+export function decodeText(bytes) {
   try {
     const text = strict.decode(bytes);
     // Control characters but tabs and line ends: a picture may be valid UTF-8 by chance.
@@ -35,7 +38,7 @@ export function textIn(bytes) {
 
 /** A value as it is shown: cut where it is long. */
 export function preview(bytes) {
-  const text = textIn(bytes);
+  const text = decodeText(bytes);
   if (text !== null) return text.length > SHOWN_MAX ? `${text.slice(0, SHOWN_MAX)} …` : text;
   const shown = Array.from(bytes.subarray(0, HEX_MAX), (byte) => byte.toString(16).padStart(2, "0")).join(
     " ",

@@ -1,4 +1,4 @@
-// What both rings share: each node's site, colour and state, and the same facts as a legend and as text.
+// What both rings share: each node's site, colour and state, and the same information as a legend and as text.
 
 import { h } from "./elements.js";
 import { memberOf, presence, stateLabel } from "./members.js";
@@ -18,17 +18,17 @@ function colour(hue, shade) {
 
 /**
  * The layout's nodes by site. Each site has a hue, and its nodes have shades of it. A single site has no name,
- * and each of its nodes has a hue. A node's `number` is its place in the layout.
+ * and each of its nodes has a hue. A node's `number` is its index in the layout.
  */
 export function sitesOf({ overview, layout }) {
   const zones = [...new Set(layout.nodes.map(({ zone }) => zone))].sort();
   const isSingle = zones.length === 1;
-  const numbered = layout.nodes.map((one, number) => ({ ...one, number }));
-  return zones.map((zone, place) => {
-    const hue = zones.length > SITE_HUES.length ? 75 + (245 * place) / (zones.length - 1) : SITE_HUES[place];
+  const numbered = layout.nodes.map((entry, number) => ({ ...entry, number }));
+  return zones.map((zone, index) => {
+    const hue = zones.length > SITE_HUES.length ? 75 + (245 * index) / (zones.length - 1) : SITE_HUES[index];
     const name = isSingle ? "" : zone ? `Site ${zone}` : "No zone";
     const nodes = numbered
-      .filter((one) => one.zone === zone)
+      .filter((entry) => entry.zone === zone)
       .map(({ node, number }, at, { length }) => {
         const member = memberOf(overview, node);
         return {
@@ -49,12 +49,14 @@ export function sitesOf({ overview, layout }) {
 export const nodesOf = (sites) => sites.flatMap(({ nodes }) => nodes);
 
 /** The text alternative of a ring: its subject, the nodes of each site, and the nodes that are not fully up. */
-export function described(subject, sites) {
-  const members = sites.map(({ name, nodes }) => name && `${name}: ${listed(nodes.map(({ node }) => node))}.`);
-  const troubles = nodesOf(sites)
+export function textAlternative(subject, sites) {
+  const members = sites.map(
+    ({ name, nodes }) => name && `${name}: ${listed(nodes.map(({ node }) => node))}.`,
+  );
+  const unhealthy = nodesOf(sites)
     .filter(({ member }) => member.state !== "alive")
     .map(({ node, member, isDown }) => `Node ${node} ${isDown ? "is" : "has"} ${presence(member)}.`);
-  return [`${subject}.`, ...members, ...troubles].filter(Boolean).join(" ");
+  return [`${subject}.`, ...members, ...unhealthy].filter(Boolean).join(" ");
 }
 
 /** A line in the middle of a ring that counts the nodes that are down, if there are any. */
@@ -66,24 +68,24 @@ export function downCount(sites, y) {
 
 /**
  * One row for each site, with its nodes. `symbol(node, site)` draws a node's mark in a square of 14 units around
- * the origin, and `remark(place)` follows a site's name.
+ * the origin, and `remark(index)` follows a site's name.
  */
 export const legend = (label, sites, symbol, remark = () => null) =>
   h(
     "ul",
     { class: "legend", "aria-label": label },
-    sites.map((site, place) =>
+    sites.map((site, index) =>
       h(
         "li",
         {},
-        site.name && h("span", {}, h("b", {}, site.name), remark(place)),
-        site.nodes.map((one) =>
+        site.name && h("span", {}, h("b", {}, site.name), remark(index)),
+        site.nodes.map((entry) =>
           h(
             "span",
             {},
-            h("svg", { viewBox: "-7 -7 14 14", "aria-hidden": "true" }, symbol(one, site)),
-            one.node,
-            one.member.state !== "alive" && stateLabel(one.member),
+            h("svg", { viewBox: "-7 -7 14 14", "aria-hidden": "true" }, symbol(entry, site)),
+            entry.node,
+            entry.member.state !== "alive" && stateLabel(entry.member),
           ),
         ),
       ),

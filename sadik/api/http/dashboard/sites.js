@@ -1,4 +1,4 @@
-// The section "Sites": a map of the sites and their links, and the writes that each site owes the others.
+// The section "Sites": a map of the sites and their links, and the replication backlog of each link.
 
 import { h } from "./elements.js";
 import { table } from "./tables.js";
@@ -8,14 +8,16 @@ import { count, duration, milliseconds } from "./units.js";
 const LAG_MS = 1000;
 
 export function siteMap({ sites, nodes }) {
-  const places = sites.map((one, number) => {
-    const members = nodes.filter(({ zone }) => zone === one.site);
+  const positions = sites.map((site, number) => {
+    const members = nodes.filter(({ zone }) => zone === site.site);
     const up = members.filter(({ state }) => state === "alive").length;
     const angle = Math.PI * (sites.length === 2 ? number - 0.5 : (2 * number) / sites.length);
-    return { ...one, up, all: members.length, x: 130 * Math.sin(angle), y: -100 * Math.cos(angle) };
+    return { ...site, up, all: members.length, x: 130 * Math.sin(angle), y: -100 * Math.cos(angle) };
   });
-  const ways = places.flatMap((from) => places.filter((to) => to !== from).map((to) => way(from, to)));
-  const [top, bottom] = [Math.min, Math.max].map((end) => end(...places.map(({ y }) => y)));
+  const links = positions.flatMap((from) =>
+    positions.filter((to) => to !== from).map((to) => direction(from, to)),
+  );
+  const [top, bottom] = [Math.min, Math.max].map((end) => end(...positions.map(({ y }) => y)));
   return h(
     "section",
     { class: "sites" },
@@ -23,15 +25,25 @@ export function siteMap({ sites, nodes }) {
     h(
       "div",
       { class: "columns even" },
-      table(COLUMNS, ways),
+      table(COLUMNS, links),
       h(
         "svg",
-        { viewBox: `-180 ${top - 30} 360 ${bottom - top + 60}`, role: "img", "aria-label": "Map of the sites" },
+        {
+          viewBox: `-180 ${top - 30} 360 ${bottom - top + 60}`,
+          role: "img",
+          "aria-label": "Map of the sites",
+        },
         // Each direction is drawn from its site to the middle of the link.
-        ways.map(({ from, to, type }) =>
-          h("line", { class: type, x1: from.x, y1: from.y, x2: (from.x + to.x) / 2, y2: (from.y + to.y) / 2 }),
+        links.map(({ from, to, type }) =>
+          h("line", {
+            class: type,
+            x1: from.x,
+            y1: from.y,
+            x2: (from.x + to.x) / 2,
+            y2: (from.y + to.y) / 2,
+          }),
         ),
-        places.map(({ site, up, all, x, y }) =>
+        positions.map(({ site, up, all, x, y }) =>
           h(
             "g",
             { class: up === all ? "well" : up ? "warning" : "error", transform: `translate(${x} ${y})` },
@@ -46,18 +58,27 @@ export function siteMap({ sites, nodes }) {
 }
 
 /** One direction of a link. An unreachable site reports nothing, so its side is unknown. */
-function way(from, to) {
+function direction(from, to) {
   const [round_trip_ms = null, backlog] = [from.round_trips_ms[to.site], from.backlog[to.site]];
   const isLate = backlog?.lag_ms > round_trip_ms + LAG_MS;
   const [type, state] =
-    round_trip_ms === null ? ["error", from.up ? "down" : "unknown"] : isLate ? ["warning", "lagging"] : ["well", "up"];
+    round_trip_ms === null
+      ? ["error", from.up ? "down" : "unknown"]
+      : isLate
+        ? ["warning", "lagging"]
+        : ["well", "up"];
   return { name: `${from.site} → ${to.site}`, from, to, round_trip_ms, backlog, type, state };
 }
 
 const COLUMNS = [
-  ["Link", "", (one) => one.name],
-  ["State", "", (one) => h("span", { class: one.type }, one.state)],
-  ["RTT", "number", (one) => milliseconds(one.round_trip_ms)],
-  ["Lag", "number", ({ backlog }) => (backlog?.lag_ms >= 1000 ? duration(backlog.lag_ms) : milliseconds(backlog?.lag_ms ?? null))],
+  ["Link", "", (link) => link.name],
+  ["State", "", (link) => h("span", { class: link.type }, link.state)],
+  ["RTT", "number", (link) => milliseconds(link.round_trip_ms)],
+  [
+    "Lag",
+    "number",
+    ({ backlog }) =>
+      backlog?.lag_ms >= 1000 ? duration(backlog.lag_ms) : milliseconds(backlog?.lag_ms ?? null),
+  ],
   ["Unconfirmed writes", "number", ({ backlog }) => (backlog ? count(backlog.writes) : "–")],
 ];

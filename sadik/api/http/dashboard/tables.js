@@ -1,6 +1,6 @@
 // Tables whose rows become cards on a phone: each cell has the name of its column with it.
 //
-// A column is its name, its class, and a function that gives what a row has there. The first names the row.
+// A column is [heading, CSS class, function that renders its cell]. The first column is the row's header.
 
 import { h } from "./elements.js";
 
@@ -15,14 +15,14 @@ export const head = (columns) =>
     ),
   );
 
-/** A row for `one`, which has a `node` or a `name`. */
-export const row = ([[, , named], ...others], one) =>
+/** A row for `entry`, which has a `node` or a `name`. */
+export const row = ([[, , nameCell], ...others], entry) =>
   h(
     "tr",
-    { key: one.node ?? one.name },
-    h("th", { scope: "row" }, named(one)),
-    others.map(([name, type, shown]) =>
-      h("td", { "data-label": typeof name === "string" && name, class: type || null }, shown(one)),
+    { key: entry.node ?? entry.name },
+    h("th", { scope: "row" }, nameCell(entry)),
+    others.map(([name, type, cell]) =>
+      h("td", { "data-label": typeof name === "string" && name, class: type || null }, cell(entry)),
     ),
   );
 
@@ -34,6 +34,6 @@ export const table = (columns, rows) =>
     h(
       "tbody",
       {},
-      rows.map((one) => row(columns, one)),
+      rows.map((entry) => row(columns, entry)),
     ),
   );

@@ -5,15 +5,15 @@ import { readable } from "./names.js";
 import { table } from "./tables.js";
 import { bytes, count, listed } from "./units.js";
 
-const size = (one) =>
-  one.outgrows
-    ? h("span", { class: "warning", title: one.outgrows }, `${bytes(one.bytes)}, outgrowing its nodes`)
-    : bytes(one.bytes);
+const size = (bucket) =>
+  bucket.outgrows
+    ? h("span", { class: "warning", title: bucket.outgrows }, `${bytes(bucket.bytes)}, outgrowing its nodes`)
+    : bytes(bucket.bytes);
 
 const COLUMNS = [
-  ["Bucket", "", (one) => h("a", { href: `#/keys/${one.name}` }, readable(one.name))],
-  ["Nodes", "", (one) => listed(one.nodes)],
-  ["Keys", "number", (one) => count(one.keys)],
+  ["Bucket", "", (bucket) => h("a", { href: `#/keys/${bucket.name}` }, readable(bucket.name))],
+  ["Nodes", "", (bucket) => listed(bucket.nodes)],
+  ["Keys", "number", (bucket) => count(bucket.keys)],
   ["Size", "number", size],
 ];
 
@@ -22,6 +22,6 @@ export const togetherBuckets = (together) => [
   h("h3", {}, "Largest single-partition buckets (together)"),
   table(
     COLUMNS,
-    together.map((one) => ({ ...one, name: one.bucket })),
+    together.map((bucket) => ({ ...bucket, name: bucket.bucket })),
   ),
 ];

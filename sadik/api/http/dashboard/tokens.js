@@ -2,34 +2,34 @@
 // Each site has a track of its own, and the tokens of a node that is down have crosses.
 
 import { h } from "./elements.js";
-import { read } from "./node.js";
-import { described, downCount, legend, nodesOf, point, sitesOf } from "./rings.js";
+import { getJson } from "./api.js";
+import { textAlternative, downCount, legend, nodesOf, point, sitesOf } from "./rings.js";
 import { counted } from "./units.js";
-import { worker } from "./work.js";
+import { taskRunner } from "./tasks.js";
 
 /** Tokens that are nearer than one of these steps share a line. */
 const STEPS = 1024;
 /** The chosen node's tokens are outside this circle, and the tracks are inside. */
 const RADIUS = 125;
 const state = { version: null, steps: null, node: "", failure: "", busy: false };
-const work = worker(state);
+const runTask = taskRunner(state);
 
-export function ring(cluster) {
+export function tokenRing(cluster) {
   const { layout } = cluster;
   if (layout.placement !== "tokens" || !layout.nodes.length) return null;
   if (state.version !== layout.version) {
     state.version = layout.version;
-    work(cluster, async () => ({ steps: stepsOf(await read("v1/layout/tokens")) }));
+    runTask(cluster, async () => ({ steps: stepsOf(await getJson("v1/layout/tokens")) }));
   }
   if (state.failure) return h("p", { class: "error", role: "alert" }, state.failure);
   if (!state.steps) return null;
-  const chosen = layout.nodes.find((one) => one.node === state.node) ?? layout.nodes[0];
+  const chosen = layout.nodes.find((entry) => entry.node === state.node) ?? layout.nodes[0];
   const sites = sitesOf(cluster);
   const home = sites.find(({ nodes }) => nodes.some(({ node }) => node === chosen.node));
   const { isDown } = home.nodes.find(({ node }) => node === chosen.node);
   const depth = Math.min(18, 54 / sites.length);
   const title = `${counted(chosen.tokens, "token")} of ${chosen.node}`;
-  const label = described(`The ring with ${title}`, sites);
+  const label = textAlternative(`The ring with ${title}`, sites);
   const choose = (event) => {
     state.node = event.target.value;
     cluster.draw();
@@ -38,7 +38,7 @@ export function ring(cluster) {
     h(
       "svg",
       { class: "tokens", viewBox: "-150 -150 300 300", role: "img", "aria-label": label },
-      sites.map((site, place) => track(site, RADIUS - place * depth, depth)),
+      sites.map((site, index) => track(site, RADIUS - index * depth, depth)),
       h("path", {
         class: isDown ? "chosen absent" : "chosen",
         stroke: home.colour,
@@ -47,13 +47,15 @@ export function ring(cluster) {
       h("text", {}, title),
       downCount(sites, 20),
     ),
-    legend("Legend of the tokens", sites, symbol, (place) => h("span", { class: "note" }, ` track ${place + 1}`)),
+    legend("Legend of the tokens", sites, symbol, (index) =>
+      h("span", { class: "note" }, ` track ${index + 1}`),
+    ),
     h(
       "p",
       { class: "note" },
       `The long lines are the tokens of ${chosen.node}${isDown ? ", dashed because it is down" : ""}.`,
       sites.length > 1 && " Each site has a track, and track 1 is outermost.",
-      nodesOf(sites).some((one) => one.isDown) && " Crosses mark the tokens of a node that is down.",
+      nodesOf(sites).some((entry) => entry.isDown) && " Crosses mark the tokens of a node that is down.",
     ),
     h(
       "div",
@@ -87,20 +89,23 @@ function track({ name, nodes, colour }, radius, depth) {
 }
 
 const symbol = ({ isDown }, { colour }) =>
-  h("path", isDown ? { class: "cross", d: cross("0 0", 5) } : { class: "line", stroke: colour, d: "M0 -7V7" });
+  h(
+    "path",
+    isDown ? { class: "cross", d: cross("0 0", 5) } : { class: "line", stroke: colour, d: "M0 -7V7" },
+  );
 
 /** The steps at which any of these nodes has a token. A new node has none until the tokens are read again. */
 const stepsAt = (nodes) => [...new Set(nodes.flatMap(({ node }) => [...(state.steps.get(node) ?? [])]))];
 
 /** For each node the steps of the ring at which it has a token. */
 function stepsOf({ nodes, tokens, owners }) {
-  const [places, numbers] = [tokens, owners].map(
-    (text) => new DataView(Uint8Array.from(atob(text), (one) => one.charCodeAt(0)).buffer),
+  const [tokenView, ownerView] = [tokens, owners].map(
+    (text) => new DataView(Uint8Array.from(atob(text), (character) => character.charCodeAt(0)).buffer),
   );
   const steps = new Map(nodes.map((node) => [node, new Set()]));
-  for (let at = 0; 2 * at < numbers.byteLength; at += 1) {
-    const top = places.getUint16(8 * at + 6, true);
-    steps.get(nodes[numbers.getUint16(2 * at, true)]).add(Math.floor((top * STEPS) / 2 ** 16));
+  for (let index = 0; 2 * index < ownerView.byteLength; index += 1) {
+    const top = tokenView.getUint16(8 * index + 6, true);
+    steps.get(nodes[ownerView.getUint16(2 * index, true)]).add(Math.floor((top * STEPS) / 2 ** 16));
   }
   return steps;
 }

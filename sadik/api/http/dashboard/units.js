@@ -1,8 +1,8 @@
-// Numbers as people read them. Each form has about as many characters for any number, so columns stay.
+// Formats numbers for display. Each format has a nearly constant width, so that table columns do not jump.
 
 const plain = new Intl.NumberFormat("en");
 
-/** A number with so many digits that a change of a hundredth shows. */
+/** A number with at least three digits. */
 function short(number) {
   const digits = number < 9.995 ? 2 : number < 99.95 ? 1 : 0;
   return number === 0 ? "0" : number.toFixed(digits);
@@ -11,10 +11,12 @@ function short(number) {
 export const count = (number) => plain.format(Math.round(number));
 
 /** The singular or the plural, whichever fits the number as `count` shows it. */
-export const plural = (number, one, several = `${one}s`) => (Math.round(number) === 1 ? one : several);
+export const plural = (number, singular, pluralForm = `${singular}s`) =>
+  Math.round(number) === 1 ? singular : pluralForm;
 
 /** A number with its noun: "1 key", "1,200 keys". */
-export const counted = (number, one, several) => `${count(number)} ${plural(number, one, several)}`;
+export const counted = (number, singular, pluralForm) =>
+  `${count(number)} ${plural(number, singular, pluralForm)}`;
 
 export const rate = (number) => (number < 9.95 ? number.toFixed(1) : count(number));
 
@@ -31,10 +33,10 @@ export function bytes(number) {
 }
 
 /** A fraction in percent. Only zero is shown as 0 %. */
-export function share(part) {
+export function percent(part) {
   if (part === 0) return "0 %";
-  const percent = 100 * part;
-  return percent < 0.01 ? "< 0.01 %" : `${short(percent)} %`;
+  const value = 100 * part;
+  return value < 0.01 ? "< 0.01 %" : `${short(value)} %`;
 }
 
 export function duration(ms) {
@@ -49,7 +51,7 @@ export function duration(ms) {
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const day = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 
-/** The time of day; with the date where that is another one than `now_ms` has. */
+/** The time of day; with the date if it is not the day of `now_ms`. */
 export function time(ms, now_ms) {
   const isToday = new Date(ms).toDateString() === new Date(now_ms).toDateString();
   return (isToday ? clock : day).format(ms);

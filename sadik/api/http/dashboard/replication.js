@@ -3,7 +3,7 @@
 import { counted, listed } from "./units.js";
 
 /** Property `n` of a bucket: a number, or one for each site. */
-export const copies = (n) =>
+export const replicationText = (n) =>
   typeof n === "number"
     ? counted(n, "replica")
     : `replicas in ${listed(Object.entries(n).map(([site, count]) => `${site} (${count})`))}`;
@@ -11,10 +11,11 @@ export const copies = (n) =>
 const QUORUMS = { local: "a majority in the local site", each: "a majority in each site" };
 
 /** Property `r` or `w`: a number, one of the words above, or null for the default. */
-const quorum = (wanted) => QUORUMS[wanted] ?? (wanted === null ? "a majority" : counted(wanted, "replica"));
+const quorum = (setting) =>
+  QUORUMS[setting] ?? (setting === null ? "a majority" : counted(setting, "replica"));
 
 /** The replicas that requests wait for, as a sentence. */
-export const waits = (r, w, isExact) =>
-  isExact
+export const quorumText = (r, w, isStrong) =>
+  isStrong
     ? "The bucket is strongly consistent, so a majority confirms every reply."
     : `Read quorum: ${quorum(r)}. Write quorum: ${quorum(w)}.`;
