@@ -38,7 +38,7 @@ def test_a_flush_needs_a_majority_of_primaries_and_not_of_nodes():
             )
             for name in ("n4", "n5"):
                 await nodes.isolate(name, "n1", "n2", "n3")
-            with pytest.raises(QuorumMissed, match=r"needs 3 replicas .* reaches 2; nothing was done"):
+            with pytest.raises(QuorumMissed, match=r"needs 3 replicas .* reaches only 2; nothing was done"):
                 await coordinator.bucket_changes.flush([b"near", b"far"])
             assert not nodes.node("n1").buckets.get(b"near").flushed_at
             await coordinator.bucket_changes.flush([b"near"])
