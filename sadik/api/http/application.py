@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from sadik.features.access.quotas import Allowance
 
 _SPARE_REQUESTS: Final = (("GET", Route.LINES), ("DELETE", Route.BUCKET))
-"""The only requests that may name a spare bucket (see ``SPARE_PREFIX``): export and removal."""
+"""The only requests that may name a conversion's internal bucket (``SPARE_PREFIX``): export and removal."""
 
 
 class Application:

@@ -10,6 +10,8 @@ To add an endpoint:
 2. Write its handler in ``routes/``. The docstring becomes the summary and description in OpenAPI.
 3. Add its row here. mypy then checks the handler against the row's types.
 4. Add a case for each of its statuses to ``tests/api/http/openapi/test_document.py``.
+
+ARCHITECTURE.md has an example, and names the other tests that list all endpoints.
 """
 
 from __future__ import annotations

@@ -84,7 +84,7 @@ async def hold_checkpoint(request: Request[CheckpointOrder]) -> web.Response:
     backups = _backups(request)
     request.parameters()
     order = request.document()
-    if not order.checkpoint and not order.process and backups.siblings.names():
+    if not order.checkpoint and not order.process and backups.processes.names():
         raise InvalidRequest(
             "this node has several processes, and each has its own logs: name the process, or use the "
             "`sadik backup` of this version"

@@ -35,14 +35,14 @@ class RequestedKey:
                 takes = ", ".join(names) or "no parameters"
                 raise InvalidRequest(f"{self._request.template} takes {takes} here")
             self._parameters.setdefault(name, []).append(text)
-        encoding = self.one("encoding") or "text"
+        encoding = self.parameter("encoding") or "text"
         if encoding not in ("text", "base64"):
             raise InvalidRequest("encoding must be text or base64")
         self._is_base64 = encoding == "base64"
 
     # The query.
 
-    def one(self, name: str) -> str | None:
+    def parameter(self, name: str) -> str | None:
         """The value of a parameter that may be given once."""
         values = self._parameters.get(name, [])
         if len(values) > 1:
@@ -50,29 +50,29 @@ class RequestedKey:
         return values[0] if values else None
 
     def number(self, name: str, default: int, least: int, most: int) -> int:
-        text = self.one(name)
+        text = self.parameter(name)
         if text is None:
             return default
         if not (text.isascii() and text.isdigit()) or len(text) > 19 or not least <= int(text) <= most:
             raise InvalidRequest(f"{name} must be an integer from {least} to {most}")
         return int(text)
 
-    def place(self) -> tuple[int, int]:
-        """Cursor and size of the page that is asked for."""
+    def cursor_and_count(self) -> tuple[int, int]:
+        """The cursor and the size of the requested page."""
         return self.number("cursor", 0, 0, NUMBER_MAX), self.number("count", PAGE_MAX, 1, PAGE_MAX)
 
-    def page(self, scan: bytes) -> list[bytes]:
+    def scan_command(self, scan: bytes) -> list[bytes]:
         """The scan command for the requested page."""
-        cursor, count = self.place()
+        cursor, count = self.cursor_and_count()
         return [scan, b"%d" % cursor, b"COUNT", b"%d" % count]
 
     def names(self, name: str) -> list[bytes]:
         """The values of a parameter that may be given several times."""
-        return [self.raw(text) for text in self._parameters.get(name, [])]
+        return [self.decode(text) for text in self._parameters.get(name, [])]
 
     # Names and values.
 
-    def raw(self, text: str) -> bytes:
+    def decode(self, text: str) -> bytes:
         """Decode a name or value of the request to bytes."""
         if not self._is_base64:
             return text.encode()
@@ -81,7 +81,7 @@ class RequestedKey:
         except (binascii.Error, ValueError):
             raise InvalidRequest("with encoding=base64, all names and values must be valid base64") from None
 
-    def text(self, raw: bytes) -> str:
+    def encode(self, raw: bytes) -> str:
         """Encode a name or value for the answer."""
         if self._is_base64:
             return base64.b64encode(raw).decode()
@@ -93,27 +93,27 @@ class RequestedKey:
 
     # Commands.
 
-    async def ask(self, *commands: Sequence[bytes]) -> list[Any]:
+    async def _run_or_raise(self, *commands: Sequence[bytes]) -> list[Any]:
         """Run commands on the key, which is inserted after each command's name. Raises the first error."""
-        replies = await self.replies(commands)
+        replies = await self._run(commands)
         for reply in replies:
             if isinstance(reply, ErrorReply):
-                raise await self.failure(reply)
+                raise await self._error_of(reply)
         return replies
 
-    async def replies(self, commands: Iterable[Sequence[bytes]]) -> list[Any]:
+    async def _run(self, commands: Iterable[Sequence[bytes]]) -> list[Any]:
         request = self._request
         return await request.services.run(
             request.bucket, [[name, request.key, *rest] for name, *rest in commands]
         )
 
-    async def wait_for(self, end: bytes, count: int, wait_ms: int) -> list[bytes]:
+    async def blocking_pop(self, end: bytes, count: int, wait_ms: int) -> list[bytes]:
         """Pop elements of a list, as soon as there is one."""
         request = self._request
         words = [b"BLMPOP", b"%.3f" % (wait_ms / 1000), b"1", request.key, end, b"COUNT", b"%d" % count]
         (reply,) = await request.services.run(request.bucket, [words], self._must_stop_waiting)
         if isinstance(reply, ErrorReply):
-            raise await self.failure(reply)
+            raise await self._error_of(reply)
         return reply[1] if reply else []
 
     def _must_stop_waiting(self) -> bool:
@@ -126,7 +126,7 @@ class RequestedKey:
             or not current.may(Permission.WRITE, request.bucket)
         )
 
-    async def failure(self, reply: ErrorReply) -> SadikError:
+    async def _error_of(self, reply: ErrorReply) -> SadikError:
         error = failure_of(reply)
         return await wrong_type(self._request) if isinstance(error, WrongType) else error
 
@@ -136,7 +136,7 @@ class RequestedKey:
         Raises:
             ProblemError: The key does not exist.
         """
-        *replies, expires_at_ms = await self.ask(*commands, [b"PEXPIRETIME"])
+        *replies, expires_at_ms = await self._run_or_raise(*commands, [b"PEXPIRETIME"])
         if expires_at_ms == -2:
             raise ProblemError(404, "NOTFOUND", "the key does not exist")
         return None if expires_at_ms < 0 else expires_at_ms, replies
@@ -151,14 +151,14 @@ class RequestedKey:
         non_empty = [command for command in commands if len(command) > 1]
         if not non_empty:
             raise InvalidRequest("the request body contains no changes")
-        replies = await self.replies(non_empty)
+        replies = await self._run(non_empty)
         failed = [reply for reply in replies if isinstance(reply, ErrorReply)]
         if ttl_ms and len(failed) < len(replies):
             # The expiry is set only after a write, because the key may have another type.
-            replies += await self.replies([[b"PEXPIRE", b"%d" % ttl_ms]])
+            replies += await self._run([[b"PEXPIRE", b"%d" % ttl_ms]])
             failed += [reply for reply in replies[-1:] if isinstance(reply, ErrorReply)]
         if failed:
-            problem = from_error(await self.failure(failed[0]), writing=True)
+            problem = from_error(await self._error_of(failed[0]), writing=True)
             if len(failed) < len(replies):
                 problem.detail += "; other changes in the request were applied"
                 problem.members["outcome"] = "unknown"
@@ -168,10 +168,10 @@ class RequestedKey:
 
     async def delete(self, redis_type: bytes) -> None:
         """Delete the key, unless it has another type than ``redis_type``."""
-        (kind,) = await self.ask([b"TYPE"])
+        (kind,) = await self._run_or_raise([b"TYPE"])
         if kind not in (redis_type, b"none"):
             raise await wrong_type(self._request)
-        await self.ask([b"DEL"])
+        await self._run_or_raise([b"DEL"])
 
 
 async def wrong_type(request: Request[Any]) -> ProblemError:

@@ -37,7 +37,7 @@ class Backups(NamedTuple):
     checkpoints: Checkpoints
     restoring: RestoreService
     lines: Lines
-    siblings: LocalProcesses
+    processes: LocalProcesses
     relay: BackupRelay
     config: ConfigRestorer
     memory: MemoryLimit | None = None

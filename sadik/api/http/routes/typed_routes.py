@@ -144,9 +144,9 @@ async def read_set(request: Request[None]) -> typed.Set:
         members = [name for name, is_member in zip(names, flags, strict=True) if is_member]
         page: typed.Page = {"expires_at_ms": expiry}
     else:
-        expiry, (size, (cursor, members)) = await key.read([b"SCARD"], key.page(b"SSCAN"))
+        expiry, (size, (cursor, members)) = await key.read([b"SCARD"], key.scan_command(b"SSCAN"))
         page = {"expires_at_ms": expiry, "size": size, "cursor": _cursor(cursor)}
-    return {"members": [key.text(member) for member in members], **page}
+    return {"members": [key.encode(member) for member in members], **page}
 
 
 async def delete_set(request: Request[None]) -> None:
@@ -163,7 +163,7 @@ async def change_set(request: Request[SetChange]) -> typed.SetChanged:
     key = RequestedKey(request, "ttl_ms", "encoding")
     change = request.document(_NO_CHANGE)
     added, removed = await key.change(
-        [b"SADD", *map(key.raw, change.add)], [b"SREM", *map(key.raw, change.remove)]
+        [b"SADD", *map(key.decode, change.add)], [b"SREM", *map(key.decode, change.remove)]
     )
     return {"added": added or 0, "removed": removed or 0}
 
@@ -179,10 +179,10 @@ async def read_hash(request: Request[None]) -> typed.Hash:
         pairs = [(name, value) for name, value in zip(names, values, strict=True) if value is not None]
         page: typed.Page = {"expires_at_ms": expiry}
     else:
-        expiry, (size, (cursor, flat)) = await key.read([b"HLEN"], key.page(b"HSCAN"))
+        expiry, (size, (cursor, flat)) = await key.read([b"HLEN"], key.scan_command(b"HSCAN"))
         page = {"expires_at_ms": expiry, "size": size, "cursor": _cursor(cursor)}
         pairs = list(zip(flat[::2], flat[1::2], strict=True))
-    return {"fields": {key.text(name): key.text(value) for name, value in pairs}, **page}
+    return {"fields": {key.encode(name): key.encode(value) for name, value in pairs}, **page}
 
 
 async def delete_hash(request: Request[None]) -> None:
@@ -198,11 +198,11 @@ async def change_hash(request: Request[HashChange]) -> typed.HashChanged:
     """
     key = RequestedKey(request, "ttl_ms", "encoding")
     change = request.document(_NO_CHANGE)
-    pairs = [key.raw(text) for pair in change.set.items() for text in pair]
+    pairs = [key.decode(text) for pair in change.set.items() for text in pair]
     added, *totals, removed = await key.change(
         [b"HSET", *pairs],
-        *(_increment(b"HINCRBY", amount, key.raw(name)) for name, amount in change.increment.items()),
-        [b"HDEL", *map(key.raw, change.remove)],
+        *(_increment(b"HINCRBY", amount, key.decode(name)) for name, amount in change.increment.items()),
+        [b"HDEL", *map(key.decode, change.remove)],
     )
     values = {name: _total(total) for name, total in zip(change.increment, totals, strict=True)}
     return {"added": added or 0, "removed": removed or 0, "values": values}
@@ -219,17 +219,17 @@ async def read_sorted_set(request: Request[None]) -> typed.SortedSet:
         rank = b"ZREVRANK" if reverse else b"ZRANK"
         expiry, (scores, *ranks) = await key.read([b"ZMSCORE", *names], *([rank, name] for name in names))
         members: list[typed.ScoredMember] = [
-            {"member": key.text(name), "score": _score(score), "rank": position}
+            {"member": key.encode(name), "score": _score(score), "rank": position}
             for name, score, position in zip(names, scores, ranks, strict=True)
             if score is not None
         ]
         return {"members": members, "expires_at_ms": expiry}
-    first, count = key.place()
-    ends = [(key.one("min") or "-inf").encode(), (key.one("max") or "inf").encode()]
+    first, count = key.cursor_and_count()
+    ends = [(key.parameter("min") or "-inf").encode(), (key.parameter("max") or "inf").encode()]
     limits = [b"BYSCORE", b"LIMIT", b"%d" % first, b"%d" % count, b"WITHSCORES"]
     limits = [*reversed(ends), b"REV", *limits] if reverse else [*ends, *limits]
     expiry, (size, pairs) = await key.read([b"ZCARD"], [b"ZRANGE", *limits])
-    members = [{"member": key.text(name), "score": _score(score)} for name, score in pairs]
+    members = [{"member": key.encode(name), "score": _score(score)} for name, score in pairs]
     cursor = str(first + count) if len(pairs) == count else None
     return {"members": members, "size": size, "cursor": cursor, "expires_at_ms": expiry}
 
@@ -248,11 +248,11 @@ async def change_sorted_set(request: Request[SortedSetChange]) -> typed.SortedSe
     key = RequestedKey(request, "ttl_ms", "encoding")
     change = request.document(_NO_CHANGE)
     condition = [] if change.only is None else [CONDITIONS[change.only]]
-    pairs = [word for name, score in change.add.items() for word in (_word(score), key.raw(name))]
+    pairs = [word for name, score in change.add.items() for word in (_word(score), key.decode(name))]
     added, *totals, removed = await key.change(
         [b"ZADD", *condition, *pairs] if pairs else [b"ZADD"],
-        *([b"ZINCRBY", _word(amount), key.raw(name)] for name, amount in change.increment.items()),
-        [b"ZREM", *map(key.raw, change.remove)],
+        *([b"ZINCRBY", _word(amount), key.decode(name)] for name, amount in change.increment.items()),
+        [b"ZREM", *map(key.decode, change.remove)],
     )
     scores = {name: _score(total) for name, total in zip(change.increment, totals, strict=True)}
     return {"added": added or 0, "removed": removed or 0, "scores": scores}
@@ -264,11 +264,11 @@ async def change_sorted_set(request: Request[SortedSetChange]) -> typed.SortedSe
 async def read_list(request: Request[None]) -> typed.List:
     """Read a list."""
     key = RequestedKey(request, "cursor", "count", "encoding")
-    first, count = key.place()
+    first, count = key.cursor_and_count()
     last = min(first + count - 1, NUMBER_MAX)
     expiry, (size, elements) = await key.read([b"LLEN"], [b"LRANGE", b"%d" % first, b"%d" % last])
     cursor = str(first + count) if first + count < size else None
-    texts = [key.text(element) for element in elements]
+    texts = [key.encode(element) for element in elements]
     return {"elements": texts, "size": size, "cursor": cursor, "expires_at_ms": expiry}
 
 
@@ -287,13 +287,19 @@ async def change_list(request: Request[ListChange]) -> typed.ListChanged:
     change, wait_ms = request.document(_NO_CHANGE), key.number("wait_ms", 0, 0, WAIT_MS_MAX)
     end = change.pop_from.upper().encode()
     if wait_ms:
-        if not change.pop or change.push_left or change.push_right or change.remove or key.one("ttl_ms"):
+        if (
+            not change.pop
+            or change.push_left
+            or change.push_right
+            or change.remove
+            or key.parameter("ttl_ms")
+        ):
             raise InvalidRequest("wait_ms requires a request that only pops, without ttl_ms")
-        return _list_changed(key, 0, await key.wait_for(end, change.pop, wait_ms))
+        return _list_changed(key, 0, await key.blocking_pop(end, change.pop, wait_ms))
     *replies, popped = await key.change(
-        [b"LPUSH", *map(key.raw, change.push_left)],
-        [b"RPUSH", *map(key.raw, change.push_right)],
-        *([b"LREM", b"1", key.raw(value)] for value in change.remove),
+        [b"LPUSH", *map(key.decode, change.push_left)],
+        [b"RPUSH", *map(key.decode, change.push_right)],
+        *([b"LREM", b"1", key.decode(value)] for value in change.remove),
         [end[:1] + b"POP", *([b"%d" % change.pop] if change.pop else [])],
     )
     return _list_changed(key, sum(replies[2:]), popped or [])
@@ -302,7 +308,7 @@ async def change_list(request: Request[ListChange]) -> typed.ListChanged:
 def _list_changed(key: RequestedKey, removed: int, popped: list[bytes]) -> typed.ListChanged:
     """The answer to a change of a list. Binary elements become base64, because an error would lose them."""
     try:
-        return {"removed": removed, "popped": [key.text(element) for element in popped]}
+        return {"removed": removed, "popped": [key.encode(element) for element in popped]}
     except ProblemError:
         texts = [base64.b64encode(element).decode() for element in popped]
         return {"removed": removed, "popped": texts, "encoding": "base64"}

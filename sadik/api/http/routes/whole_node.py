@@ -1,7 +1,8 @@
 """Serves node-wide HTTP routes on a multi-process node.
 
 The process that receives the request queries the other processes of its node and merges their results.
-Requests about members and layout run at the first process.
+Requests about members and layout run at the first process. A request between processes names its handler by
+a string, which ``serve`` registers; these names are part of the peer protocol.
 """
 
 from __future__ import annotations
