@@ -26,7 +26,8 @@ class FallbackSiteRepair(BackgroundWorker):
     """At a fallback site, runs anti-entropy with all live replicas whenever the available nodes change."""
 
     def __init__(self, takeover: Takeover, exchange: AntiEntropy) -> None:
-        super().__init__("fallback site repair")
+        # The name is the `job` label of metrics, so it must not change.
+        super().__init__("stand-in repair")
         self._takeover, self._exchange = takeover, exchange
         self._changed = asyncio.Event()
         takeover.site_failover.on_change.subscribe(self._changed.set)
