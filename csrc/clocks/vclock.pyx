@@ -123,7 +123,7 @@ cdef int set_actor(Pair* pair, object actor) except -1:
         pair.name = <PyObject*>actor
         return 0
     if not isinstance(actor, int):
-        raise TypeError(f"an actor is an int or a str, not {type(actor).__name__}")
+        raise TypeError(f"an actor must be an int or a str, not {type(actor).__name__}")
     try:
         pair.order = <uint64_t>actor
     except OverflowError:
@@ -259,7 +259,7 @@ cdef class VectorClock:
         try:
             at = self.place(&key, &found)
             if found and self.pairs_at[at].counter == UINT64_MAX:
-                raise InvalidRequest("the counter has reached its greatest value")
+                raise InvalidRequest("the actor's counter has reached its maximum")
             clock = new_clock(self.count + 1)
             for i in range(at):
                 clock.take(&self.pairs_at[i])
@@ -471,23 +471,23 @@ cdef VectorClock decode_from(const uint8_t* data, Py_ssize_t length):
     cdef VectorClock clock
     cdef Pair pair
     if length < HEADER_BYTES or data[0] != VERSION:
-        raise CorruptRecord("not a vector clock: its header is not that of a clock of this format")
+        raise CorruptRecord("not a vector clock: its header has an unknown format")
     memcpy(&count, data + 1, 4)
     # A pair takes at least 19 bytes, so a false count is rejected before memory is allocated for it.
     if count > (length - HEADER_BYTES) // (PAIR_HEAD_BYTES + 2):
-        raise CorruptRecord("not a vector clock: it is shorter than it declares")
+        raise CorruptRecord("not a vector clock: it is truncated")
     clock = new_clock(count)
     for i in range(count):
         if length - at < PAIR_HEAD_BYTES + 2:
-            raise CorruptRecord("not a vector clock: it is shorter than it declares")
+            raise CorruptRecord("not a vector clock: it is truncated")
         memcpy(&pair.counter, data + at, 8)
         memcpy(&pair.time_ms, data + at + 8, 8)
         if pair.counter == 0 or pair.time_ms < 0 or data[at + 16] > KIND_STR:
-            raise CorruptRecord("not a vector clock: it holds a pair with impossible fields")
+            raise CorruptRecord("not a vector clock: it holds a pair with invalid fields")
         at += PAIR_HEAD_BYTES
         if data[at - 1] == KIND_INT:
             if length - at < 8:
-                raise CorruptRecord("not a vector clock: it is shorter than it declares")
+                raise CorruptRecord("not a vector clock: it is truncated")
             memcpy(&pair.order, data + at, 8)
             pair.name = NULL
             at += 8
@@ -495,7 +495,7 @@ cdef VectorClock decode_from(const uint8_t* data, Py_ssize_t length):
             memcpy(&size, data + at, 2)
             at += 2
             if length - at < size:
-                raise CorruptRecord("not a vector clock: it is shorter than it declares")
+                raise CorruptRecord("not a vector clock: it is truncated")
             try:
                 name = PyUnicode_DecodeUTF8(<const char*>data + at, size, NULL)
             except UnicodeDecodeError:
@@ -507,5 +507,5 @@ cdef VectorClock decode_from(const uint8_t* data, Py_ssize_t length):
         if i and order_of(&clock.pairs_at[i - 1], &clock.pairs_at[i]) >= 0:
             raise CorruptRecord("not a vector clock: its pairs are not in order")
     if at != length:
-        raise CorruptRecord("not a vector clock: it is longer than it declares")
+        raise CorruptRecord("not a vector clock: it has trailing bytes")
     return clock

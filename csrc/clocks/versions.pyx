@@ -75,12 +75,12 @@ ENTRIES_MAX = LIMIT_ENTRIES
 COUNT_MAX = COUNT_LIMIT
 
 FAULTS = {
-    FAULT_HEADER: "its header is not that of a version set of this format",
+    FAULT_HEADER: "its header has an unknown format",
     FAULT_LENGTH: "its length differs from what it declares",
     FAULT_ENTRY: "its entries are not in order",
     FAULT_VALUE_ORDER: "its values are not in order",
-    FAULT_VALUE_UNSEEN: "it holds a value that its entries have not seen",
-    FAULT_VALUE_FIELD: "it holds a value with impossible fields",
+    FAULT_VALUE_UNSEEN: "it holds a value that its version vector does not cover",
+    FAULT_VALUE_FIELD: "it holds a value with invalid fields",
 }
 
 Value = namedtuple("Value", "actor stamp flags kind expires_at_ms metadata payload", module=__name__)
@@ -155,7 +155,7 @@ cdef uint8_t* entries_from(object covers, Py_ssize_t* count) except NULL:
             actor = as_uint64(first, "an actor")
             stamp = as_uint64(second, "a stamp")
             if (i and actor <= last) or stamp == 0:
-                raise InvalidRequest("entries must be sorted by actor, one per actor, with stamps from 1")
+                raise InvalidRequest("entries must be sorted by actor, one per actor, with positive timestamps")
             last = actor
             store64(packed + i * ENTRY_BYTES, actor)
             store64(packed + i * ENTRY_BYTES + 8, stamp)
@@ -276,7 +276,7 @@ def encode(entries, values):
     result = b"".join([PyBytes_FromStringAndSize(<const char*>header, HEADER_BYTES), packed_entries, *heads, *bodies])
     fault = open_checked(<const uint8_t*>PyBytes_AS_STRING(result), len(result), &checked)
     if fault != FAULT_NONE:
-        raise InvalidRequest(f"this is no version set: {FAULTS[fault]}")
+        raise InvalidRequest(f"not a version set: {FAULTS[fault]}")
     return result
 
 
@@ -481,7 +481,7 @@ def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, by
     cdef list found = []
     cdef bytearray prints = bytearray(8 * count)
     if len(name_sizes) != 4 * count or len(set_sizes) != 4 * count:
-        raise ValueError("the lengths are not those of so many records")
+        raise ValueError("the lengths do not match the number of records")
     for i in range(count):
         memcpy(&name_bytes, PyBytes_AS_STRING(name_sizes) + 4 * i, 4)
         memcpy(&set_bytes, PyBytes_AS_STRING(set_sizes) + 4 * i, 4)
@@ -490,7 +490,7 @@ def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, by
         if set_bytes and <Py_ssize_t>name_bytes > len(key) \
                 and memcmp(PyBytes_AS_STRING(names) + name_at, PyBytes_AS_STRING(key), len(key)) == 0:
             if open_checked(<const uint8_t*>PyBytes_AS_STRING(sets) + set_at, set_bytes, &source) != FAULT_NONE:
-                raise CorruptRecord(f"number {i} is not a version set")
+                raise CorruptRecord(f"record {i} is not a version set")
             if greatest_timestamp(source.entries, source.entry_count) <= cleared_at:
                 digest = <const uint8_t*>PyBytes_AS_STRING(packed_digests) + 16 * i
                 store64(<uint8_t*>PyByteArray_AS_STRING(prints) + 8 * len(found), fingerprint_of(digest, &source))
@@ -520,7 +520,7 @@ def fingerprints(Py_ssize_t count, digests, data, offsets):
                     if at[i] < 0 or at[i + 1] < at[i] or at[i + 1] > sets.len:
                         raise ValueError("offsets must ascend and lie within data")
                     if open_checked(<const uint8_t*>sets.buf + at[i], at[i + 1] - at[i], &source) != FAULT_NONE:
-                        raise CorruptRecord(f"number {i} is not a version set")
+                        raise CorruptRecord(f"record {i} is not a version set")
                     store64(
                         <uint8_t*>PyByteArray_AS_STRING(prints) + 8 * i,
                         fingerprint_of(<const uint8_t*>names.buf + 16 * i, &source),
@@ -635,7 +635,7 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
     cdef uint8_t dot[ENTRY_BYTES]
     check_sizes(new.metadata.len, new.payload.len)
     if new.flags and new.payload.len:
-        raise InvalidRequest("a tombstone has no payload")
+        raise InvalidRequest("a tombstone must not have a payload")
     open_set(view, &source)
     try:
         if covers is not None:
@@ -644,7 +644,7 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
             new.stamp <= greatest_timestamp(source.entries, source.entry_count)
             or new.stamp <= greatest_timestamp(packed, cover_count)
         ):
-            raise InvalidRequest("the stamp of an event must be greater than every stamp it knows")
+            raise InvalidRequest("the timestamp of a write must be greater than every timestamp in its version set and context")
         entries_bytes = (source.entry_count + cover_count + 1) * ENTRY_BYTES
         if 2 * entries_bytes + source.value_count > STACK_BYTES:
             united = <uint8_t*>PyMem_Malloc(2 * entries_bytes + source.value_count)

@@ -43,7 +43,7 @@ cdef enum:
     GROWTH_MIN = 4096
     REPLY = 128           # the bit of a reply in a kind
 
-cdef str NOT_WHOLE = "a frame that does not consist of whole messages"
+cdef str NOT_WHOLE = "a frame ends in the middle of a message"
 cdef uint64_t LENGTH_MAX = 0xFFFFFFFF - HEAD
 
 crc32c_prepare()
@@ -111,7 +111,7 @@ cdef int copy_parts(parts, uint8_t* out, Py_ssize_t total) except -1:
     else:
         if not total:
             return 0
-    raise ValueError("a part changed its length")
+    raise ValueError("a message part changed its length while it was being copied")
 
 
 @cython.final
@@ -120,7 +120,7 @@ cdef class Writer:
 
     def __cinit__(self, uint64_t payload_bytes_max):
         if payload_bytes_max > LENGTH_MAX:
-            raise ValueError(f"a payload has 0 to {LENGTH_MAX} bytes")
+            raise ValueError(f"a payload must be 0 to {LENGTH_MAX} bytes")
         self.payload_bytes_max = payload_bytes_max
         self.limit = payload_bytes_max
         self.joined_max = min(HEAD + payload_bytes_max, <uint64_t>JOINED_MAX)
@@ -211,7 +211,7 @@ cdef class Writer:
 def encode(int kind, uint64_t request, parts not None):
     cdef Writer writer = Writer(LENGTH_MAX)
     if not writer.add(kind, request, parts, LENGTH_MAX):
-        raise ValueError(f"a payload has at most {LENGTH_MAX} bytes")
+        raise ValueError(f"a payload must be at most {LENGTH_MAX} bytes")
     return writer.take()
 
 
@@ -236,7 +236,7 @@ cdef class Reader:
 
     def __init__(self, uint64_t payload_bytes_max, Py_ssize_t greetings=0, uint64_t greeting_bytes_max=0):
         if payload_bytes_max > LENGTH_MAX or greeting_bytes_max > LENGTH_MAX or greetings < 0:
-            raise ValueError(f"a payload has 0 to {LENGTH_MAX} bytes")
+            raise ValueError(f"a payload must be 0 to {LENGTH_MAX} bytes")
         self.payload_bytes_max = payload_bytes_max
         self.limit = payload_bytes_max
         self.greetings = greetings
@@ -357,16 +357,16 @@ cdef class Reader:
         if header[0] == 0x16 and header[1] == 3 and header[5] == 1:
             raise ProtocolError("it speaks TLS, and this node does not: give all nodes --tls-cert, or none")
         if header[4] == 0 or header[6] != 0 or header[7] != 0:
-            raise ProtocolError("bytes that are no frame")
+            raise ProtocolError("received data that is not a frame of the internode protocol")
         if header[4] != OUR_VERSION:
             raise ProtocolError(
-                f"it speaks version {header[4]} of the protocol between nodes, this node version {OUR_VERSION}: stop all nodes, "
-                "then start all of them with the same version of Sadik; the data stays"
+                f"it speaks version {header[4]} of the internode protocol, but this node speaks version {OUR_VERSION}: stop all nodes, "
+                "then start all of them with the same version of Sadik; no data is lost"
             )
         if header[5] != 0 or length < HEAD:
-            raise ProtocolError("bytes that are no frame")
+            raise ProtocolError("received data that is not a frame of the internode protocol")
         if length > limit:
-            raise ProtocolError(f"a frame of {length} bytes where at most {limit} are allowed")
+            raise ProtocolError(f"a frame of {length} bytes exceeds the limit of {limit} bytes")
         return <Py_ssize_t>length
 
 
@@ -374,7 +374,7 @@ cdef object message(const uint8_t* head, bytes payload):
     cdef uint64_t request
     memcpy(&request, head + 1, 8)
     if head[0] == 0:
-        raise ProtocolError("a message of kind 0")
+        raise ProtocolError("a message has the invalid kind 0")
     cdef Frame frame = Frame.__new__(Frame)
     frame.kind, frame.request, frame.payload = head[0], request, payload
     return frame
@@ -406,7 +406,7 @@ cdef class Inbox:
         if not 0 < kind < 256:
             raise ValueError(f"kind must be 1 to 255, not {kind}")
         if self.is_gathered[kind]:
-            raise ValueError(f"kind {kind} is gathered already")
+            raise ValueError(f"message kind {kind} is already registered for batched delivery")
         self.is_gathered[kind] = True
 
     cpdef put(self, node, int lane, list messages):

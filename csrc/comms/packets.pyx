@@ -61,7 +61,7 @@ cdef class Selected:
         self.index = <const int32_t*>self.view.buf
         self.count = self.view.len // 4
         if not 1 <= self.count <= COUNT_LIMIT:
-            raise ValueError(f"a packet has 1 to {COUNT_LIMIT} operations")
+            raise ValueError(f"a packet must have 1 to {COUNT_LIMIT} operations")
         for i in range(self.count):
             if not 0 <= self.index[i] < batch.count:
                 raise ValueError(f"there is no operation {self.index[i]}")
@@ -120,7 +120,7 @@ cpdef bytes encode_sets(Batch batch, index, int reason, bytes owner=b""):
         start = offsets[chosen.index[j]]
         length = offsets[chosen.index[j] + 1] - start
         if start < 0 or length <= 0 or length >> 31 or start > available - length:
-            raise ValueError("an operation has no set")
+            raise ValueError("an operation has no version set")
         total += length
     packet = PyBytes_FromStringAndSize(NULL, SETS_HEADER + len(owner) + 24 * chosen.count + names + total)
     out = <uint8_t*>PyBytes_AS_STRING(packet)
@@ -166,10 +166,10 @@ def join_sets(scans not None, int reason):
     for scan in scans:
         part = scan[0]
         if part < 0 or len(scan[1]) != 16 * part or len(scan[2]) != 4 * part or len(scan[3]) != 4 * part:
-            raise ValueError("digests and lengths are not those of so many sets")
+            raise ValueError("digests and lengths do not match the number of version sets")
         count += part
     if count > COUNT_LIMIT or not 0 <= reason <= 255:
-        raise ValueError("a packet has up to 2**24 sets, and a reason of one byte")
+        raise ValueError("a packet must have at most 2**24 version sets, and a one-byte reason")
     if count == 0:
         return b""
     memset(header, 0, SETS_HEADER)
@@ -242,7 +242,7 @@ cpdef bytes encode_answers(Batch batch, Py_ssize_t first, Py_ssize_t stop, bytes
     cdef uint8_t* out
     cdef bytes packet
     if not 0 <= first <= stop <= batch.count:
-        raise ValueError(f"{first} to {stop} is not a stretch of {batch.count} operations")
+        raise ValueError(f"{first} to {stop} is not a valid range of {batch.count} operations")
     for i in range(first, stop):
         if lengths[i] < 0 or lengths[i] >> 31 or starts[i] < 0 or starts[i] > available - lengths[i]:
             raise ValueError("a value lies outside the batch")
@@ -277,11 +277,11 @@ cpdef bytes encode_differences(compared, Py_ssize_t first, Py_ssize_t stop):
     cdef uint8_t* out
     cdef bytes packet
     if not 0 <= first <= stop <= PyByteArray_GET_SIZE(status) or 8 * (stop + 1) > PyByteArray_GET_SIZE(set_offsets):
-        raise ValueError(f"{first} to {stop} is not a stretch of what was compared")
+        raise ValueError(f"{first} to {stop} is not a valid range of the compared records")
     for i in range(first, stop):
         worst |= <uint8_t>PyByteArray_AS_STRING(status)[i]
         if offsets[i] < 0 or offsets[i + 1] < offsets[i] or offsets[i + 1] > PyByteArray_GET_SIZE(sets):
-            raise ValueError("a set lies outside of sets")
+            raise ValueError("a version set lies outside the sets buffer")
     if not worst:
         return b""
     packet = PyBytes_FromStringAndSize(NULL, 5 * count + offsets[stop] - offsets[first])
@@ -305,7 +305,7 @@ cdef struct Cursor:
 cdef const uint8_t* advance(Cursor* cursor, Py_ssize_t length) except NULL:
     cdef const uint8_t* at = cursor.at
     if length < 0 or length > cursor.stop - cursor.at:
-        raise ProtocolError("a packet is shorter than it declares")
+        raise ProtocolError("a packet is shorter than its declared length")
     cursor.at += length
     return at
 
@@ -324,7 +324,7 @@ cdef Py_ssize_t open_packets(list packets, Py_ssize_t header, Py_ssize_t least) 
             raise ProtocolError("a packet is shorter than its header")
         part = load32(<const uint8_t*>PyBytes_AS_STRING(packet))
         if part == 0 or part > (len(packet) - header) // least:
-            raise ProtocolError("a packet's count does not fit its length")
+            raise ProtocolError("a packet's operation count does not match its length")
         count += part
     if count > COUNT_LIMIT:
         raise ProtocolError(f"packets hold more than {COUNT_LIMIT} operations")
@@ -357,7 +357,7 @@ cdef int locate_slices(
         if names:
             head = 1 + <Py_ssize_t>at[0] if length else 0
             if head < 2 or length < head + 2 or ((<Py_ssize_t>at[head]) << 8 | at[head + 1]) > length - head - 2:
-                raise ProtocolError("a packet holds a name that is none of an address")
+                raise ProtocolError("a packet holds a record name that is not a valid bucket and key")
         else:
             batch.longest = max(batch.longest, length)
         at += length
@@ -390,7 +390,7 @@ cpdef tuple decode_sets(list packets):
         locate_slices(&cursor, lengths, part, base, position, start, batch, True)
         locate_slices(&cursor, lengths + 4 * part, part, base, position, start, batch, False)
         if cursor.at != cursor.stop:
-            raise ProtocolError("a packet is longer than it declares")
+            raise ProtocolError("a packet is longer than its declared length")
         base += part
         position += len(packet)
         stops.append(base)
@@ -427,7 +427,7 @@ cpdef tuple decode_operations(list packets):
         locate_slices(&cursor, lengths, part, base, position, start, batch, True)
         locate_slices(&cursor, lengths + 4 * part, part, base, position, start, batch, False)
         if cursor.at != cursor.stop:
-            raise ProtocolError("a packet is longer than it declares")
+            raise ProtocolError("a packet is longer than its declared length")
         for i in range(part):
             if takes_ttl(kinds[i]):
                 is_valid = -1 <= times[base + i] <= TTL_MS_LIMIT
@@ -437,7 +437,7 @@ cpdef tuple decode_operations(list packets):
                 ) and times[base + i] == -1
             is_valid = is_valid and (has_text(kinds[i]) or payloads[base + i] == payload_of(kinds[i]))
             if not is_valid:
-                raise ProtocolError("a packet holds an operation that there is not")
+                raise ProtocolError("a packet holds an unknown operation kind")
             batch.writes += kinds[i] & WRITE_BITS != 0
         base += part
         position += len(packet)
@@ -458,7 +458,7 @@ cpdef tuple decode_reads(list packets):
         start = <const uint8_t*>PyBytes_AS_STRING(packet)
         part = load32(start)
         if len(packet) != READS_HEADER + 24 * part:
-            raise ProtocolError("a packet is longer than it declares")
+            raise ProtocolError("a packet is longer than its declared length")
         memcpy(PyByteArray_AS_STRING(digests) + 16 * base, start + READS_HEADER, 16 * part)
         memcpy(PyByteArray_AS_STRING(prints) + 8 * base, start + READS_HEADER + 16 * part, 8 * part)
         base += part
@@ -480,10 +480,10 @@ cpdef take_answers(Batch batch, index, bytes packet, wanted=None):
     cdef const uint8_t* values
     cdef Py_ssize_t j, i, length, failure_bytes, value_bytes, total = 0, count = chosen.count
     if len(packet) < ANSWERS_HEADER:
-        raise ProtocolError("an answer is shorter than its header")
+        raise ProtocolError("a response is shorter than its header")
     failure_bytes, value_bytes = load32(start + 4), load64(start + 8)
     if load32(start) != count or value_bytes < 0 or len(packet) - ANSWERS_HEADER - 5 * count - failure_bytes != value_bytes:
-        raise ProtocolError("an answer does not fit its operations")
+        raise ProtocolError("a response does not match the operations of its request")
     status = start + ANSWERS_HEADER
     lengths = status + count
     failures = lengths + 4 * count
@@ -492,15 +492,15 @@ cpdef take_answers(Batch batch, index, bytes packet, wanted=None):
         length = load32(lengths + 4 * j)
         total += length
         if status[j] > FAILED_STATUS or (length and status[j] != OK_STATUS):
-            raise ProtocolError("an answer has a status that there is not, or a value without one")
+            raise ProtocolError("a response has an unknown status, or a value for an operation that returns none")
         if status[j] == NOTHING_STATUS and batch_kinds[chosen.index[j]] in (SET_KIND, APPEND_KIND, SCORE_KIND):
-            raise ProtocolError("an answer to a write says that there is no value")
+            raise ProtocolError("a response to a write has the status for a missing value")
         if status[j] == OK_STATUS and batch_kinds[chosen.index[j]] == LOOK_KIND and length != 16:
-            raise ProtocolError("an answer to a LOOK does not hold two numbers")
+            raise ProtocolError("a response to a LOOK operation does not hold two numbers")
         if status[j] == FAILED_STATUS and not failure_bytes:
-            raise ProtocolError("an answer tells of a failure and not why")
+            raise ProtocolError("a response reports a failure without a reason")
     if total != value_bytes:
-        raise ProtocolError("an answer does not fit its values")
+        raise ProtocolError("the value lengths in a response do not match its size")
     if wanted is not None:
         acquire(wanted, &marks, count, "wanted")
         want = <const uint8_t*>marks.buf
@@ -528,14 +528,14 @@ def decode_differences(bytes packet not None, Py_ssize_t count):
     cdef Py_ssize_t i, length, at = 5 * count
     cdef list differences = []
     if count < 0 or len(packet) < 5 * count:
-        raise ProtocolError("an answer to reads is too short")
+        raise ProtocolError("a read response is too short")
     for i in range(count):
         length = load32(status + count + 4 * i)
         if status[i] > 2 or length > len(packet) - at:
-            raise ProtocolError("an answer to reads does not fit its lengths")
+            raise ProtocolError("the lengths in a read response do not match its size")
         if status[i]:
             differences.append((i, status[i], PyBytes_FromStringAndSize(<const char*>status + at, length)))
         at += length
     if at != len(packet):
-        raise ProtocolError("an answer to reads does not fit its lengths")
+        raise ProtocolError("the lengths in a read response do not match its size")
     return differences

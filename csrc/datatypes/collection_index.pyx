@@ -116,7 +116,7 @@ cdef inline bint is_within(const Order* ranking, const Element* element, const L
 cdef class CollectionIndex:
     def __cinit__(self, bytes key not None, int kind, uint64_t cleared_at, add_up, hasher=None):
         if not SET <= kind <= STREAM:
-            raise ValueError(f"{kind} is no kind of collection")
+            raise ValueError(f"{kind} is not a valid collection kind")
         self.key = key
         self.kind = kind
         self.has_order = kind >= SORTED
@@ -159,7 +159,7 @@ cdef class CollectionIndex:
         self.record_print = 0
         if stored is not None:
             if open_checked(<const uint8_t*>PyBytes_AS_STRING(stored), PyBytes_GET_SIZE(stored), &source) != FAULT_NONE:
-                raise CorruptRecord("the record of a key is no version set")
+                raise CorruptRecord("the record of a key is not a valid version set")
             self.record_print = print_of(&source)
 
     # Bytes on disk.
@@ -263,7 +263,7 @@ cdef class CollectionIndex:
         if size > self.read_bytes_max:
             raise LimitReached(
                 f"this command would read more than {self.read_bytes_max} bytes of a collection at once; "
-                "ask for a range, or scan it"
+                "request a range, or scan it"
             )
         return 0
 
@@ -573,7 +573,7 @@ cdef class CollectionIndex:
                 acquire(stored, &stored_view, 0, "stored")
                 try:
                     if open_checked(<const uint8_t*>stored_view.buf, stored_view.len, &source) != FAULT_NONE:
-                        raise CorruptRecord("the record of an element is no version set")
+                        raise CorruptRecord("the record of an element is not a valid version set")
                     self.take(
                         swap_bytes64(load64(<const uint8_t*>digest_view.buf + 8)),
                         <const char*>name_view.buf + own, name_view.len - own, &source, False,
@@ -611,7 +611,7 @@ cdef class CollectionIndex:
                     raise ValueError("names or values are shorter than their lengths say")
                 if self.is_own_element(name, name_length):
                     if open_checked(value, value_length, &source) != FAULT_NONE:
-                        raise CorruptRecord("the record of an element is no version set")
+                        raise CorruptRecord("the record of an element is not a valid version set")
                     self.take(
                         swap_bytes64(load64(<const uint8_t*>views[0].buf + 16 * i + 8)),
                         <const char*>name + own, name_length - own, &source, True,
@@ -915,7 +915,7 @@ cdef class CollectionIndex:
         cdef Element** found
         cdef Element* element
         if self.has_order or not NAMES <= part <= BOTH or not 2 <= protocol <= 3:
-            raise ValueError("there is no such reply")
+            raise ValueError("unknown reply format")
         if protocol == 3 and part == BOTH:
             marker = c'%'
         elif protocol == 3 and self.kind == SET:
@@ -944,7 +944,7 @@ cdef class CollectionIndex:
 
     cdef int check_sorted(self) except -1:
         if not self.has_order:
-            raise ValueError("this collection has no order")
+            raise ValueError("this collection type is not ordered")
         return 0
 
     cpdef score(self, name):
@@ -1084,7 +1084,7 @@ cdef class CollectionIndex:
         cdef list found = []
         cdef uint16_t checksum = checksum_of(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) if self.disk_bytes else 0
         if self.kind < LIST:
-            raise ValueError("this collection has no values in order")
+            raise ValueError("this collection type has no ordered values")
         block = self.order.count if reverse else 0
         index = 0 if reverse else -1
         for i in range(count):
@@ -1109,9 +1109,9 @@ cdef class CollectionIndex:
     cpdef bytes encode_range(self, Py_ssize_t first, Py_ssize_t stop, bint reverse, bint scores, int protocol):
         cdef Element** found
         if not 2 <= protocol <= 3:
-            raise ValueError(f"there is no protocol {protocol}")
+            raise ValueError(f"unsupported RESP version {protocol}")
         if not self.has_scores and (reverse or scores):
-            raise ValueError("there is no such reply")
+            raise ValueError("unknown reply format")
         found = self.ranked(&first, &stop)
         try:
             _copies = self.load_from_disk(found, stop - first, ON_DISK) if self.disk_bytes else None

@@ -130,7 +130,7 @@ cpdef bytes increment(
     try:
         open_set(&view, &source)
         if timestamp <= greatest_timestamp(source.entries, source.entry_count) or timestamp <= cleared_at:
-            raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
+            raise InvalidRequest("the timestamp of an increment must be greater than every timestamp in the version set")
         result = PyBytes_FromStringAndSize(NULL, increment_bytes_max(view.len))
         length = put_increment(
             <uint8_t*>PyBytes_AS_STRING(result), &source, cleared_at, actor, &timestamp, units, earliest,

@@ -167,7 +167,7 @@ cdef class Keydir:
         cdef Py_buffer bytes_view
         held = memoryview(view)
         if size > <uint64_t>held.nbytes:
-            raise ValueError(f"size {size} reaches beyond the view of {held.nbytes} bytes")
+            raise ValueError(f"size {size} exceeds the mapped view of {held.nbytes} bytes")
         cdef bytearray cached = None if residency is None else residency.cached
         if cached is not None and len(cached) << (BLOCK_BITS + 3) < held.nbytes:
             raise ValueError("the bitmap of cached blocks is too short")
@@ -215,7 +215,7 @@ cdef class Keydir:
     def set_size(self, uint32_t segment, uint64_t size):
         self.check_segment(segment)
         if size > self.segments[segment].room:
-            raise ValueError(f"size {size} reaches beyond the view of {self.segments[segment].room} bytes")
+            raise ValueError(f"size {size} exceeds the mapped view of {self.segments[segment].room} bytes")
         self.segments[segment].size = size
 
     def live(self, uint32_t segment):
@@ -539,10 +539,10 @@ cdef class Keydir:
             if at == ahead:
                 ahead = self.prefetch_records(data, at, size)
             if size - at < RECORD_HEADER:
-                raise ValueError("records end in the middle of a header")
+                raise ValueError("the data ends in the middle of a record header")
             memcpy(&header, data + at, RECORD_HEADER)
             if record_bytes(&header) > size - at or header.seq == 0:
-                raise ValueError("records end in the middle of one")
+                raise ValueError("the data ends in the middle of a record")
             memcpy(entry.digest, header.digest, 16)
             entry.seq = header.seq
             entry.offset = <uint32_t>(base + at)
@@ -932,7 +932,7 @@ cdef class Keydir:
         cdef Slot* slot = self.slot_for(digest)
         if slot == NULL or self.is_garbage(slot):
             if self.unverified_below and (slot == NULL or slot.meta >> 16 < self.unverified_below):
-                raise CorruptRecord("this key may lie in an unreadable region")
+                raise CorruptRecord("the record of this key may be in a corrupt region of the log")
             return None
         high = byteswap64(slot.high)
         low = byteswap64(slot.low)
@@ -943,13 +943,13 @@ cdef class Keydir:
         value = PyBytes_FromStringAndSize(NULL, probe.header.value_length)
         probe.target = <uint8_t*>PyBytes_AS_STRING(value)
         if guard_run(read_body, &probe) != 0 or not probe.intact:
-            raise CorruptRecord(f"segment {slot.segment}, offset {slot.offset}: the record fails its check")
+            raise CorruptRecord(f"segment {slot.segment}, offset {slot.offset}: the record fails its checksum")
         return value
 
     def read_batch(self, Py_ssize_t count, digests, int64_t bytes_max):
         cdef Py_buffer view
         if count < 0 or count > (1 << 40):
-            raise ValueError(f"count {count} is not a batch size")
+            raise ValueError(f"count {count} is not a valid batch size")
         if count > self.plans_capacity:
             self.plans_grow(count)
         acquire(digests, &view, 16 * count, "digests")
@@ -970,7 +970,7 @@ cdef class Keydir:
         for i in range(count):
             digest = rows[i]
             if digest is None or PyBytes_GET_SIZE(digest) != 16:
-                raise ValueError("digests are bytes of length 16")
+                raise ValueError("each digest must be a bytes object of length 16")
             memcpy(PyBytes_AS_STRING(packed) + 16 * i, PyBytes_AS_STRING(digest), 16)
         if count > self.plans_capacity:
             self.plans_grow(count)
@@ -996,7 +996,7 @@ cdef class Keydir:
                 probe.header.value_length = work.plans[i].value_length
                 probe.header.body_crc = work.plans[i].body_crc
                 if guard_run(read_body, &probe) != 0 or not probe.intact:
-                    raise CorruptRecord("a record fails its check")
+                    raise CorruptRecord("a record fails its checksum")
                 found[i] = value
             first = stop
         return found
@@ -1109,7 +1109,7 @@ cdef class Keydir:
         walk.stretch = STRETCHES
         walk.found_none = False
         if (len(low_bound) != 16 and not first) or len(high_bound) != 16:
-            raise ValueError("bounds are digests of 16 bytes; only the first may be empty")
+            raise ValueError("scan bounds must be 16-byte digests; only the first may be empty")
         if count < 1:
             raise ValueError(f"count must be at least 1, not {count}")
         if not first:

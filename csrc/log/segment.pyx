@@ -60,7 +60,7 @@ class Record(NamedTuple):
 
 def use_path(name):
     if name not in PATHS:
-        raise ValueError(f"there is no path {name!r} here")
+        raise ValueError(f"this CPU does not support the CRC implementation {name!r}")
     crc32c_use(name == "hardware")
 
 
@@ -137,7 +137,7 @@ cdef class Codec:
         cdef uint8_t* target
         for digest, name, value in rows:
             if digest is None or name is None or value is None:
-                raise TypeError("digest, name and value are bytes")
+                raise TypeError("digest, name and value must be bytes")
             check_lengths(len(digest), len(name), len(value))
             total += RECORD_HEADER + <uint64_t>len(name) + <uint64_t>len(value)
         check_bounds(offset, seq, <uint64_t>len(rows), total)
@@ -156,7 +156,7 @@ cdef class Codec:
         cdef Py_buffer views[8]
         cdef int taken = 0
         if count < 0 or count > (1 << 40):
-            raise ValueError(f"count {count} is not a batch size")
+            raise ValueError(f"count {count} is not a valid batch size")
         try:
             acquire(digests, &views[0], 16 * count, "digests"); taken = 1
             acquire(names, &views[1], 0, "names"); taken = 2
@@ -191,13 +191,13 @@ cdef class Codec:
         for i in range(count):
             length = offsets[i + 1] - offsets[i]
             if length < 0 or offsets[i + 1] > views[4].len:
-                raise ValueError(f"value_offsets fall or reach outside of values at operation {i}")
+                raise ValueError(f"value_offsets decrease or reach outside of values at operation {i}")
             if length == 0:
                 continue
             if starts[i] < 0 or lengths[i] < 0 or starts[i] > views[1].len or lengths[i] > views[1].len - starts[i]:
                 raise ValueError(f"name of operation {i} reaches outside of names")
             if flags[i] & ~FLAG_DEAD_:
-                raise ValueError(f"flags {flags[i]} of operation {i} are not the caller's")
+                raise ValueError(f"flags {flags[i]} of operation {i} are reserved for the engine")
             check_lengths(16, lengths[i], length)
             total += RECORD_HEADER + <uint64_t>lengths[i] + <uint64_t>length
             written += 1
@@ -327,14 +327,14 @@ cdef class Codec:
             available = view.len - (offset - base)
             record = <const uint8_t*>view.buf + (offset - base)
             if available < RECORD_HEADER:
-                raise CorruptRecord(f"no record at offset {offset}: {available} bytes are no header")
+                raise CorruptRecord(f"no record at offset {offset}: {available} bytes are too few for a header")
             memcpy(&header, record, RECORD_HEADER)
             if not record_header_valid(&self.salt, offset, &header):
-                raise CorruptRecord(f"no record at offset {offset}: its header fails the check")
+                raise CorruptRecord(f"no record at offset {offset}: its header fails its checksum")
             name_length = record_name_length(&header)
             if record_bytes(&header) > available or header.body_crc != record_body_crc(
                     record + RECORD_HEADER, name_length, record + RECORD_HEADER + name_length, header.value_length):
-                raise CorruptRecord(f"the record at offset {offset} fails its check")
+                raise CorruptRecord(f"the record at offset {offset} fails its checksum")
             return Record(
                 header.seq, header.digest[:16], header.space, record_flags(&header),
                 record[RECORD_HEADER:RECORD_HEADER + name_length],
@@ -383,7 +383,7 @@ cdef class Codec:
             record = <const uint8_t*>data.buf + (lines[i].offset - base)
             memcpy(&header, record, RECORD_HEADER)
             if not record_header_valid(&source.salt, lines[i].offset, &header) or record_bytes(&header) != lines[i].length:
-                raise CorruptRecord(f"the record at offset {lines[i].offset} fails its check")
+                raise CorruptRecord(f"the record at offset {lines[i].offset} fails its checksum")
             record_seal(&self.salt, offset + at, &header)
             memcpy(target + at, &header, RECORD_HEADER)
             # The body keeps its original CRC, so any corruption remains detectable in the copy.

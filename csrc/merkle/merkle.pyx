@@ -496,5 +496,5 @@ cdef inline int check_count(Py_ssize_t count) except -1:
     if count < 0:
         raise ValueError(f"count is {count}, must not be negative")
     if count > (<Py_ssize_t>1 << 58):
-        raise ValueError(f"count is {count}: no buffer is that long")
+        raise ValueError(f"count {count} is too large for any buffer")
     return 0

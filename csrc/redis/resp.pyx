@@ -123,9 +123,9 @@ cdef list split_line(Text line, Py_ssize_t length):
 cdef int check_prefix(Batch batch, bytes prefix) except -1:
     """Raise unless the batch can take fast-path commands with this bucket prefix."""
     if not 2 <= len(prefix) <= PREFIX_MAX or prefix[0] != len(prefix) - 1:
-        raise ValueError("prefix is not a bucket after its length")
+        raise ValueError("prefix must be a length byte followed by a bucket name")
     if batch.previous is not None:
-        raise ValueError("the batch is linked: nothing can join it")
+        raise ValueError("cannot add operations to a batch after link()")
     return batch.check_filled()
 
 
@@ -512,7 +512,7 @@ cdef class Parser:
             self.fail("Protocol error: unauthenticated multibulk length")
         if count > self.arguments_max:
             self.position = span(self.window, text)
-            self.exceed(count, f"a command has {count} arguments; at most {self.arguments_max} are taken")
+            self.exceed(count, f"a command has {count} arguments; at most {self.arguments_max} are allowed")
             return AGAIN
         if count <= 0:
             self.position = span(self.window, text)
@@ -770,10 +770,10 @@ cdef Py_ssize_t measure(Batch batch, const Answers* answers, Py_ssize_t first, P
     """The length of a run's replies, or -1 if an operation did not complete."""
     cdef Py_ssize_t total
     if not 0 <= first <= stop <= batch.count:
-        raise ValueError(f"{first} to {stop} is not a run of operations")
+        raise ValueError(f"{first} to {stop} is not a valid range of operations")
     total = measure_run(answers, first, stop)
     if total == OUT_OF_BOUNDS:
-        raise ValueError("a value lies outside of values")
+        raise ValueError("a value lies outside the values buffer")
     return total
 
 
@@ -785,7 +785,7 @@ def encode_run(Batch batch not None, Py_ssize_t first, Py_ssize_t stop, bint res
     open_answers(batch, resp3, now_ms, &answers)
     length = measure(batch, &answers, first, stop)
     if length < 0:
-        raise ValueError("an operation was not done")
+        raise ValueError("an operation has no result yet")
     replies = PyBytes_FromStringAndSize(NULL, length)
     write_run(&answers, first, stop, <unsigned char*>PyBytes_AS_STRING(replies), &counts)
     return replies
@@ -802,11 +802,11 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
     cdef list words, commands = []
     open_commands(batch, &answers)
     if not 0 <= first <= stop <= batch.count:
-        raise ValueError(f"{first} to {stop} is not a run of operations")
+        raise ValueError(f"{first} to {stop} is not a valid range of operations")
     while first < stop:
         row = answers.commands[first] & 255
         if row >= ROWS:
-            raise ValueError("an operation is of no command")
+            raise ValueError("an operation does not belong to a command")
         command_end = command_stop(&answers, first, stop)
         words = [FAST_PATH[row].upper().encode()]
         start, key_end, kind = first, 0, FAST_ROWS[row].kind
@@ -824,7 +824,7 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
             elif FAST_ROWS[row].value == SCORED:
                 payload = batch.payload(i + 1)
                 if len(payload) != 8:
-                    raise ValueError("an operation is of no command")
+                    raise ValueError("an operation does not belong to a command")
                 memcpy(&score, PyBytes_AS_STRING(payload), 8)
                 words.append(repr(score).encode())
             words.append(name[key_end if key_end else 3 + <Py_ssize_t>name[0]:])
@@ -1078,7 +1078,7 @@ cdef class Runs:
         # All runs are checked first, so that an invalid one raises before any client is answered.
         for number in numbers:
             if not 0 <= number < len(self.lanes):
-                raise ValueError(f"there is no run {number} of {len(self.lanes)}")
+                raise ValueError(f"run {number} is out of range for {len(self.lanes)} runs")
             measure(batch, &answers, self.stops[number - 1] if number else 0, self.stops[number])
         for number in numbers:
             lane = self.lanes[number]

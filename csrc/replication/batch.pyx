@@ -169,18 +169,18 @@ cdef class Batch:
         cdef Py_buffer name_view, payload_view
         cdef uint8_t* out
         if kind not in (GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, ADD_KIND, MAKE_KIND, CONTEXT_GET_KIND) and not has_text(kind):
-            raise ValueError(f"clients have no operation of kind {kind}")
+            raise ValueError(f"operation kind {kind} is not valid for client requests")
         if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET_KIND, CLAIM_KIND, CONTEXT_PUT_KIND)):
             raise ValueError(f"ttl_ms must be -1, or positive for a SET, CLAIM or CONTEXT_PUT, not {ttl_ms}")
         if self.previous is not None:
-            raise ValueError("the batch is linked: nothing can join it")
+            raise ValueError("cannot add operations to a batch after link()")
         self.check_filled()
         acquire(name, &name_view, 0, "name")
         try:
             acquire(payload, &payload_view, 0, "payload")
             try:
                 if not has_text(kind) and payload_view.len != payload_of(kind):
-                    raise ValueError("a SET or an update has a payload, an ADD a number of 8 bytes, a MAKE one byte")
+                    raise ValueError("invalid payload: SET and updates need one, ADD needs 8 bytes, and MAKE needs 1 byte")
                 if (
                     self.count == self.operations_max
                     or name_view.len > self.bytes_max - self.used
@@ -207,7 +207,7 @@ cdef class Batch:
         cdef int64_t* offsets
         for digest, name, encoded in items:
             if len(digest) != 16:
-                raise ValueError("a digest has 16 bytes")
+                raise ValueError("a digest must be 16 bytes")
             out = batch.reserve(len(name) + (len(encoded) if merging else 0))
             memcpy(out, PyBytes_AS_STRING(name), len(name))
             if merging:
@@ -275,7 +275,7 @@ cdef class Batch:
         global capacity_hint, bytes_hint
         cdef Py_ssize_t count = self.count
         if self.previous is not None:
-            raise ValueError("the batch is linked already")
+            raise ValueError("link() was already called on this batch")
         self.check_filled()
         capacity_hint = max(self.count, <Py_ssize_t>CAPACITY_MIN, capacity_hint * 7 // 8)
         bytes_hint = min(max(self.used, <Py_ssize_t>BYTES_MIN, bytes_hint - bytes_hint // 8), <Py_ssize_t>BYTES_HINT_MAX)
@@ -340,7 +340,7 @@ cdef class Batch:
                 raise ValueError("a name lies outside of data")
             name = text + starts[i]
             if not is_address(name, lengths[i]):
-                raise ValueError("a name is not that of an address")
+                raise ValueError("a record name is not a valid encoding of a bucket and key")
             if first_name != NULL and memcmp(first_name, name, 1 + first_name[0]) != 0:
                 found.append((PyBytes_FromStringAndSize(<const char*>first_name + 1, first_name[0]), first, i, writes))
                 first, writes, first_name = i, False, NULL
@@ -364,7 +364,7 @@ cdef class Batch:
         cdef const uint8_t* kinds
         self.check()
         if not 0 <= first <= stop <= self.count:
-            raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
+            raise ValueError(f"{first} to {stop} is not a valid range of {self.count} operations")
         spaces = <uint32_t*>PyByteArray_AS_STRING(self.spaces)
         flushed_column = <uint64_t*>PyByteArray_AS_STRING(self.flushed_at)
         starts = <const int64_t*>PyByteArray_AS_STRING(self.name_starts)
@@ -487,14 +487,14 @@ cdef class Batch:
             or PyByteArray_GET_SIZE(self.ttl_ms) < 8 * capacity
             or PyByteArray_GET_SIZE(self.commands) < 4 * capacity
         ):
-            raise ValueError("a column of the batch was made shorter")
+            raise ValueError("a column of the batch was truncated")
         return 0
 
     cdef int check(self) except -1:
         """Raise ValueError if the batch is not linked, or if a caller has shortened a column."""
         cdef Py_ssize_t count = self.count
         if self.previous is None:
-            raise ValueError("the batch is not linked yet")
+            raise ValueError("link() must be called on this batch first")
         self.check_filled()
         if (
             PyByteArray_GET_SIZE(self.previous) < 4 * count
@@ -512,7 +512,7 @@ cdef class Batch:
             or PyByteArray_GET_SIZE(self.after) < 8 * count
             or PyByteArray_GET_SIZE(self.due) < 8 * count
         ):
-            raise ValueError("a column of the batch was made shorter")
+            raise ValueError("a column of the batch was truncated")
         return 0
 
 

@@ -77,7 +77,7 @@ cdef class Table:
         if not 0 <= n <= N_MAX or not 0 <= next_n <= N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
         if not -1 <= me < NODES_MAX or not 0 <= nodes <= NODES_MAX:
-            raise ValueError("me must be a node's number or -1")
+            raise ValueError("me must be the local node's number, or -1")
         self.n, self.next_n, self.me, self.nodes, self.shift = n, next_n, me, nodes, 16 - partition_bits
         self.partitions = <Py_ssize_t>1 << partition_bits
         self.primaries = self.take(primaries, n, "primaries")
@@ -140,7 +140,7 @@ cdef class Table:
         PyBuffer_Release(&view)
         for node in range(self.nodes):
             if self.sites.of[node] >= MOST_SITES:
-                raise ValueError(f"sites are numbered below {MOST_SITES}")
+                raise ValueError(f"site numbers must be below {MOST_SITES}")
             self.sites.count = max(self.sites.count, self.sites.of[node] + 1)
         return 0
 
@@ -148,7 +148,7 @@ cdef class Table:
         cdef Py_ssize_t i
         for i in range(self.partitions * n):
             if owners[i] == NO_NODE and asked[i] != NO_NODE:
-                raise ValueError("reachable name a node in the place of nobody")
+                raise ValueError("reachable names a node in a slot that has no primary")
         return 0
 
     cdef uint16_t* take(self, source, Py_ssize_t width, str name) except NULL:
@@ -166,7 +166,7 @@ cdef class Table:
         for i in range(items):
             if copied[i] != NO_NODE and copied[i] >= self.nodes:
                 PyMem_Free(copied)
-                raise ValueError(f"{name} name a node beyond {self.nodes}")
+                raise ValueError(f"{name} has a node number that is out of range for {self.nodes} nodes")
         return copied
 
     cdef inline Py_ssize_t partition(self, const uint8_t* digest) noexcept nogil:
@@ -267,9 +267,9 @@ cdef class Tally:
         cdef bint write, own, lacks_quorum, updates, is_strict
         self.batch.check()
         if not 0 <= first <= stop <= self.count:
-            raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
+            raise ValueError(f"{first} to {stop} is not a valid range of {self.count} operations")
         if min(r, w, next_w) < OF_EACH_SITE or min(pr, pw, next_pw) < 0 or max(r, w, pr, pw, next_w, next_pw) > N_MAX:
-            raise ValueError("a quorum must be 0 to 16, or one of sites")
+            raise ValueError("a quorum must be 0 to 16, or a per-site quorum")
         if (source == FROM_CLIENT or source == FROM_PEER) and not self.tables and self.batch.writes:
             mark_updates(&self.updated, &self.asking, self.batch)
             self.is_forwarded = source == FROM_PEER
@@ -547,7 +547,7 @@ cdef class Tally:
         cdef const int32_t* chosen
         cdef Py_ssize_t i, j, run = 0, count
         if sets >> self.sets:
-            raise ValueError(f"{self.sets} replica sets are counted, and no more")
+            raise ValueError(f"the quorum tracker counts only {self.sets} replica sets")
         acquire(index, &view, 0, "index")
         try:
             count = view.len // 4

@@ -118,7 +118,7 @@ cdef class Stored:
         taken, status, data, offsets = fields_of(found)
         work.count = taken
         if not 0 <= work.count <= batch.count:
-            raise ValueError("more was read than the batch has operations")
+            raise ValueError("the read result has more records than the batch has operations")
         work.stored_status = <const uint8_t*>self.take(status, work.count, "stored status")
         work.stored = <const uint8_t*>self.take(data, 0, "stored data")
         work.stored_offsets = <const int64_t*>self.take(offsets, 8 * (work.count + 1), "stored offsets")
@@ -396,7 +396,7 @@ cpdef tuple merge(Batch batch, stored, timestamp_limit, int64_t now_ms=0):
         for i in range(work.count):
             length = work.payload_lengths[i]
             if length < 0 or work.payload_starts[i] < 0 or length > data_length or work.payload_starts[i] > data_length - length:
-                raise ValueError("a set lies outside data")
+                raise ValueError("a version set lies outside the data buffer")
             if not -1 <= work.previous[i] < i:
                 raise ValueError("previous must be -1 or the index of an earlier write")
             arena.room += length
@@ -479,7 +479,7 @@ cpdef describe(Batch batch, list met, int64_t now_ms):
     cdef Set base, made
     batch.check()
     if len(met) != batch.count:
-        raise ValueError(f"{len(met)} sets for {batch.count} operations")
+        raise ValueError(f"got {len(met)} version sets for {batch.count} operations")
     cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(batch.digests)
     cdef const uint8_t* sets = <const uint8_t*>PyByteArray_AS_STRING(batch.sets)
     cdef const int64_t* at = <const int64_t*>PyByteArray_AS_STRING(batch.set_offsets)
@@ -487,7 +487,7 @@ cpdef describe(Batch batch, list met, int64_t now_ms):
     for i in range(batch.count):
         previous = met[i]
         if not 0 <= at[i] <= at[i + 1] <= len(batch.sets):
-            raise ValueError("a set lies outside of sets")
+            raise ValueError("a version set lies outside the sets buffer")
         if (
             open_checked(sets + at[i], at[i + 1] - at[i], &made) != FAULT_NONE
             or open_checked(<const uint8_t*><const char*>previous, len(previous), &base) != FAULT_NONE

@@ -220,12 +220,12 @@ cdef inline const char* check_work(
             sets_max[0] += slot.bytes_max
         elif work.kinds[i] == ADD_KIND:
             if work.payload_lengths[i] != 8 or data_length < 8 or not 0 <= work.payload_starts[i] <= data_length - 8:
-                return "an ADD has a payload of 8 bytes within data"
+                return "an ADD needs a payload of 8 bytes within data"
             replaced += SUM_BYTES
             sets_max[0] += count_total(slot)
         elif work.kinds[i] == MAKE_KIND:
             if work.payload_lengths[i] != 1 or not 0 <= work.payload_starts[i] < data_length:
-                return "a MAKE has a payload of one byte within data"
+                return "a MAKE needs a payload of one byte within data"
             slot.bytes_max = max(
                 slot.bytes_max, SET_OVERHEAD + (min(entries,
                 LIMIT_ENTRIES) + NAMES) * ENTRY_BYTES + HEAD_PAYLOAD
@@ -233,7 +233,7 @@ cdef inline const char* check_work(
             slot.counts = False
             sets_max[0] += slot.bytes_max
         elif work.kinds[i] != KEY_KIND and work.kinds[i] != CONTEXT_GET_KIND:
-            return "clients have no operation of such a kind"
+            return "the operation kind is not valid for client requests"
     sets_max[0] += appended
     if read_after_write:
         values_max[0] += replaced + appended
@@ -585,7 +585,7 @@ cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_r
             len(new_set) > work.slots[i].bytes_max
             or open_checked(new_set, len(new_set), &result) != FAULT_NONE
         ):
-            raise ValueError("a put has made no version set, or one with more than it has added")
+            raise ValueError("a put produced an invalid version set, or one larger than expected")
         memcpy(work.sets + work.set_offsets[i], <const char*>new_set, len(new_set))
         work.set_offsets[i + 1] += len(new_set)
         work.timestamp_last = max(work.timestamp_last, greatest_timestamp(result.entries, result.entry_count))

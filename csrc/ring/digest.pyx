@@ -174,7 +174,7 @@ cdef Py_ssize_t digest_slices_by(
 cdef inline int check_count(Py_ssize_t count) except -1:
     # The upper bound keeps 16 * count from overflowing; no buffer is that long.
     if count < 0 or count > COUNT_MAX:
-        raise ValueError(f"count {count} is not a number of items")
+        raise ValueError(f"count {count} is out of range")
     return 0
 
 
@@ -257,7 +257,7 @@ cpdef bytes name_digest(name, bytes buckets=b"", hasher=None):
     try:
         own = key_bytes(<const uint8_t*>view.buf, view.len)
         if own < 0:
-            raise InvalidRequest("this is not the name of an address")
+            raise InvalidRequest("the record name is not a valid encoding of a bucket and key")
         out = digest_by(hasher, <const uint8_t*>view.buf, view.len)
         if own < view.len:
             move_to_key(hasher, <const uint8_t*>view.buf, own, <uint8_t*>PyBytes_AS_STRING(out), key)
@@ -285,7 +285,7 @@ cpdef bytes key_digests(list names, bytes buckets=b"", hasher=None):
         starts[i], lengths[i] = at, len(<bytes>names[i])
         memcpy(<uint8_t*>text + at, PyBytes_AS_STRING(names[i]), lengths[i])
         if key_bytes(text + at, lengths[i]) != lengths[i]:
-            raise InvalidRequest("this is not the name of a key")
+            raise InvalidRequest("the record name is not that of a top-level key")
         at += lengths[i]
     if hasher is None:
         digest_slices(count, text, at, <const char*>starts, <const char*>lengths, digests)
@@ -357,9 +357,9 @@ def tokens(Py_ssize_t count, digests, out):
 
 cdef inline int check_address(Py_ssize_t bucket_length, Py_ssize_t key_length) except -1:
     if not 1 <= bucket_length <= BUCKET_MAX:
-        raise InvalidRequest(f"a bucket has 1 to {BUCKET_MAX} bytes, not {bucket_length}")
+        raise InvalidRequest(f"a bucket name must be 1 to {BUCKET_MAX} bytes, not {bucket_length}")
     if key_length > KEY_MAX:
-        raise InvalidRequest(f"a key has at most {KEY_MAX} bytes, not {key_length}")
+        raise InvalidRequest(f"a key must be at most {KEY_MAX} bytes, not {key_length}")
     return 0
 
 
@@ -433,7 +433,7 @@ def address_digest(bucket, key, /):
 
 def element_name(bucket, key, int kind, element, /):
     if not 1 <= kind <= 255:
-        raise InvalidRequest(f"a kind of elements is 1 to 255, not {kind}")
+        raise InvalidRequest(f"an element kind must be 1 to 255, not {kind}")
     return address_name(bucket, key) + bytes((kind,)) + bytes(element)
 
 
@@ -449,7 +449,7 @@ cpdef bytes name_under(bytes key_name, unsigned char kind, bytes element):
 
 cpdef bytes element_digest(bytes name, bytes key_digest, hasher=None):
     if name is None or len(key_digest) != B3_DIGEST:
-        raise ValueError("a name and a digest of 16 bytes are needed")
+        raise ValueError("a record name and a 16-byte digest are required")
     cdef bytes out = digest_by(hasher, <const uint8_t*>PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
     memcpy(PyBytes_AS_STRING(out) + 8, PyBytes_AS_STRING(out), 8)
     memcpy(PyBytes_AS_STRING(out), PyBytes_AS_STRING(key_digest), 8)
@@ -546,7 +546,7 @@ cdef int open_rules(bytes buckets, Rules* rules) except -1:
         or rules.slots_end + 1 == rules.total
         or rules.known[rules.tags_end + 1] > SLOT_BITS
     ):
-        raise ValueError("this is no list of buckets with tags and slots")
+        raise ValueError("the list of bucket placement rules is malformed")
     rules.bits = rules.known[rules.tags_end + 1]
     return 0
 

@@ -81,7 +81,7 @@ cdef class Ring:
     def __cinit__(self, tokens, owners, hosts, zones, int partition_bits=64):
         cdef Py_buffer tokens_view, owners_view, hosts_view, zones_view
         if not 0 <= partition_bits <= 64:
-            raise ValueError(f"partition_bits is 0 to 64, not {partition_bits}")
+            raise ValueError(f"partition_bits must be 0 to 64, not {partition_bits}")
         self.round_up = 0 if partition_bits == 64 else ~<uint64_t>0 >> partition_bits
         acquire(tokens, &tokens_view, 8, "tokens")
         try:
@@ -388,11 +388,11 @@ cdef class Ring:
 cdef inline int check_count(Py_ssize_t count) except -1:
     # The upper bounds keep 4 * count * n from overflowing; no buffer is that long.
     if count < 0 or count > COUNT_MAX:
-        raise ValueError(f"count {count} is not a number of items")
+        raise ValueError(f"count {count} is out of range")
     return 0
 
 
 cdef inline int check_list(Py_ssize_t n) except -1:
     if n < 1 or n > LIST_MAX:
-        raise ValueError(f"a preference list has 1 to {LIST_MAX} nodes, not {n}")
+        raise ValueError(f"a preference list must have 1 to {LIST_MAX} nodes, not {n}")
     return 0

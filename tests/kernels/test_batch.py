@@ -135,13 +135,13 @@ def test_a_column_that_was_made_shorter_is_refused(name: str) -> None:
     batch = filled(native, [Operation(b"a"), Operation(b"b", b"1")])
     del getattr(batch, name)[-1 if name in ("previous", "flushed_at", "set_offsets") else 0 :]
     for use in (batch.buckets, batch.drop_sets, lambda: batch.pick(b""), lambda: batch.answer(0, 0)):
-        with pytest.raises(ValueError, match="shorter"):
+        with pytest.raises(ValueError, match="truncated"):
             use()
     if name in FILLED:
         unlinked = filled(native, [Operation(b"a")], link=False)
         getattr(unlinked, name).clear()
         for use in (unlinked.link, lambda: unlinked.append(native.GET, NAME), lambda: unlinked.digest(0)):
-            with pytest.raises(ValueError, match="shorter"):
+            with pytest.raises(ValueError, match="truncated"):
                 use()
 
 
@@ -196,11 +196,11 @@ def test_nothing_joins_a_linked_batch_and_nothing_works_on_another(twin: Any) ->
     """Its order is known once."""
     batch = filled(twin, [Operation(b"a")], link=False)
     for use in (lambda: batch.set(0), batch.buckets, batch.drop_sets, lambda: batch.pick(b"")):
-        with pytest.raises(ValueError, match="not linked"):
+        with pytest.raises(ValueError, match="must be called on this batch first"):
             use()
     batch.link()
     for use in (batch.link, lambda: batch.append(twin.GET, NAME)):
-        with pytest.raises(ValueError, match="linked"):
+        with pytest.raises(ValueError, match=r"link\(\)"):
             use()
 
 
@@ -233,7 +233,7 @@ def test_a_bucket_tells_its_operations_what_holds_there(twin: Any) -> None:
     batch.set_bucket(0, 3, 7, 0)
     assert shown(batch)["newest_only"] == [0] * 4
     for stretch in ((-1, 1), (2, 1), (0, 5)):
-        with pytest.raises(ValueError, match="stretch"):
+        with pytest.raises(ValueError, match="valid range"):
             batch.set_bucket(*stretch, 1, 1)
     for numbers in ((-1, 0), (2**32, 0), (0, -1), (0, 2**64)):
         with pytest.raises(OverflowError):

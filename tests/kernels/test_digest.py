@@ -327,9 +327,9 @@ def test_one_name_is_placed_like_the_names_of_a_batch(
 
 @pytest.mark.parametrize("buckets", [b"\x05t", b"\x00", b"\x00\x0f\x01s", b"\x00\x0a\x02s", b"\x00\x0a\x00"])
 def test_malformed_list_of_buckets_is_refused(twin: ModuleType, buckets: bytes) -> None:
-    with pytest.raises(ValueError, match="no list of buckets"):
+    with pytest.raises(ValueError, match="placement rules is malformed"):
         twin.apply_tags(0, b"", b"", b"", bytearray(), buckets)
-    with pytest.raises(ValueError, match="no list of buckets"):
+    with pytest.raises(ValueError, match="placement rules is malformed"):
         twin.name_digest(twin.address_name(b"t", b"k"), buckets)
 
 

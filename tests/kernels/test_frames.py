@@ -170,9 +170,9 @@ HEAD = b"\x10" + bytes(8)
 @pytest.mark.parametrize(
     ("messages", "text"),
     [
-        (HEAD + b"\x04\0\0\0abc", "whole messages"),
-        (HEAD + b"\x03\0\0\0abc" + HEAD, "whole messages"),
-        (HEAD + b"\x03\0\0\0abc" + HEAD + b"\x01\0\0\0", "whole messages"),
+        (HEAD + b"\x04\0\0\0abc", "middle of a message"),
+        (HEAD + b"\x03\0\0\0abc" + HEAD, "middle of a message"),
+        (HEAD + b"\x03\0\0\0abc" + HEAD + b"\x01\0\0\0", "middle of a message"),
         (bytes(13) + b"", "kind 0"),
         (HEAD + b"\x03\0\0\0abc" + bytes(13), "kind 0"),
     ],
@@ -201,10 +201,10 @@ def test_frame_is_cut_where_it_would_become_too_long(twin: ModuleType) -> None:
 
 BAD_HEADERS = {
     "another version": (4, 1, "speaks version 1 .* this node version 3: stop all nodes, then start all"),
-    "version 0": (4, 0, "no frame"),
-    "zero bytes that are not": (5, 1, "no frame"),
-    "second of them": (6, 1, "no frame"),
-    "third of them": (7, 1, "no frame"),
+    "version 0": (4, 0, "not a frame"),
+    "zero bytes that are not": (5, 1, "not a frame"),
+    "second of them": (6, 1, "not a frame"),
+    "third of them": (7, 1, "not a frame"),
     "too long": (2, 1, "at most 4109"),
 }
 
@@ -244,7 +244,7 @@ def test_stream_that_failed_goes_on_failing(twin: ModuleType) -> None:
 
 def test_longest_payload_is_taken_and_one_byte_more_is_not(twin: ModuleType) -> None:
     assert twin.Reader(10).feed(twin.encode(16, 7, (b"x" * 10,))) == [(16, 7, b"x" * 10)]
-    with pytest.raises(ProtocolError, match="24 bytes where at most 23"):
+    with pytest.raises(ProtocolError, match="24 bytes exceeds the limit of 23"):
         twin.Reader(10).feed(twin.encode(16, 7, (b"x" * 11,)))
 
 

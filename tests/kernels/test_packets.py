@@ -235,7 +235,7 @@ def test_differences_are_nothing_where_all_is_the_same(twin):
         with pytest.raises(ProtocolError):
             twin.decode_differences(packet, count)
     for stretch in ((0, 5), (2, 1), (-1, 1)):
-        with pytest.raises(ValueError, match="stretch"):
+        with pytest.raises(ValueError, match="valid range"):
             twin.encode_differences(compared, *stretch)
     for offsets in ([0, 0, 4, 4, 4], [0, 2, 1, 3, 3], [-1, 0, 0, 0, 0]):
         with pytest.raises(ValueError, match="set"):
@@ -270,7 +270,7 @@ def test_announced_counts_take_no_memory(twin, kind):
     decode = getattr(twin, f"decode_{kind}")
     huge = (1 << 24).to_bytes(4, "little")
     for packet in (huge + bytes(100), bytes(100)):
-        with pytest.raises(ProtocolError, match="count does not fit"):
+        with pytest.raises(ProtocolError, match="count does not match"):
             decode([packet])
     with pytest.raises(ProtocolError, match="shorter than its header"):
         decode([b"abc"])
@@ -351,10 +351,10 @@ def test_bad_arguments_are_refused(twin):
         with pytest.raises(OverflowError):
             twin.encode_operations(batch, int32([0]), timeout_ms, layout)
     for stretch in ((-1, 1), (1, 0), (0, 2)):
-        with pytest.raises(ValueError, match="stretch"):
+        with pytest.raises(ValueError, match="valid range"):
             twin.encode_answers(batch, *stretch)
     batch.drop_sets()
-    with pytest.raises(ValueError, match="no set"):
+    with pytest.raises(ValueError, match="no version set"):
         twin.encode_sets(batch, int32([0]), 1)
-    with pytest.raises(ValueError, match="linked"):
+    with pytest.raises(ValueError, match=r"link\(\)"):
         twin.encode_answers(batch_class(twin)(), 0, 0)

@@ -326,7 +326,7 @@ def test_a_place_that_nobody_holds_is_nobody_s_share(twin):
     case = Case([0], [1], [1], (1, 2, 0, 0), set())
     _, tally, _ = started(twin, view, case, 0, twin.CLIENT)
     assert tally.ask() == [(twin.WRITE, 1, -1, twin.ALL | twin.PRIMARIES, int32([0]))]
-    with pytest.raises(ValueError, match="nobody"):
+    with pytest.raises(ValueError, match="no primary"):
         view._replace(reachable=[[0, 1, 2]] * 4).table(twin, 0)
 
 
@@ -369,7 +369,7 @@ def test_numbers_out_of_range_are_refused(twin):
             twin.Tally(batch, stops)
     tally = twin.Tally(batch, [2])
     for stretch in ((-1, 1), (2, 1), (0, 3)):
-        with pytest.raises(ValueError, match="stretch"):
+        with pytest.raises(ValueError, match="valid range"):
             tally.route(*stretch, table, 1, 1, 0, 0, twin.CLIENT, False)
     for quorums in ((17, 1, 0, 0), (1, 1, 0, -1)):
         with pytest.raises(ValueError, match="quorum"):
@@ -385,7 +385,7 @@ def test_numbers_out_of_range_are_refused(twin):
     for index in (2, -1):
         assert outcome(lambda: tally.lacking(index)) is IndexError  # noqa: B023
     unlinked = batch_class(twin)()
-    with pytest.raises(ValueError, match="linked"):
+    with pytest.raises(ValueError, match=r"link\(\)"):
         twin.Tally(unlinked, [])
 
 

@@ -258,7 +258,7 @@ def test_a_command_beyond_a_limit_is_dropped_as_it_comes_and_the_next_one_runs(t
     sent = command(b"DEL", *[b"k" * 20] * 9) + command(b"PING") + command(b"DEL", *[b"k" * 90] * 4)
     sent += command(b"MSET", b"a", b"x" * 500, b"b", b"") + command(b"GET", b"k")
     said = [
-        "a command has 10 arguments; at most 5 are taken",
+        "a command has 10 arguments; at most 5 are allowed",
         [b"PING"],
         *["a command is longer than 300 bytes"] * 2,
         (0, PREFIX + b"\0\1k", b"", -1),
@@ -404,7 +404,7 @@ def test_nothing_is_pulled_into_a_linked_batch(twin: Any) -> None:
     parser, batch = twin.Parser(MIB, MIB), batch_class(twin)()
     parser.feed(command(b"GET", b"k"))
     batch.link()
-    with pytest.raises(ValueError, match="linked"):
+    with pytest.raises(ValueError, match=r"link\(\)"):
         parser.pull(batch, PREFIX, 1)
     assert parser.pull(batch_class(twin)(), PREFIX, 1) == twin.NEED_INPUT
 

@@ -57,7 +57,7 @@ def test_every_path_gives_the_same_crc(data: bytes, seed: int, shift: int) -> No
 
 @TWINS
 def test_path_that_is_not_there_raises(twin: ModuleType) -> None:
-    with pytest.raises(ValueError, match="path"):
+    with pytest.raises(ValueError, match="CRC implementation"):
         twin.use_path("slide rule")
 
 

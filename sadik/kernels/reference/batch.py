@@ -175,7 +175,7 @@ def bucket_length(name: bytes) -> int:
     """The length of the bucket in a name, which begins ``length | bucket | key length, 2 bytes | key``."""
     length = name[0] if name else 0
     if len(name) < length + 3 or _key_bytes(name) > len(name) - length - 3:
-        raise ValueError("a name is not that of an address")
+        raise ValueError("a record name is not a valid encoding of a bucket and key")
     return length
 
 
@@ -261,17 +261,21 @@ class Batch:
                 positive one of a SET, CLAIM or CONTEXT_PUT, or a batch that is linked.
         """
         if kind not in OF_CLIENTS:
-            raise ValueError(f"clients have no operation of kind {kind}")
+            raise ValueError(f"operation kind {kind} is not valid for client requests")
         if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET, CLAIM, CONTEXT_PUT)):
             raise ValueError(f"ttl_ms must be -1, or positive for a SET, CLAIM or CONTEXT_PUT, not {ttl_ms}")
         if self._linked:
-            raise ValueError("the batch is linked: nothing can join it")
+            raise ValueError("cannot add operations to a batch after link()")
         name, payload = bytes(memoryview(name)), bytes(memoryview(payload))
         if kind not in WITH_TEXT and len(payload) != PAYLOADS.get(kind, 0):
-            raise ValueError("a SET or an update has a payload, an ADD a number of 8 bytes, a MAKE one byte")
+            raise ValueError(
+                "invalid payload: SET and updates need one, ADD needs 8 bytes, and MAKE needs 1 byte"
+            )
         if self.count == self.operations_max or self.used + len(name) + len(payload) > self.bytes_max:
             return False
-        assert isinstance(self.data, bytearray), "a batch on another's data has no room"
+        assert isinstance(self.data, bytearray), (
+            "cannot add operations to a batch that borrows its data buffer"
+        )
         start = len(self.data)
         self.data += name + payload
         payload_start = start + len(name) if kind & WRITES else 0
@@ -312,7 +316,7 @@ class Batch:
         for digest, name, version_set in items:
             sets.append(version_set)
             if len(digest) != 16:
-                raise ValueError("a digest has 16 bytes")
+                raise ValueError("a digest must be 16 bytes")
             payload = version_set if merging else b""
             name_slice = len(data), len(name)
             batch._record(MERGE if merging else SET, digest, name_slice, (sum(name_slice), len(payload)), -1)
@@ -360,7 +364,7 @@ class Batch:
         Cost: some 10 ns per operation.
         """
         if self._linked:
-            raise ValueError("the batch is linked already")
+            raise ValueError("link() was already called on this batch")
         self._linked = True
         count = self.count
         writes: dict[bytes, int] = {}
@@ -382,7 +386,7 @@ class Batch:
     def _check(self) -> None:
         """Raise ValueError unless the batch is linked."""
         if not self._linked:
-            raise ValueError("the batch is not linked yet")
+            raise ValueError("link() must be called on this batch first")
 
     def _check_index(self, index: int) -> None:
         if not 0 <= index < self.count:
@@ -390,7 +394,7 @@ class Batch:
 
     def _check_stretch(self, first: int, stop: int) -> None:
         if not 0 <= first <= stop <= self.count:
-            raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
+            raise ValueError(f"{first} to {stop} is not a valid range of {self.count} operations")
 
     def buckets(self) -> list[tuple[bytes, int, int, bool]]:
         """Return (bucket, first, stop, has writes) for each run of consecutive operations in one bucket.

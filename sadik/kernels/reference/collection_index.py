@@ -127,7 +127,7 @@ class CollectionIndex:
         self, key: bytes, kind: int, cleared_at: int, add_up: _AddUp, hasher: Hasher | None = None
     ) -> None:
         if not SET <= kind <= STREAM:
-            raise ValueError(f"{kind} is no kind of collection")
+            raise ValueError(f"{kind} is not a valid collection kind")
         self.key = key
         self.kind = kind
         self.cleared_at = cleared_at
@@ -345,7 +345,7 @@ class CollectionIndex:
         packed_digests, name, value = bytes(digests), bytes(names), bytes(values)
         sizes, lengths = numbers(name_lengths, "I"), numbers(value_lengths, "I")
         if len(packed_digests) < 16 * count or min(len(sizes), len(lengths)) < count:
-            raise ValueError("a column has fewer bytes than are needed")
+            raise ValueError("a column is too short for the number of elements")
         for i in range(count):
             if sizes[i] > len(name) or lengths[i] > len(value):
                 raise ValueError("names or values are shorter than their lengths say")
@@ -545,7 +545,7 @@ class CollectionIndex:
         reply.
         """
         if self.kind >= SORTED or not NAMES <= part <= BOTH or not 2 <= protocol <= 3:
-            raise ValueError("there is no such reply")
+            raise ValueError("unknown reply format")
         marker, count = b"*", len(self._all)
         if protocol == 3 and part == BOTH:
             marker = b"%"
@@ -564,7 +564,7 @@ class CollectionIndex:
 
     def _check_sorted(self) -> None:
         if self.kind < SORTED:
-            raise ValueError("this collection has no order")
+            raise ValueError("this collection type is not ordered")
 
     def score(self, name: Buffer) -> float | None:
         self._check_sorted()
@@ -649,7 +649,7 @@ class CollectionIndex:
         The search looks at ``looked_max`` elements at most, from the last one on with ``reverse``.
         """
         if self.kind < LIST:
-            raise ValueError("this collection has no values in order")
+            raise ValueError("this collection type has no ordered values")
         ranked = list(enumerate(self.entries(0, len(self))))[:: -1 if reverse else 1][: max(0, looked_max)]
         return [rank for rank, (_, stored) in ranked if stored == value][: max(0, most)]
 
@@ -660,10 +660,10 @@ class CollectionIndex:
         """
         ranked = self.range(first, stop, reverse)
         if not 2 <= protocol <= 3:
-            raise ValueError(f"there is no protocol {protocol}")
+            raise ValueError(f"unsupported RESP version {protocol}")
         if self.kind != SORTED:
             if reverse or scores:
-                raise ValueError("there is no such reply")
+                raise ValueError("unknown reply format")
             return b"*%d\r\n" % len(ranked) + b"".join(_bulk(value) for _, value in self.entries(first, stop))
         parts = [b"*%d\r\n" % (len(ranked) << (scores and protocol == 2))]
         for name, score in ranked:

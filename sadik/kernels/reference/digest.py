@@ -66,7 +66,7 @@ def digest_by(hasher: Hasher | None, data: Buffer) -> bytes:
         return digest(data)
     hashed: object = hasher(bytes(memoryview(data)))
     if not isinstance(hashed, bytes) or len(hashed) < DIGEST_BYTES:
-        raise ValueError("a hash must give 16 bytes or more")
+        raise ValueError("a hash must return 16 bytes or more")
     return hashed[:DIGEST_BYTES]
 
 
@@ -86,7 +86,7 @@ def _count(count: int) -> int:
     if abs(count) > sys.maxsize:
         raise OverflowError("count is out of range")
     if not 0 <= count <= 1 << 48:
-        raise ValueError(f"count {count} is not a number of items")
+        raise ValueError(f"count {count} is out of range")
     return count
 
 
@@ -149,9 +149,9 @@ def address_name(bucket: Buffer, key: Buffer, /) -> bytes:
     bucket = bytes(memoryview(bucket))
     key = bytes(memoryview(key))
     if not 1 <= len(bucket) <= 255:
-        raise InvalidRequest(f"a bucket has 1 to 255 bytes, not {len(bucket)}")
+        raise InvalidRequest(f"a bucket name must be 1 to 255 bytes, not {len(bucket)}")
     if len(key) > 65535:
-        raise InvalidRequest(f"a key has at most 65535 bytes, not {len(key)}")
+        raise InvalidRequest(f"a key must be at most 65535 bytes, not {len(key)}")
     return bytes([len(bucket)]) + bucket + len(key).to_bytes(2, "big") + key
 
 
@@ -174,7 +174,7 @@ def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> 
     Raises as ``address_name``.
     """
     if not 1 <= kind <= 255:
-        raise InvalidRequest(f"a kind of elements is 1 to 255, not {kind}")
+        raise InvalidRequest(f"an element kind must be 1 to 255, not {kind}")
     return address_name(bucket, key) + bytes([kind]) + bytes(memoryview(element))
 
 
@@ -186,7 +186,7 @@ def name_under(key_name: bytes, kind: int, element: bytes) -> bytes:
 def element_digest(name: bytes, key_digest: bytes, hasher: Hasher | None = None) -> bytes:
     """``name_digest`` of an element whose key has a known digest."""
     if len(key_digest) != DIGEST_BYTES:
-        raise ValueError("a name and a digest of 16 bytes are needed")
+        raise ValueError("a record name and a 16-byte digest are required")
     return key_digest[:8] + digest_by(hasher, name)[:8]
 
 
@@ -205,7 +205,7 @@ def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None
     name = bytes(memoryview(name))
     key_bytes = _key_bytes(name)
     if key_bytes < 0:
-        raise InvalidRequest("this is not the name of an address")
+        raise InvalidRequest("the record name is not a valid encoding of a bucket and key")
     whole = digest_by(hasher, name)
     result = bytearray(
         whole if key_bytes == len(name) else digest_by(hasher, name[:key_bytes])[:8] + whole[:8]
@@ -220,7 +220,7 @@ def key_digests(names: list[bytes], buckets: bytes = b"", hasher: Hasher | None 
     if any(
         len(name) < 3 or len(name) != 3 + name[0] + int.from_bytes(name[1 + name[0] :][:2]) for name in names
     ):
-        raise InvalidRequest("this is not the name of a key")
+        raise InvalidRequest("the record name is not that of a top-level key")
     return b"".join([name_digest(name, buckets, hasher) for name in names])
 
 
@@ -314,7 +314,7 @@ def apply_tags(
         if end + 1 < len(buckets):
             generations, end = _read_buckets(buckets, end + 1, 2)
         if end != len(buckets) or buckets[at + 1] > _SLOT_BITS:
-            raise ValueError("this is no list of buckets with tags and slots")
+            raise ValueError("the list of bucket placement rules is malformed")
         bits = buckets[at + 1]
     for i in range(count):
         start = _integer(start_items, i)

@@ -95,7 +95,7 @@ def encode(kind: int, request: int, parts: Sequence[Buffer]) -> bytes:
     """Encode a frame with one message. The arguments and errors are those of ``Writer.add``."""
     writer = Writer(PAYLOAD_BYTES_LIMIT)
     if not writer.add(kind, request, parts, PAYLOAD_BYTES_LIMIT):
-        raise ValueError(f"a payload has at most {PAYLOAD_BYTES_LIMIT} bytes")
+        raise ValueError(f"a payload must be at most {PAYLOAD_BYTES_LIMIT} bytes")
     return writer.take()
 
 
@@ -179,7 +179,7 @@ def _check_limits(*limits: int) -> None:
         if not 0 <= number < 2**64:
             raise OverflowError(f"a number of bytes must be a uint64, not {number}")
     if max(limits) > PAYLOAD_BYTES_LIMIT:
-        raise ValueError(f"a payload has 0 to {PAYLOAD_BYTES_LIMIT} bytes")
+        raise ValueError(f"a payload must be 0 to {PAYLOAD_BYTES_LIMIT} bytes")
 
 
 class Reader:
@@ -200,7 +200,7 @@ class Reader:
     def __init__(self, payload_bytes_max: int, greetings: int = 0, greeting_bytes_max: int = 0) -> None:
         _check_limits(payload_bytes_max, greeting_bytes_max)
         if greetings < 0:
-            raise ValueError(f"a payload has 0 to {PAYLOAD_BYTES_LIMIT} bytes")
+            raise ValueError(f"a payload must be 0 to {PAYLOAD_BYTES_LIMIT} bytes")
         self.payload_bytes_max = payload_bytes_max
         self.traffic = Traffic()
         self._greetings = greetings
@@ -245,16 +245,17 @@ class Reader:
         if header[:2] == b"\x16\x03" and header[5] == 1:
             raise ProtocolError("it speaks TLS, and this node does not: give all nodes --tls-cert, or none")
         if header[4] == 0 or header[6:8] != b"\0\0":
-            raise ProtocolError("bytes that are no frame")
+            raise ProtocolError("received data that is not a frame of the internode protocol")
         if header[4] != VERSION:
             raise ProtocolError(
-                f"it speaks version {header[4]} of the protocol between nodes, this node version {VERSION}: "
-                "stop all nodes, then start all of them with the same version of Sadik; the data stays"
+                f"it speaks version {header[4]} of the internode protocol, but this node speaks version "
+                f"{VERSION}: stop all nodes, then start all of them with the same version of Sadik; no data "
+                "is lost"
             )
         if header[5] != 0 or length < MESSAGE_HEAD_BYTES:
-            raise ProtocolError("bytes that are no frame")
+            raise ProtocolError("received data that is not a frame of the internode protocol")
         if length > limit:
-            raise ProtocolError(f"a frame of {length} bytes where at most {limit} are allowed")
+            raise ProtocolError(f"a frame of {length} bytes exceeds the limit of {limit} bytes")
         return length
 
     def _open(self, frame: bytes) -> list[Frame]:
@@ -268,9 +269,9 @@ class Reader:
             head, messages = messages[:MESSAGE_HEAD_BYTES], messages[MESSAGE_HEAD_BYTES:]
             length = int.from_bytes(head[9:], "little")
             if len(head) < MESSAGE_HEAD_BYTES or length > len(messages):
-                raise ProtocolError("a frame that does not consist of whole messages")
+                raise ProtocolError("a frame ends in the middle of a message")
             if not head[0]:
-                raise ProtocolError("a message of kind 0")
+                raise ProtocolError("a message has the invalid kind 0")
             opened.append(Frame(head[0], int.from_bytes(head[1:9], "little"), messages[:length]))
             messages = messages[length:]
         return opened
@@ -304,7 +305,7 @@ class Inbox:
         if not 0 < kind < 256:
             raise ValueError(f"kind must be 1 to 255, not {kind}")
         if kind in self._batches:
-            raise ValueError(f"kind {kind} is gathered already")
+            raise ValueError(f"message kind {kind} is already registered for batched delivery")
         self._batches[kind] = []
 
     def put(self, node: NodeId, lane: int, messages: list[Frame]) -> None:
@@ -386,7 +387,7 @@ class Stream(Reader):
 
     def deliver(self, messages: list[Frame]) -> None:
         """Put messages into the inbox. ``on_messages`` uses this for those that it does not handle."""
-        assert self._target is not None, "a link delivers once it is open"
+        assert self._target is not None, "a link must be open before it delivers messages"
         inbox, node, lane = self._target
         self.delivered += len(messages)
         inbox.put(node, lane, messages)

@@ -182,7 +182,7 @@ class Keydir:
         """
         mapped = memoryview(view).cast("B")
         if size > len(mapped):
-            raise ValueError("size reaches beyond the view")
+            raise ValueError("size exceeds the mapped view")
         if residency is not None and 8 * _BLOCK_BYTES * len(residency.cached) < len(mapped):
             raise ValueError("the bitmap of cached blocks is too short")
         codec = segment_kernel.Codec(salt)
@@ -203,7 +203,7 @@ class Keydir:
         """Set the number of bytes of a segment that may be read."""
         attached = self._segment(segment)
         if size > len(attached.view):
-            raise ValueError("size reaches beyond the view")
+            raise ValueError("size exceeds the mapped view")
         attached.size = size
 
     def live(self, segment: int) -> tuple[int, int, int]:
@@ -255,10 +255,10 @@ class Keydir:
         at = count = 0
         while at < len(data):
             if len(data) - at < RECORD_HEADER_BYTES:
-                raise ValueError("records end in the middle of a header")
+                raise ValueError("the data ends in the middle of a record header")
             length, seq, digest, space, flags = _fields(data, at)
             if length > len(data) - at or seq == 0:
-                raise ValueError("records end in the middle of one")
+                raise ValueError("the data ends in the middle of a record")
             attached.size = max(attached.size, base + at + length)
             unscanned = digest in self._keys and self._keys[digest].unscanned
             self._forget(digest)
@@ -392,7 +392,7 @@ class Keydir:
     def keys_after(self, after: Buffer, count: int) -> list[tuple[bytes, int]]:
         """Return (digest, space) of the next ``count`` keys, without any read. An untracked space is 0."""
         if len(low := bytes(after)) not in (0, 16) or count < 1:
-            raise ValueError("the bound is no digest, or count is below 1")
+            raise ValueError("the bound must be a digest, and count at least 1")
         keys = self._keys.items()
         return sorted((digest, key.space) for digest, key in keys if digest > low and not key.removed)[:count]
 
@@ -531,7 +531,7 @@ class Keydir:
             # The unreadable region may hold a newer record of an absent or unverified key. It cannot hold one
             # of a retired key whose record is newer than the region.
             if self.unverified_below and (key is None or key.seq < self.unverified_below):
-                raise CorruptRecord("this key may lie in an unreadable region")
+                raise CorruptRecord("the record of this key may be in a corrupt region of the log")
             return None
         return self._record(whole, key).value
 
@@ -546,10 +546,10 @@ class Keydir:
         lengths come from the headers, so a value that then fails its check counts, too.
         """
         if not 0 <= count <= 1 << 40:
-            raise ValueError(f"count {count} is not a batch size")
+            raise ValueError(f"count {count} is not a valid batch size")
         packed = bytes(digests)
         if len(packed) < 16 * count:
-            raise ValueError("digests are cut")
+            raise ValueError("the digests buffer is too short")
         status = bytearray()
         data = b""
         offsets = [0]
@@ -587,7 +587,7 @@ class Keydir:
         """
         low, high = bytes(after), bytes(stop)
         if len(low) not in (0, 16) or len(high) != 16:
-            raise ValueError("bounds are digests of 16 bytes; only the first may be empty")
+            raise ValueError("scan bounds must be 16-byte digests; only the first may be empty")
         if count < 1:
             raise ValueError("count must be at least 1")
         records: list[tuple[bytes, int, int, bytes, bytes | None]] = []

@@ -221,7 +221,7 @@ class Tree:
         if not isinstance(other, Tree):
             raise TypeError("other")
         if (other.leaf_bits, other.skip_bits) != (self.leaf_bits, self.skip_bits):
-            raise ValueError("trees of different shapes")
+            raise ValueError("trees of different shapes cannot be compared")
         differing = [i for i in range(len(self._leaves)) if self._leaves[i] != other._leaves[i]]
         return struct.pack(f"<{len(differing)}I", *differing)
 

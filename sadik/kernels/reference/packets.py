@@ -107,7 +107,7 @@ def _chosen(batch: Batch, index: Buffer) -> list[int]:
     batch._check()
     chosen = numbers(index, "i")
     if not 1 <= len(chosen) <= COUNT_MAX:
-        raise ValueError(f"a packet has 1 to {COUNT_MAX} operations")
+        raise ValueError(f"a packet must have 1 to {COUNT_MAX} operations")
     if not all(0 <= i < batch.count for i in chosen):
         raise ValueError("there is no such operation")
     return chosen
@@ -131,7 +131,7 @@ def encode_sets(batch: Batch, index: Buffer, reason: int, owner: bytes = b"") ->
     digests, names = [batch.digest(i) for i in chosen], [batch.name(i) for i in chosen]
     sets = [batch.set(i) for i in chosen]
     if not all(sets):
-        raise ValueError("an operation has no set")
+        raise ValueError("an operation has no version set")
     header = _SETS_HEADER.pack(len(chosen), reason, len(owner), 0)
     return b"".join([header, owner, *digests, _lengths(names), _lengths(sets), *names, *sets])
 
@@ -151,10 +151,10 @@ def join_sets(scans: Sequence[Scan], reason: int) -> bytes:
     """Encode version sets straight from the engine's ``scan_packed``. Returns ``b""`` if there are none."""
     for count, digests, name_lengths, set_lengths, *_ in scans:
         if (len(digests), len(name_lengths), len(set_lengths)) != (16 * count, 4 * count, 4 * count):
-            raise ValueError("digests and lengths are not those of so many sets")
+            raise ValueError("digests and lengths do not match the number of version sets")
     total = sum(scan[0] for scan in scans)
     if total > COUNT_MAX or not 0 <= reason <= 255:
-        raise ValueError("a packet has up to 2**24 sets, and a reason of one byte")
+        raise ValueError("a packet must have at most 2**24 version sets, and a one-byte reason")
     header = _SETS_HEADER.pack(total, reason, 0, 0)
     columns = [b"".join([scan[column] for scan in scans]) for column in range(1, 6)]  # type: ignore[misc]
     return b"".join([header, *columns]) if total else b""
@@ -218,10 +218,10 @@ def encode_differences(compared: Compared, first: int, stop: int) -> bytes:
     status, sets, set_offsets = compared
     offsets = numbers(set_offsets, "q")
     if not 0 <= first <= stop <= min(len(status), len(offsets) - 1):
-        raise ValueError(f"{first} to {stop} is not a stretch of what was compared")
+        raise ValueError(f"{first} to {stop} is not a valid range of the compared records")
     bounds = offsets[first : stop + 1]
     if bounds != sorted(bounds) or bounds[0] < 0 or bounds[-1] > len(sets):
-        raise ValueError("a set lies outside of sets")
+        raise ValueError("a version set lies outside the sets buffer")
     if not any(status[first:stop]):
         return b""
     parts = [bytes(sets[offsets[i] : offsets[i + 1]]) for i in range(first, stop)]
@@ -240,13 +240,13 @@ class _Reader:
         self.fields = header.unpack_from(packet)
         self.count: int = self.fields[0]
         if not 1 <= self.count <= (len(packet) - header.size) // operation_bytes_min:
-            raise ProtocolError("a packet's count does not fit its length")
+            raise ProtocolError("a packet's operation count does not match its length")
         self._packet = packet
         self._at = header.size
 
     def take(self, length: int) -> bytes:
         if length > len(self._packet) - self._at:
-            raise ProtocolError("a packet is shorter than it declares")
+            raise ProtocolError("a packet is shorter than its declared length")
         self._at += length
         return self._packet[self._at - length : self._at]
 
@@ -276,12 +276,12 @@ class _Reader:
             except ValueError:
                 bucket = 0
             if not bucket:
-                raise ProtocolError("a packet holds a name that is none of an address")
+                raise ProtocolError("a packet holds a record name that is not a valid bucket and key")
         return slices
 
     def end(self) -> None:
         if self._at != len(self._packet):
-            raise ProtocolError("a packet is longer than it declares")
+            raise ProtocolError("a packet is longer than its declared length")
 
 
 class _Operation(NamedTuple):
@@ -354,7 +354,7 @@ def decode_operations(packets: list[bytes]) -> tuple[Batch, list[int], list[int]
             is_timed = -1 <= ttl_ms <= (_TTL_MS_MAX if kind in WITH_TTL else -1)
             fits = kind in WITH_TEXT or payload_bytes == PAYLOADS.get(kind, 0)
             if not (kind in OF_CLIENTS and is_timed and fits):
-                raise ProtocolError("a packet holds an operation that there is not")
+                raise ProtocolError("a packet holds an unknown operation kind")
     batch, stops = _batch_of(packets, parts)
     return batch, stops, timeouts_ms, layouts
 
@@ -380,22 +380,24 @@ def take_answers(batch: Batch, index: Buffer, packet: bytes, wanted: Buffer | No
     reader = _Reader(packet, _ANSWERS_HEADER, 5)
     _, failure_bytes, value_bytes = reader.fields
     if reader.count != len(chosen):
-        raise ProtocolError("an answer does not fit its operations")
+        raise ProtocolError("a response does not match the operations of its request")
     status, lengths = reader.each("B"), reader.each("I")
     failures = reader.take(failure_bytes)
     values = [packet[start : start + length] for start, length in reader.slices(lengths)]
     reader.end()
     if sum(lengths) != value_bytes:
-        raise ProtocolError("an answer does not fit its values")
+        raise ProtocolError("the value lengths in a response do not match its size")
     for i, outcome, value in zip(chosen, status, values, strict=True):
         if outcome > FAILED or (value and outcome != OK):
-            raise ProtocolError("an answer has a status that there is not, or a value without one")
+            raise ProtocolError(
+                "a response has an unknown status, or a value for an operation that returns none"
+            )
         if outcome == NOTHING and batch.kinds[i] in (SET, APPEND, SCORE):
-            raise ProtocolError("an answer to a write says that there is no value")
+            raise ProtocolError("a response to a write has the status for a missing value")
         if outcome == OK and batch.kinds[i] == LOOK and len(value) != 16:
-            raise ProtocolError("an answer to a LOOK does not hold two numbers")
+            raise ProtocolError("a response to a LOOK operation does not hold two numbers")
         if outcome == FAILED and not failures:
-            raise ProtocolError("an answer tells of a failure and not why")
+            raise ProtocolError("a response reports a failure without a reason")
     is_wanted = [1] * len(chosen) if wanted is None else numbers(wanted, "B")
     if len(is_wanted) < len(chosen):
         raise ValueError(f"wanted has {len(is_wanted)} bytes, {len(chosen)} are needed")
@@ -408,12 +410,12 @@ def take_answers(batch: Batch, index: Buffer, packet: bytes, wanted: Buffer | No
 def decode_differences(packet: bytes, count: int) -> list[tuple[int, int, bytes]]:
     """Decode the reply to reads: (index, status, version set) for each read whose status is not SAME."""
     if len(packet) < 5 * count or count < 0:
-        raise ProtocolError("an answer to reads is too short")
+        raise ProtocolError("a read response is too short")
     status, lengths = packet[:count], numbers(packet[count : 5 * count], "I")
     sets, at = [], 5 * count
     for length in lengths:
         sets.append(packet[at : at + length])
         at += length
     if at != len(packet) or any(outcome > UNREADABLE for outcome in status):
-        raise ProtocolError("an answer to reads does not fit its lengths")
+        raise ProtocolError("the lengths in a read response do not match its size")
     return [(i, outcome, sets[i]) for i, outcome in enumerate(status) if outcome]

@@ -151,7 +151,7 @@ class Table:
         if not 0 <= n <= _N_MAX or not 0 <= next_n <= _N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
         if not -1 <= me < _NO_NODE or not 0 <= nodes <= _NO_NODE:
-            raise ValueError("me must be a node's number or -1")
+            raise ValueError("me must be the local node's number, or -1")
         self.n, self.next_n, self.me, self.nodes, self._partition_bits = n, next_n, me, nodes, partition_bits
         self._replicas = self._pairs(primaries, reachable, n)
         self._coordinators = [row[0] for row in self._rows(coordinators, 1)]
@@ -159,12 +159,12 @@ class Table:
         self._next_replicas = [_NO_NODES] * (1 << partition_bits)
         if next_n:
             if next_primaries is None or next_reachable is None:
-                raise TypeError("the next replicas are missing")
+                raise TypeError("the table of next replicas is missing")
             self._next_replicas = self._pairs(next_primaries, next_reachable, next_n)
         self._local = [self._local_quorums(quorums) for quorums in (local, next_local)]
         self._site = [0] * nodes if sites is None else numbers(sites, "B")[:nodes]
         if len(self._site) < nodes or max(self._site, default=0) >= SITES_MAX:
-            raise ValueError(f"sites are numbered below {SITES_MAX}, one for each of {nodes} nodes")
+            raise ValueError(f"site numbers must be below {SITES_MAX}, one for each of {nodes} nodes")
         self._for_reads = copy(self)
         if local is not None and read_local is not None:
             self._for_reads._local = [self._local_quorums(read_local), []]
@@ -189,7 +189,7 @@ class Table:
         pairs = list(zip(self._rows(primaries, n), self._rows(reachable, n), strict=True))
         for owners, asked in pairs:
             if any(owner == _NO_NODE != node for owner, node in zip(owners, asked, strict=True)):
-                raise ValueError("reachable name a node in the place of nobody")
+                raise ValueError("reachable names a node in a slot that has no primary")
         return pairs
 
     def _rows(self, source: Buffer, width: int) -> list[list[int]]:
@@ -199,7 +199,7 @@ class Table:
         if len(flat) < partitions * width:
             raise ValueError(f"{len(flat)} numbers are too few for {partitions} partitions")
         if any(node != _NO_NODE and node >= self.nodes for node in flat):
-            raise ValueError(f"a table names a node beyond {self.nodes}")
+            raise ValueError(f"a table has a node number that is out of range for {self.nodes} nodes")
         return [flat[width * i : width * (i + 1)] for i in range(partitions)]
 
     def _partition(self, digest: bytes) -> int:
@@ -277,7 +277,7 @@ class Tally:
         batch._check_stretch(first, stop)
         quorums = [r, w, next_w, *(max(quorum, EACH) if quorum >= 0 else -99 for quorum in (pr, pw, next_pw))]
         if not all(EACH <= quorum <= _N_MAX for quorum in quorums):
-            raise ValueError("a quorum must be 0 to 16, or one of sites")
+            raise ValueError("a quorum must be 0 to 16, or a per-site quorum")
         if source in (CLIENT, PEER) and not self._tables:
             self._is_forwarded = source == PEER
             self._updated = {mark_of(batch.digest(i)) for i in range(batch.count) if _is_update(batch, i)}

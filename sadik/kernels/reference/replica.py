@@ -133,7 +133,7 @@ def _sets_of(count: int, status: Buffer, data: Buffer, offsets: Buffer) -> list[
     """Split an engine's read into version sets: ``b""`` for an absent key, None for an unreadable one."""
     states, bounds, content = numbers(status, "B")[:count], numbers(offsets, "q")[: count + 1], bytes(data)
     if len(states) < count or len(bounds) < count + 1:
-        raise ValueError(f"what was read is too short for {count} operations")
+        raise ValueError(f"the read result is too short for {count} operations")
     if any(state > _ERROR for state in states):
         raise ValueError("a stored status must be STORED, ABSENT or ERROR")
     if bounds != sorted(bounds) or bounds[0] < 0 or bounds[-1] > len(content):
@@ -158,7 +158,7 @@ def _stored_sets(batch: Batch, stored: Stored) -> list[bytes | None]:
     batch._check()
     taken, status, data, offsets = stored
     if not 0 <= taken <= batch.count:
-        raise ValueError("more was read than the batch has operations")
+        raise ValueError("the read result has more records than the batch has operations")
     stored_sets = _sets_of(taken, status, data, offsets)
     if any(not -1 <= before < i for i, before in enumerate(numbers(batch.previous, "i")[:taken])):
         raise ValueError("previous must be -1 or the index of an earlier write")
@@ -177,9 +177,9 @@ def _check_operations(batch: Batch, payloads: list[bytes]) -> None:
     links, times = numbers(batch.previous, "i"), numbers(batch.ttl_ms, "q")
     for i, payload in enumerate(payloads):
         if batch.kinds[i] not in OF_CLIENTS:
-            raise ValueError("clients have no operation of such a kind")
+            raise ValueError("the operation kind is not valid for client requests")
         if len(payload) != PAYLOADS.get(batch.kinds[i], len(payload)):
-            raise ValueError("an ADD has a payload of 8 bytes, a MAKE one of one byte")
+            raise ValueError("an ADD needs a payload of 8 bytes, and a MAKE needs 1 byte")
         if links[i] >= 0 and not batch.kinds[links[i]] & WRITES:
             raise ValueError("previous must be -1 or the index of an earlier write")
         fits = len(payload) <= _PAYLOAD_BYTES_MAX and -1 <= times[i] < _TIME_LIMIT
@@ -642,7 +642,7 @@ def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:
         CorruptRecord: A version set is malformed.
     """
     if len(met) != batch.count:
-        raise ValueError(f"{len(met)} sets for {batch.count} operations")
+        raise ValueError(f"got {len(met)} version sets for {batch.count} operations")
     for i, base in enumerate(met):
         digest, new_set = batch.digest(i), batch.set(i)
         struct.pack_into("Q", batch.before, 8 * i, fingerprint(digest, base))

@@ -298,7 +298,7 @@ class Parser:
             raise ProtocolError("Protocol error: unauthenticated multibulk length")
         start = stop + 2
         if count > self._arguments_max:
-            text = f"a command has {count} arguments; at most {self._arguments_max} are taken"
+            text = f"a command has {count} arguments; at most {self._arguments_max} are allowed"
             self._refuse(start, count, text)
             return None
         while len(words) < count:
@@ -589,7 +589,7 @@ class Runs:
         Cost: the system calls, and about 100 ns per client.
         """
         if not all(0 <= number < len(self.lanes) for number in numbers):
-            raise ValueError("there is no such run")
+            raise ValueError("the run number is out of range")
         spans = [(self.stops[number - 1] if number else 0, self.stops[number]) for number in numbers]
         # All replies are encoded first, so that an invalid run raises before any client is answered.
         replies = [

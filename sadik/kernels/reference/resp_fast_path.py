@@ -251,7 +251,7 @@ def add_fast(batch: Batch, prefix: bytes, limit: int, command: FastCommand) -> b
         or batch.used + size > batch.bytes_max
     ):
         return False
-    assert isinstance(batch.data, bytearray), "a batch on another's data has no room"
+    assert isinstance(batch.data, bytearray), "cannot add operations to a batch that borrows its data buffer"
     first = count << 8
     for name, value, kinds in zip(names, values, operations, strict=True):
         start = len(batch.data)
@@ -270,9 +270,9 @@ def add_fast(batch: Batch, prefix: bytes, limit: int, command: FastCommand) -> b
 def check_prefix(batch: Batch, prefix: bytes) -> None:
     """Raise unless the batch can take fast-path commands with this bucket prefix."""
     if not 2 <= len(prefix) <= 256 or prefix[0] != len(prefix) - 1:
-        raise ValueError("prefix is not a bucket after its length")
+        raise ValueError("prefix must be a length byte followed by a bucket name")
     if batch._linked:
-        raise ValueError("the batch is linked: nothing can join it")
+        raise ValueError("cannot add operations to a batch after link()")
 
 
 def add_command(batch: Batch, prefix: bytes, arguments: list[bytes]) -> bool:
@@ -346,9 +346,9 @@ def values_of(batch: Batch, first: int, stop: int, row: Row) -> list[bytes | Non
             values.append(b"")
         else:
             if starts[i] < 0 or lengths[i] < 0 or starts[i] + lengths[i] > len(batch.values):
-                raise ValueError("a value lies outside of values")
+                raise ValueError("a value lies outside the values buffer")
             if wanted == LOOK and lengths[i] != 16:
-                raise ValueError("a LOOK finds two numbers")
+                raise ValueError("the result of a LOOK must be two numbers")
             values.append(bytes(batch.values[starts[i] : starts[i] + lengths[i]]))
     if row.kinds == (ADD, GET):
         return values[1::2]
@@ -422,7 +422,7 @@ def siblings_reply(answer: bytes) -> bytes:
             array([bulk(answer[at - length : at]), int_reply(timestamp >> 16), int_reply(expiry)])
         )
     if len(siblings) < count or at > len(answer):
-        raise ValueError("a value lies outside of values")
+        raise ValueError("a value lies outside the values buffer")
     return array([bulk(answer[4 : 4 + size]), array(siblings)])
 
 
@@ -454,7 +454,7 @@ def encode_run(batch: Batch, first: int, stop: int, resp3: bool, now_ms: int = 0
     """
     replies = replies_to(batch, first, stop, resp3, now_ms)
     if replies is None:
-        raise ValueError("an operation was not done")
+        raise ValueError("an operation has no result yet")
     return b"".join(reply for _, reply in replies)
 
 

@@ -32,7 +32,7 @@ def _items(source: Buffer, letter: str, name: str, *, least: int = 0) -> list[in
     data = bytes(memoryview(source))
     size = struct.calcsize(letter)
     if len(data) % size or len(data) < least * size:
-        raise ValueError(f"{name} has {len(data)} bytes")
+        raise ValueError(f"{name} has {len(data)} bytes: too few, or not a multiple of {size}")
     return list(struct.unpack(f"<{len(data) // size}{letter}", data))
 
 
@@ -41,7 +41,7 @@ def _number(value: int, low: int, high: int, name: str) -> int:
     if abs(value) > sys.maxsize:
         raise OverflowError(f"{name} is out of range")
     if not low <= value <= high:
-        raise ValueError(f"{name} is {low} to {high}, not {value}")
+        raise ValueError(f"{name} must be {low} to {high}, not {value}")
     return value
 
 

@@ -128,7 +128,7 @@ _TABLE = _table()
 def use_path(name: str) -> None:
     """Select one of ``PATHS`` for this module's CRCs, in tests. Raises ValueError for any other name."""
     if name not in PATHS:
-        raise ValueError(f"there is no path {name!r} here")
+        raise ValueError(f"this CPU does not support the CRC implementation {name!r}")
 
 
 def crc32c(data: Buffer, seed: int = 0) -> int:
@@ -144,7 +144,7 @@ def crc32c(data: Buffer, seed: int = 0) -> int:
 
 def _check_lengths(digest: Buffer, name: Buffer, value: Buffer) -> None:
     if len(memoryview(digest)) != 16:
-        raise ValueError("a digest has 16 bytes")
+        raise ValueError("a digest must be 16 bytes")
     if len(memoryview(name)) > NAME_BYTES_MAX or len(memoryview(value)) > VALUE_BYTES_MAX:
         raise ValueError("name or value is too long")
 
@@ -240,9 +240,9 @@ class Codec:
         for row in rows:
             if len(row) != 3 or not all(isinstance(part, bytes) for part in row):
                 raise (
-                    TypeError("digest, name and value are bytes")
+                    TypeError("digest, name and value must be bytes")
                     if len(row) == 3
-                    else ValueError("not a row")
+                    else ValueError("each item must be a tuple of digest, name and value")
                 )
             _check_lengths(*row)
         total = sum(RECORD_HEADER_BYTES + len(name) + len(value) for _, name, value in rows)
@@ -278,7 +278,7 @@ class Codec:
         """
         _number(offset, 64), _number(seq, 64)
         if not 0 <= count <= 1 << 40:
-            raise ValueError(f"count {count} is not a batch size")
+            raise ValueError(f"count {count} is not a valid batch size")
         all_digests = _acquired(digests, 16 * count, "digests")
         all_names = bytes(names)
         starts = struct.unpack_from(f"<{count}q", _acquired(name_starts, 8 * count, "name_starts"))
@@ -294,13 +294,13 @@ class Codec:
         rows = []
         for i in range(count):
             if offsets[i + 1] < offsets[i] or offsets[i + 1] > len(all_values):
-                raise ValueError(f"value_offsets fall or reach outside of values at operation {i}")
+                raise ValueError(f"value_offsets decrease or reach outside of values at operation {i}")
             if offsets[i + 1] == offsets[i]:
                 continue
             if starts[i] < 0 or lengths[i] < 0 or starts[i] + lengths[i] > len(all_names):
                 raise ValueError(f"name of operation {i} reaches outside of names")
             if all_flags[i] not in (0, FLAG_DEAD):
-                raise ValueError(f"flags {all_flags[i]} of operation {i} are not the caller's")
+                raise ValueError(f"flags {all_flags[i]} of operation {i} are reserved for the engine")
             digest = all_digests[16 * i : 16 * i + 16]
             name = all_names[starts[i] : starts[i] + lengths[i]]
             value = all_values[offsets[i] : offsets[i + 1]]
@@ -392,11 +392,11 @@ class Codec:
             raise ValueError("offset is outside of the data")
         header = self._header_at(raw, base, offset)
         if header is None:
-            raise CorruptRecord("no record there")
+            raise CorruptRecord("no record at this offset")
         start = offset - base + RECORD_HEADER_BYTES
         body = raw[start : start + header.name_length + header.value_length]
         if len(body) != header.name_length + header.value_length or crc32c(body) != header.body_crc:
-            raise CorruptRecord("the record fails its check")
+            raise CorruptRecord("the record fails its checksum")
         name, value = body[: header.name_length], body[header.name_length :]
         return Record(header.seq, header.digest, header.space, header.flags, name, value)
 
@@ -430,7 +430,7 @@ class Codec:
         for _, _, at, length, _, _ in chosen:
             header = source._header_at(raw, base, at)
             if header is None or header.length != length:
-                raise CorruptRecord("the record fails its check")
+                raise CorruptRecord("the record fails its checksum")
             record = raw[at - base : at - base + length]
             covered = record[_CHECKS.size : RECORD_HEADER_BYTES]
             out += self._seal(offset + len(out), covered) + record[RECORD_HEADER_BYTES:]

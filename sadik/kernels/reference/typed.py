@@ -345,7 +345,9 @@ def increment(
     entries, values = decode(data)
     known = max([cleared_at, *(seen for _, seen in entries)])
     if timestamp <= known:
-        raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
+        raise InvalidRequest(
+            "the timestamp of an increment must be greater than every timestamp in the version set"
+        )
     since = min(timestamp, max(known, earliest) + _SERIES_GAP) if earliest else timestamp
     for value in values:
         series = _series(value)

@@ -49,7 +49,7 @@ def _checked_actor(actor: Actor) -> Actor:
             raise InvalidRequest(f"an actor's name is longer than {_NAME_BYTES_MAX} bytes")
         return str.__str__(actor)
     if not isinstance(actor, int):
-        raise TypeError(f"an actor is an int or a str, not {type(actor).__name__}")
+        raise TypeError(f"an actor must be an int or a str, not {type(actor).__name__}")
     return _checked(actor, 2**64, "an actor")
 
 
@@ -143,7 +143,7 @@ class VectorClock(Mapping[Actor, int]):
         _checked(now_ms, 2**63, "a time")
         counter, time_ms = self._pairs.get(_checked_actor(actor), (0, 0))
         if counter == 2**64 - 1:
-            raise InvalidRequest("the counter has reached its greatest value")
+            raise InvalidRequest("the actor's counter has reached its maximum")
         changed = {**self._pairs, actor: (counter + 1, max(time_ms, now_ms))}
         return VectorClock.from_pairs((name, *pair) for name, pair in changed.items())
 
@@ -257,7 +257,7 @@ def decode(data: Buffer) -> VectorClock:
                 at += 2
                 name = raw[at : at + size]
                 if len(name) < size:
-                    raise CorruptRecord("not a vector clock: it is shorter than it declares")
+                    raise CorruptRecord("not a vector clock: it is truncated")
                 actor = name.decode()
                 at += size
             elif kind == 0:

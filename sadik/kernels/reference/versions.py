@@ -121,7 +121,7 @@ def checked_entries(entries: Entries) -> list[tuple[int, int]]:
     for actor, stamp in pairs:
         check_uint64(actor, stamp)
     if any(left[0] >= right[0] for left, right in pairwise(pairs)) or any(stamp == 0 for _, stamp in pairs):
-        raise InvalidRequest("entries must be sorted by actor, one per actor, with stamps from 1")
+        raise InvalidRequest("entries must be sorted by actor, one per actor, with positive timestamps")
     return pairs
 
 
@@ -134,10 +134,10 @@ def broken_rule(entries: list[tuple[int, int]], values: list[Value]) -> str | No
         return "its values are not in order"
     for value in values:
         if not 0 < value.stamp <= seen.get(value.actor, 0):
-            return "it holds a value that its entries have not seen"
+            return "it holds a value that its version vector does not cover"
         odd_tombstone = value.flags == TOMBSTONE and value.payload
         if value.flags > TOMBSTONE or value.expires_at_ms < -1 or odd_tombstone:
-            return "it holds a value with impossible fields"
+            return "it holds a value with invalid fields"
     return None
 
 
@@ -182,9 +182,9 @@ def encode(entries: Entries, values: Sequence[Value]) -> bytes:
         check_fields(actor, stamp, flags, kind, expires_at_ms, metadata, payload)
         checked.append(Value(actor, stamp, flags, kind, expires_at_ms, bytes(metadata), bytes(payload)))
     if not pairs and checked:
-        raise InvalidRequest("this is no version set: it holds values without entries")
+        raise InvalidRequest("not a version set: it holds values without entries")
     if rule := broken_rule(pairs, checked):
-        raise InvalidRequest(f"this is no version set: {rule}")
+        raise InvalidRequest(f"not a version set: {rule}")
     return packed(pairs, checked)
 
 
@@ -207,7 +207,7 @@ def decode(data: Buffer) -> tuple[list[tuple[int, int]], list[Value]]:
     try:
         version, zero, entry_count, value_count = HEADER.unpack_from(raw)
         if version != 1 or zero != 0 or entry_count == 0:
-            raise CorruptRecord("not a version set: its header is not that of a version set of this format")
+            raise CorruptRecord("not a version set: its header has an unknown format")
         at = HEADER.size
         entries = [ENTRY.unpack_from(raw, at + i * ENTRY.size) for i in range(entry_count)]
         at += entry_count * ENTRY.size
@@ -279,11 +279,13 @@ def event(
     new = Value(actor, stamp, flags, kind, expires_at_ms, bytes(metadata), bytes(payload))
     check_fields(*new)
     if flags == TOMBSTONE and payload:
-        raise InvalidRequest("a tombstone has no payload")
+        raise InvalidRequest("a tombstone must not have a payload")
     entries, values = decode(current)
     covered = [] if covers is None else checked_entries(covers)
     if any(stamp <= known for _, known in [*entries, *covered]) or stamp == 0:
-        raise InvalidRequest("the stamp of an event must be greater than every stamp it knows")
+        raise InvalidRequest(
+            "the timestamp of a write must be greater than every timestamp in its version set and context"
+        )
     kept = [] if covers is None else uncovered(values, covered)
     entries = union(union(entries, covered), [(actor, stamp)])
     if len(kept) + 1 > SIBLINGS_MAX:
@@ -549,7 +551,7 @@ def hidden_elements(
     """
     count = len(bytes(digests)) // 16
     if not len(bytes(name_lengths)) == len(bytes(set_lengths)) == 4 * count:
-        raise ValueError("the lengths are not those of so many records")
+        raise ValueError("the lengths do not match the number of records")
     hidden, prints = [], b""
     lengths = zip(
         *(struct.unpack(f"<{count}I", column) for column in (name_lengths, set_lengths)), strict=True
@@ -575,7 +577,7 @@ def fingerprints(count: int, digests: Buffer, data: Buffer, offsets: Buffer) -> 
     """
     names, sets, raw_offsets = bytes(digests), bytes(data), memoryview(offsets).cast("B")
     if count < 0 or len(names) < 16 * count or len(raw_offsets) < 8 * (count + 1):
-        raise ValueError("digests and offsets are not those of so many sets")
+        raise ValueError("digests and offsets do not match the number of version sets")
     at = struct.unpack_from(f"<{count + 1}q", raw_offsets)
     prints = bytearray()
     for i in range(count):
