@@ -160,7 +160,7 @@ cdef inline object actor_at(const Pair* pair):
 cdef inline VectorClock new_clock(Py_ssize_t capacity):
     """An empty clock with room for `capacity` pairs."""
     cdef VectorClock clock = VectorClock.__new__(VectorClock)
-    clock.room(capacity)
+    clock.allocate(capacity)
     return clock
 
 
@@ -176,7 +176,7 @@ cdef class VectorClock:
         if self.pairs_at != NULL:
             raise TypeError("a VectorClock is immutable")
         if counters == ():
-            self.room(0)
+            self.allocate(0)
             return
         if not isinstance(counters, dict):
             by_key(counters, "counters")
@@ -188,7 +188,7 @@ cdef class VectorClock:
             Py_XDECREF(self.pairs_at[i].name)
         PyMem_Free(self.pairs_at)
 
-    cdef inline int room(self, Py_ssize_t capacity) except -1:
+    cdef inline int allocate(self, Py_ssize_t capacity) except -1:
         self.pairs_at = <Pair*>PyMem_Malloc(capacity * sizeof(Pair))
         if self.pairs_at == NULL:
             raise MemoryError
@@ -204,7 +204,7 @@ cdef class VectorClock:
         cdef Py_ssize_t i
         cdef Pair pair
         triples.sort(key=actor_rank)
-        self.room(len(triples))
+        self.allocate(len(triples))
         for actor, counter, time_ms in triples:
             pair.counter = as_counter(counter)
             pair.time_ms = as_time(time_ms)
@@ -219,7 +219,7 @@ cdef class VectorClock:
                 raise InvalidRequest("an actor occurs twice")
         return 0
 
-    cdef Py_ssize_t place(self, const Pair* key, bint* found) noexcept:
+    cdef Py_ssize_t position_of(self, const Pair* key, bint* found) noexcept:
         """The index at which `key` is or belongs. Clocks are short, so a scan beats bisection."""
         cdef Py_ssize_t i
         cdef int order
@@ -257,7 +257,7 @@ cdef class VectorClock:
         key.time_ms = as_time(now_ms)
         set_actor(&key, actor)
         try:
-            at = self.place(&key, &found)
+            at = self.position_of(&key, &found)
             if found and self.pairs_at[at].counter == UINT64_MAX:
                 raise InvalidRequest("the actor's counter has reached its maximum")
             clock = new_clock(self.count + 1)
@@ -327,7 +327,7 @@ cdef class VectorClock:
         cdef Py_ssize_t at
         cdef bint found
         set_actor(&key, actor)
-        at = self.place(&key, &found)
+        at = self.position_of(&key, &found)
         Py_XDECREF(key.name)
         return self.pairs_at[at].counter if found else 0
 

@@ -132,7 +132,7 @@ cdef enum:
 
 cdef struct NewValue:
     uint64_t actor
-    uint64_t stamp
+    uint64_t timestamp
     int64_t expires_at_ms
     int flags
     int kind
@@ -144,7 +144,7 @@ cdef uint8_t* entries_from(object covers, Py_ssize_t* count) except NULL:
     """Packed entries of a Python sequence, sorted and checked; free them with PyMem_Free."""
     cdef list pairs = list(covers)
     cdef Py_ssize_t i
-    cdef uint64_t actor, stamp, last = 0
+    cdef uint64_t actor, timestamp, last = 0
     # One spare entry, so that a caller may insert the dot of a new value; at least one byte, so never NULL.
     cdef uint8_t* packed = <uint8_t*>PyMem_Malloc((len(pairs) + 1) * ENTRY_BYTES)
     if packed == NULL:
@@ -153,12 +153,12 @@ cdef uint8_t* entries_from(object covers, Py_ssize_t* count) except NULL:
         for i in range(len(pairs)):
             first, second = pairs[i]
             actor = as_uint64(first, "an actor")
-            stamp = as_uint64(second, "a stamp")
-            if (i and actor <= last) or stamp == 0:
+            timestamp = as_uint64(second, "a stamp")
+            if (i and actor <= last) or timestamp == 0:
                 raise InvalidRequest("entries must be sorted by actor, one per actor, with positive timestamps")
             last = actor
             store64(packed + i * ENTRY_BYTES, actor)
-            store64(packed + i * ENTRY_BYTES + 8, stamp)
+            store64(packed + i * ENTRY_BYTES + 8, timestamp)
     except BaseException:
         PyMem_Free(packed)
         raise
@@ -201,7 +201,7 @@ cdef bytes assemble(
         if pending and (i == source.value_count or actor_of(head) > new.actor):
             pending = False
             write_head(
-                out_head, new.actor, new.stamp, new.expires_at_ms, new.payload.len, new.metadata.len, new.flags, new.kind
+                out_head, new.actor, new.timestamp, new.expires_at_ms, new.payload.len, new.metadata.len, new.flags, new.kind
             )
             out_head += HEAD_BYTES
             memcpy(out_body, new.metadata.buf, new.metadata.len)
@@ -261,12 +261,12 @@ def encode(entries, values):
     if entry_count == 0 and value_count == 0:
         return b""
     for item in values:
-        actor, stamp, flags, kind, expires_at_ms, extra, content = item
+        actor, timestamp, flags, kind, expires_at_ms, extra, content = item
         metadata = bytes(extra)
         payload = bytes(content)
         check_sizes(len(metadata), len(payload))
         write_head(
-            head, as_uint64(actor, "an actor"), as_uint64(stamp, "a stamp"), as_time(expires_at_ms, "expires_at_ms"),
+            head, as_uint64(actor, "an actor"), as_uint64(timestamp, "a stamp"), as_time(expires_at_ms, "expires_at_ms"),
             len(payload), len(metadata), as_byte(flags, FLAG_TOMBSTONE, "flags"), as_byte(kind, 255, "kind"),
         )
         heads.append(PyBytes_FromStringAndSize(<const char*>head, HEAD_BYTES))
@@ -537,13 +537,13 @@ def fingerprints(Py_ssize_t count, digests, data, offsets):
 # ---- changes -------------------------------------------------------------------------------------------------------
 
 def event(
-    current, covers, actor, stamp, flags=0, kind=0, expires_at_ms=-1, metadata=b"", payload=b""
+    current, covers, actor, timestamp, flags=0, kind=0, expires_at_ms=-1, metadata=b"", payload=b""
 ):
     cdef NewValue new
     cdef Py_buffer view
     cdef int acquired = 0
     new.actor = as_uint64(actor, "actor")
-    new.stamp = as_uint64(stamp, "stamp")
+    new.timestamp = as_uint64(timestamp, "stamp")
     new.expires_at_ms = as_time(expires_at_ms, "expires_at_ms")
     new.flags = as_byte(flags, FLAG_TOMBSTONE, "flags")
     new.kind = as_byte(kind, 255, "kind")
@@ -565,13 +565,13 @@ def event(
 
 
 cpdef bytes replace(
-    bytes current, uint64_t actor, uint64_t stamp, int flags, int kind, expires_at_ms, metadata, payload
+    bytes current, uint64_t actor, uint64_t timestamp, int flags, int kind, expires_at_ms, metadata, payload
 ):
     cdef NewValue new
     cdef Py_buffer view
     if not (type(metadata) is bytes and type(payload) is bytes and 0 <= flags <= FLAG_TOMBSTONE and 0 <= kind <= 255):
-        return event(current, None, actor, stamp, flags, kind, expires_at_ms, metadata, payload)
-    new.actor, new.stamp, new.flags, new.kind = actor, stamp, flags, kind
+        return event(current, None, actor, timestamp, flags, kind, expires_at_ms, metadata, payload)
+    new.actor, new.timestamp, new.flags, new.kind = actor, timestamp, flags, kind
     new.expires_at_ms = as_time(expires_at_ms, "expires_at_ms")
     view.len, view.buf = len(current), PyBytes_AS_STRING(current)
     new.metadata.len, new.metadata.buf = len(<bytes>metadata), PyBytes_AS_STRING(metadata)
@@ -585,7 +585,7 @@ cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uin
     The entry of `writer` always stays. So does each entry with a value, even if this write replaces the value.
     """
     cdef uint64_t newest[LIMIT_ENTRIES]
-    cdef uint64_t actor, stamp
+    cdef uint64_t actor, timestamp
     cdef Py_ssize_t i, at, free_slots = LIMIT_ENTRIES, filled = 0, ties = 0, cursor = 0, left = 0
     cdef uint8_t* valued = <uint8_t*>PyMem_Malloc(count)
     if valued == NULL:
@@ -601,23 +601,23 @@ cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uin
     free_slots = max(free_slots, 0)
     # Collect the timestamps of the `free_slots` newest entries without values, greatest first.
     for i in range(count):
-        stamp = timestamp_of(entries + i * ENTRY_BYTES)
-        if valued[i] or free_slots == 0 or (filled == free_slots and stamp <= newest[free_slots - 1]):
+        timestamp = timestamp_of(entries + i * ENTRY_BYTES)
+        if valued[i] or free_slots == 0 or (filled == free_slots and timestamp <= newest[free_slots - 1]):
             continue
         at = min(filled, free_slots - 1)
         filled = at + 1
-        while at and newest[at - 1] < stamp:
+        while at and newest[at - 1] < timestamp:
             newest[at] = newest[at - 1]
             at -= 1
-        newest[at] = stamp
+        newest[at] = timestamp
     for i in range(filled):
         ties += newest[i] == newest[filled - 1]
     for i in range(count):
-        stamp = timestamp_of(entries + i * ENTRY_BYTES)
+        timestamp = timestamp_of(entries + i * ENTRY_BYTES)
         if not valued[i]:
-            if not filled or stamp < newest[filled - 1] or (stamp == newest[filled - 1] and not ties):
+            if not filled or timestamp < newest[filled - 1] or (timestamp == newest[filled - 1] and not ties):
                 continue
-            ties -= stamp == newest[filled - 1]
+            ties -= timestamp == newest[filled - 1]
         memmove(entries + left * ENTRY_BYTES, entries + i * ENTRY_BYTES, ENTRY_BYTES)
         left += 1
     PyMem_Free(valued)
@@ -641,8 +641,8 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
         if covers is not None:
             packed = entries_from(covers, &cover_count)
         if (
-            new.stamp <= greatest_timestamp(source.entries, source.entry_count)
-            or new.stamp <= greatest_timestamp(packed, cover_count)
+            new.timestamp <= greatest_timestamp(source.entries, source.entry_count)
+            or new.timestamp <= greatest_timestamp(packed, cover_count)
         ):
             raise InvalidRequest("the timestamp of a write must be greater than every timestamp in its version set and context")
         entries_bytes = (source.entry_count + cover_count + 1) * ENTRY_BYTES
@@ -655,7 +655,7 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
         if covers is not None:
             kept = mark_uncovered(&source, packed, cover_count, keep)
         store64(dot, new.actor)
-        store64(dot + 8, new.stamp)
+        store64(dot + 8, new.timestamp)
         entry_count = unite(source.entries, source.entry_count, packed, cover_count, united)
         entry_count = unite(united, entry_count, dot, 1, entries)
         if kept + 1 > LIMIT_SIBLINGS:

@@ -129,7 +129,7 @@ cdef class Writer:
     def __dealloc__(self):
         Py_XDECREF(self.data)
 
-    cpdef bint add(self, int kind, uint64_t request, parts, Py_ssize_t room) except -1:
+    cpdef bint add(self, int kind, uint64_t request, parts, Py_ssize_t held_bytes_max) except -1:
         cdef Py_ssize_t length, body
         cdef uint32_t size
         cdef uint8_t* out
@@ -138,7 +138,7 @@ cdef class Writer:
         if type(parts) is not tuple and type(parts) is not list:
             parts = tuple(parts)
         length = length_of(parts)
-        if <uint64_t>length > self.limit or self.held_bytes + length > room:
+        if <uint64_t>length > self.limit or self.held_bytes + length > held_bytes_max:
             return False
         body = self.held_bytes - self.start - HEADER
         if body > 0 and body + HEAD + length > self.joined_max:

@@ -200,19 +200,19 @@ cdef class CollectionIndex:
             return 0
         return SPARE if self.spare_bytes < self.spare_bytes_max else NAME_ON_DISK
 
-    cdef inline void account(self, const Element* one, int sign) noexcept:
-        cdef Py_ssize_t size = <Py_ssize_t>one.value_length or <Py_ssize_t>one.name_length - NAME_KEPT
-        self.size += sign * element_bytes(one)
-        if one.flags & ON_DISK:
+    cdef inline void account(self, const Element* element, int sign) noexcept:
+        cdef Py_ssize_t size = <Py_ssize_t>element.value_length or <Py_ssize_t>element.name_length - NAME_KEPT
+        self.size += sign * element_bytes(element)
+        if element.flags & ON_DISK:
             self.disk_bytes += sign * size
-        elif one.flags & SPARE:
+        elif element.flags & SPARE:
             self.spare_bytes += sign * size
 
-    cdef tuple stored(self, const Element* one):
+    cdef tuple stored(self, const Element* element):
         """The name and the version set of an element on disk."""
-        cdef uint64_t low = swap_bytes64(one.low)
+        cdef uint64_t low = swap_bytes64(element.low)
         cdef tuple found = self.read((<const char*>&low)[:8])
-        if found is None or len(found[0]) != PyBytes_GET_SIZE(self.key) + 1 + one.name_length:
+        if found is None or len(found[0]) != PyBytes_GET_SIZE(self.key) + 1 + element.name_length:
             self.fail()
         return found
 
@@ -220,25 +220,25 @@ cdef class CollectionIndex:
         self.is_outdated = True
         raise Misrouted("the collection has changed while it was read; nothing was done")
 
-    cdef inline bytes name(self, const Element* one):
-        if one.flags & NAME_ON_DISK:
-            return self.stored(one)[0][PyBytes_GET_SIZE(self.key) + 1:]
-        return name_of(one)[:one.name_length]
+    cdef inline bytes name(self, const Element* element):
+        if element.flags & NAME_ON_DISK:
+            return self.stored(element)[0][PyBytes_GET_SIZE(self.key) + 1:]
+        return name_of(element)[:element.name_length]
 
-    cdef bytes value_on_disk(self, const Element* one):
-        cdef bytes stored = self.stored(one)[1]
+    cdef bytes value_on_disk(self, const Element* element):
+        cdef bytes stored = self.stored(element)[1]
         cdef Set source
         cdef Shown shown
         if (
             stored is None
             or open_checked(<const uint8_t*>PyBytes_AS_STRING(stored), PyBytes_GET_SIZE(stored), &source) != FAULT_NONE
-            or not look_at(&source, one.low, self.cleared_at, self.expired_at_ms, &shown)
-            or shown.print != one.print
+            or not look_at(&source, element.low, self.cleared_at, self.expired_at_ms, &shown)
+            or shown.print != element.print
             or shown.view.value == NULL
-            or payload_bytes(shown.view.value) != one.value_length
+            or payload_bytes(shown.view.value) != element.value_length
         ):
             self.fail()
-        return (<const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value))[:one.value_length]
+        return (<const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value))[:element.value_length]
 
     cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1:
         """Refuse an oversized read before allocating, and pass the elements on disk to `read.expect`."""
@@ -285,15 +285,15 @@ cdef class CollectionIndex:
 
     # Lookups.
 
-    cdef inline void locate(self, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept:
+    cdef inline void locate(self, const Element* element, Py_ssize_t* block, Py_ssize_t* index) noexcept:
         # The engine removes a record before this index does, so a name may no longer be on disk. The element
         # is then found by a linear walk.
         cdef bint was_outdated = self.is_outdated
-        self.is_outdated = find_in_order(&self.order, one, block, index) > WALK_MAX or was_outdated
+        self.is_outdated = find_in_order(&self.order, element, block, index) > WALK_MAX or was_outdated
 
-    cdef inline void unrank(self, const Element* one) noexcept:
+    cdef inline void unrank(self, const Element* element) noexcept:
         cdef Py_ssize_t block, index
-        self.locate(one, &block, &index)
+        self.locate(element, &block, &index)
         remove_at(&self.order, block, index)
 
     cdef inline Element** find(self, uint64_t low) noexcept:
@@ -399,17 +399,17 @@ cdef class CollectionIndex:
         self.fingerprint = 0
         return 0
 
-    cdef int reinsert(self, Element* one) except -1:
+    cdef int reinsert(self, Element* element) except -1:
         """Insert an existing element into the hash table, `all` and the order, after `clear`."""
-        cdef Element** link = self.find(one.low)
-        if self.has_order or one.score:
-            insert_ordered(&self.order, one)
-        one.next = link[0]
-        link[0] = one
-        one.slot = <uint32_t>self.count
-        self.all[self.count] = one
+        cdef Element** link = self.find(element.low)
+        if self.has_order or element.score:
+            insert_ordered(&self.order, element)
+        element.next = link[0]
+        link[0] = element
+        element.slot = <uint32_t>self.count
+        self.all[self.count] = element
         self.count += 1
-        self.fingerprint ^= one.print
+        self.fingerprint ^= element.print
         return self.grow()
 
     # Changes.
@@ -489,21 +489,21 @@ cdef class CollectionIndex:
         return 0
 
     cdef int replace(
-        self, Element** place, Element* old, uint64_t low, const char* name, Py_ssize_t name_length, double score,
+        self, Element** link, Element* old, uint64_t low, const char* name, Py_ssize_t name_length, double score,
         Py_ssize_t value_length, uint8_t flags
     ) except -1:
         """Allocate an element, and replace the old one if there is one. The caller fills in the value."""
         cdef Py_ssize_t kept = NAME_KEPT if flags & NAME_ON_DISK else name_length, capacity, block, index
         cdef Element** all
         cdef Element* element
-        if old == NULL and self.count == self.room:
-            capacity = self.room + (self.room >> 1) + 4
+        if old == NULL and self.count == self.capacity:
+            capacity = self.capacity + (self.capacity >> 1) + 4
             all = <Element**>realloc(self.all, capacity * sizeof(Element*))
             if all == NULL:
                 raise MemoryError
-            self.size += (capacity - self.room) * <Py_ssize_t>sizeof(Element*)
+            self.size += (capacity - self.capacity) * <Py_ssize_t>sizeof(Element*)
             self.all = all
-            self.room = capacity
+            self.capacity = capacity
         element = <Element*>malloc(sizeof(Element) + kept + (0 if flags & ON_DISK else value_length))
         if element == NULL:
             raise MemoryError
@@ -516,14 +516,14 @@ cdef class CollectionIndex:
         if (self.has_order or score) and old != NULL:
             # Only the value changes.
             self.locate(old, &block, &index)
-            self.order.blocks[block][index].one = element
+            self.order.blocks[block][index].element = element
         elif self.has_order or score:
             try:
                 insert_ordered(&self.order, element)
             except MemoryError:
                 free(element)
                 raise
-        element.next = place[0]
+        element.next = link[0]
         self.account(element, 1)
         if old == NULL:
             element.slot = <uint32_t>self.count
@@ -536,14 +536,14 @@ cdef class CollectionIndex:
             self.account(old, -1)
             free(old)
         self.all[element.slot] = element
-        place[0] = element
+        link[0] = element
         return self.grow()
 
-    cdef int drop(self, Element** place) except -1:
+    cdef int drop(self, Element** link) except -1:
         """Remove an element. The last element of `all` moves into its slot."""
-        cdef Element* element = place[0]
+        cdef Element* element = link[0]
         cdef Py_ssize_t i, count
-        place[0] = element.next
+        link[0] = element.next
         self.count -= 1
         self.is_sorted = False
         self.all[element.slot] = self.all[self.count]
@@ -801,7 +801,7 @@ cdef class CollectionIndex:
     cpdef expire(self, int64_t now_ms):
         while 0 <= self.next_expiry() <= now_ms:
             self.expired_at_ms = self.next_expiry()
-            self.drop(self.find(self.order.blocks[0].one.low))
+            self.drop(self.find(self.order.blocks[0].element.low))
 
     def expiry(self, name):
         cdef const Element* element = self.find_name(name) if self.next_expiry() >= 0 else NULL
@@ -826,10 +826,10 @@ cdef class CollectionIndex:
         self.is_sorted = True
         return 0
 
-    cdef bytes value(self, const Element* one):
-        if one.flags & VALUE_ON_DISK:
-            return self.value_on_disk(one)
-        return text_of_score(one.score) if self.has_scores else value_of(one)[:one.value_length]
+    cdef bytes value(self, const Element* element):
+        if element.flags & VALUE_ON_DISK:
+            return self.value_on_disk(element)
+        return text_of_score(element.score) if self.has_scores else value_of(element)[:element.value_length]
 
     def __contains__(self, name):
         return self.find_name(name) != NULL
@@ -985,37 +985,37 @@ cdef class CollectionIndex:
         )
         rank = rank_at(&self.order, block, index)
         if behind and index < self.order.counts[block]:
-            element = self.order.blocks[block][index].one
+            element = self.order.blocks[block][index].element
             rank += compare_with(&self.order, element, <const char*>view.buf, view.len, NULL) == 0
         PyBuffer_Release(&view)
         if self.is_outdated:
             self.fail()
         return rank
 
-    cdef tuple run_of_names(self, const Limit* near, const Limit* far, bint reverse):
-        """Implement `by_name` when scores differ, so that names are unsorted. `near` is met first."""
+    cdef tuple run_of_names(self, const Limit* start_bound, const Limit* stop_bound, bint reverse):
+        """Implement `by_name` when scores differ, so that names are unsorted. `start_bound` is met first."""
         cdef Py_ssize_t first = 0, stop = self.count, middle, count = self.count
         cdef Element** found = self.ranked(&first, &stop)
         cdef Py_ssize_t last = count - 1
         if not (
-            is_within(&self.order, found[0 if reverse else last], near)
-            and is_within(&self.order, found[last if reverse else 0], far)
+            is_within(&self.order, found[0 if reverse else last], start_bound)
+            and is_within(&self.order, found[last if reverse else 0], stop_bound)
         ):
             free(found)
             return 0, 0
         stop = count
         if count <= WALKED_MAX:
-            while first < count and not is_within(&self.order, found[last - first if reverse else first], near):
+            while first < count and not is_within(&self.order, found[last - first if reverse else first], start_bound):
                 first += 1
         else:
             while first < stop:
                 middle = (first + stop) >> 1
-                if is_within(&self.order, found[last - middle if reverse else middle], near):
+                if is_within(&self.order, found[last - middle if reverse else middle], start_bound):
                     stop = middle
                 else:
                     first = middle + 1
         stop = first
-        while stop < count and is_within(&self.order, found[last - stop if reverse else stop], far):
+        while stop < count and is_within(&self.order, found[last - stop if reverse else stop], stop_bound):
             stop += 1
         free(found)
         return (count - stop, count - first) if reverse else (first, stop)
@@ -1097,7 +1097,7 @@ cdef class CollectionIndex:
             elif index == self.order.counts[block]:
                 block += 1
                 index = 0
-            element = self.order.blocks[block][index].one
+            element = self.order.blocks[block][index].element
             if element.value_length == PyBytes_GET_SIZE(value) and (
                 element.checksum == checksum and self.value_on_disk(element) == value
                 if element.flags & VALUE_ON_DISK

@@ -37,16 +37,16 @@ cdef struct Element:
 
 cdef struct Item:
     double score            # copied here, so that a search reads elements only on equal scores
-    Element* one
+    Element* element
 
 cdef struct Order:
     Item** blocks
     Py_ssize_t block_capacity   # BLOCK_MAX, or less while there is one block: most collections are small
     double* tops            # the last score of each block
     int32_t* counts
-    Py_ssize_t count, room  # of blocks
+    Py_ssize_t count, capacity  # of blocks
     # Compares an element with a sought name by reading the disk. `lower_bound` explains the arguments.
-    int (*compare_on_disk)(void* owner, const Element* one, const char* name, Py_ssize_t length, const Element* sought) noexcept nogil
+    int (*compare_on_disk)(void* owner, const Element* element, const char* name, Py_ssize_t length, const Element* sought) noexcept nogil
     void* owner
 
 
@@ -130,7 +130,7 @@ cdef inline void lower_bound(
     while low < high:
         middle = (low + high) >> 1
         if order.tops[middle] < score or (order.tops[middle] == score and compare_with(
-            order, order.blocks[middle][order.counts[middle] - 1].one, name, length, sought
+            order, order.blocks[middle][order.counts[middle] - 1].element, name, length, sought
         ) < 0):
             low = middle + 1
         else:
@@ -146,7 +146,7 @@ cdef inline void lower_bound(
     while low < high:
         middle = (low + high) >> 1
         if items[middle].score < score or (
-            items[middle].score == score and compare_with(order, items[middle].one, name, length, sought) < 0
+            items[middle].score == score and compare_with(order, items[middle].element, name, length, sought) < 0
         ):
             low = middle + 1
         else:
@@ -172,10 +172,10 @@ cdef inline Py_ssize_t find_in_order(
     """
     cdef Py_ssize_t steps = 0
     lower_bound_of(order, element, block, index)
-    if index[0] < order.counts[block[0]] and order.blocks[block[0]][index[0]].one == element:
+    if index[0] < order.counts[block[0]] and order.blocks[block[0]][index[0]].element == element:
         return 0
     block[0], index[0] = scores_below(order.tops, 1, order.count, element.score, False), 0
-    while order.blocks[block[0]][index[0]].one != element:
+    while order.blocks[block[0]][index[0]].element != element:
         steps += 1
         index[0] += 1
         if index[0] == order.counts[block[0]]:
@@ -224,7 +224,7 @@ cdef inline void copy_ranks(const Order* order, Py_ssize_t first, Py_ssize_t cou
     while count:
         taken = min(<Py_ssize_t>order.counts[block] - first, count)
         for i in range(taken):
-            out[i] = order.blocks[block][first + i].one
+            out[i] = order.blocks[block][first + i].element
         out += taken
         count -= taken
         block += 1
@@ -232,7 +232,7 @@ cdef inline void copy_ranks(const Order* order, Py_ssize_t first, Py_ssize_t cou
 
 
 cdef inline int grow(Order* order) except -1:
-    cdef Py_ssize_t capacity = 2 * order.room + 4
+    cdef Py_ssize_t capacity = 2 * order.capacity + 4
     cdef Item** blocks = <Item**>realloc(order.blocks, capacity * sizeof(Item*))
     if blocks != NULL:
         order.blocks = blocks
@@ -244,13 +244,13 @@ cdef inline int grow(Order* order) except -1:
         order.counts = counts
     if blocks == NULL or tops == NULL or counts == NULL:
         raise MemoryError
-    order.room = capacity
+    order.capacity = capacity
     return 0
 
 
 cdef inline int insert_block(Order* order, Py_ssize_t at) except -1:
     cdef Item* block
-    if order.count == order.room:
+    if order.count == order.capacity:
         grow(order)
     if order.count == 0:
         order.block_capacity = BLOCK_MIN
@@ -352,4 +352,4 @@ cdef inline void clear_order(Order* order) noexcept nogil:
     order.blocks = NULL
     order.tops = NULL
     order.counts = NULL
-    order.count = order.room = 0
+    order.count = order.capacity = 0

@@ -58,7 +58,7 @@ cdef enum:
 
 cdef struct Segment:
     const uint8_t* base
-    uint64_t room       # the length of the map
+    uint64_t mapped_bytes       # the length of the map
     uint64_t size       # the bytes that may be read
     uint8_t* cached     # a bit for each block that is known to be in the page cache; NULL: all are
     record_salt salt
@@ -78,9 +78,9 @@ cdef struct Space:
     uint64_t stretches[STRETCH_WORDS]  # a bit for each stretch that may have a key
 
 cdef struct Range:
-    # The cursor of a scan in digest order: a table, a slot index (`place`), and the last digest to return.
+    # The cursor of a scan in digest order: a table, a slot index, and the last digest to return.
     uint64_t partition
-    uint64_t place
+    uint64_t slot_index
     uint64_t stop_high
     uint64_t stop_low
     uint32_t stretch    # the current stretch, in a scan of one space
@@ -193,7 +193,7 @@ cdef class Keydir:
         acquire(held, &bytes_view, 0, "view")
         self.segments[handle].base = <const uint8_t*>bytes_view.buf
         PyBuffer_Release(&bytes_view)
-        self.segments[handle].room = held.nbytes
+        self.segments[handle].mapped_bytes = held.nbytes
         self.segments[handle].size = size
         self.segments[handle].cached = NULL if cached is None else <uint8_t*>PyByteArray_AS_STRING(cached)
         self.segments[handle].records = self.segments[handle].unscanned = 0
@@ -214,8 +214,8 @@ cdef class Keydir:
 
     def set_size(self, uint32_t segment, uint64_t size):
         self.check_segment(segment)
-        if size > self.segments[segment].room:
-            raise ValueError(f"size {size} exceeds the mapped view of {self.segments[segment].room} bytes")
+        if size > self.segments[segment].mapped_bytes:
+            raise ValueError(f"size {size} exceeds the mapped view of {self.segments[segment].mapped_bytes} bytes")
         self.segments[segment].size = size
 
     def live(self, uint32_t segment):
@@ -410,12 +410,12 @@ cdef class Keydir:
         else:
             self.spaces[slot.space].live_bytes += slot_bytes(slot)
 
-    cdef void drop(self, Table* table, uint64_t place, uint64_t count=1) noexcept nogil:
-        """Remove the keys of `count` adjacent slots, starting at index `place`."""
+    cdef void drop(self, Table* table, uint64_t slot_index, uint64_t count=1) noexcept nogil:
+        """Remove the keys of `count` adjacent slots, starting at `slot_index`."""
         cdef uint64_t i
-        for i in range(place, place + count):
+        for i in range(slot_index, slot_index + count):
             self.subtract_from_sums(&table.slots[i])
-        close_gap(table, place, count)
+        close_gap(table, slot_index, count)
         self.keys_ -= count
         self.unshrunk = self.partitions
 
@@ -528,7 +528,7 @@ cdef class Keydir:
         cdef int64_t count = 0
         cdef record_header header
         cdef index_entry entry
-        if base + size > self.segments[segment].room or base + size > 0x100000000:
+        if base + size > self.segments[segment].mapped_bytes or base + size > 0x100000000:
             raise ValueError(f"records up to {base + size} reach beyond segment {segment}")
         cdef uint8_t* cached = self.segments[segment].cached
         cdef uint64_t block
@@ -668,7 +668,7 @@ cdef class Keydir:
         self.check_segment(target)
         acquire(records, &view, 0, "records")
         try:
-            if base + <uint64_t>view.len > self.segments[target].room or base + <uint64_t>view.len > 0x100000000:
+            if base + <uint64_t>view.len > self.segments[target].mapped_bytes or base + <uint64_t>view.len > 0x100000000:
                 raise ValueError(f"records reach beyond segment {target}")
             while at + RECORD_HEADER <= <uint64_t>view.len:
                 if at == ahead:
@@ -919,7 +919,7 @@ cdef class Keydir:
         if not self.may_read(slot):
             return False
         probe.record = segment.base + slot.offset
-        probe.room = segment.size - slot.offset
+        probe.readable_bytes = segment.size - slot.offset
         probe.salt = &segment.salt
         probe.offset = slot.offset
         prefetch_record(probe.record, slot)
@@ -1049,7 +1049,7 @@ cdef class Keydir:
             return 0
         plan.status = STORED
         plan.record = segment.base + plan.slot.offset
-        plan.room = segment.size - plan.slot.offset
+        plan.readable_bytes = segment.size - plan.slot.offset
         plan.salt = &segment.salt
         plan.offset = plan.slot.offset
         prefetch_record(plan.record, plan.slot)
@@ -1122,11 +1122,11 @@ cdef class Keydir:
         walk.stop_high = byteswap64(walk.stop_high)
         walk.stop_low = byteswap64(walk.stop_low)
         walk.partition = high >> (64 - self.bits) if self.bits else 0
-        walk.place = 0
+        walk.slot_index = 0
         if self.tables[walk.partition].used:
-            walk.place = seek(&self.tables[walk.partition], high, low)
-            if not first and holds(&self.tables[walk.partition].slots[walk.place], high, low):
-                walk.place += 1
+            walk.slot_index = seek(&self.tables[walk.partition], high, low)
+            if not first and holds(&self.tables[walk.partition].slots[walk.slot_index], high, low):
+                walk.slot_index += 1
         return 0
 
     cdef Slot* next_slot(self, Range* walk) noexcept nogil:
@@ -1135,16 +1135,16 @@ cdef class Keydir:
         cdef Slot* slot
         while walk.partition < self.partitions:
             table = &self.tables[walk.partition]
-            while table.used and walk.place < table.allocated:
-                slot = &table.slots[walk.place]
-                walk.place += 1
+            while table.used and walk.slot_index < table.allocated:
+                slot = &table.slots[walk.slot_index]
+                walk.slot_index += 1
                 if slot.meta == 0 or slot.meta & SLOT_REMOVED:
                     continue
                 if slot.high > walk.stop_high or (slot.high == walk.stop_high and slot.low > walk.stop_low):
                     return NULL
                 return slot
             walk.partition += 1
-            walk.place = 0
+            walk.slot_index = 0
         return NULL
 
     cdef Slot* next_slot_in(self, Range* walk, uint32_t index) noexcept nogil:
@@ -1159,10 +1159,10 @@ cdef class Keydir:
         cdef uint64_t* stretches = self.spaces[index].stretches
         while walk.partition < self.partitions:
             table = &self.tables[walk.partition]
-            while table.used and walk.place < table.allocated:
-                slot = &table.slots[walk.place]
+            while table.used and walk.slot_index < table.allocated:
+                slot = &table.slots[walk.slot_index]
                 if slot.meta == 0:
-                    walk.place += 1
+                    walk.slot_index += 1
                     continue
                 if slot.high > walk.stop_high or (slot.high == walk.stop_high and slot.low > walk.stop_low):
                     return NULL
@@ -1174,19 +1174,19 @@ cdef class Keydir:
                     walk.found_none = walk.stretch != STRETCHES
                     walk.stretch = stretch
                     if not stretches[stretch >> 6] >> (stretch & 63) & 1:
-                        if not self.pass_over(walk, stretches):
+                        if not self.skip_to_next_stretch(walk, stretches):
                             return NULL
                         table = &self.tables[walk.partition]
                         continue
-                walk.place += 1
+                walk.slot_index += 1
                 if slot.space == index and not slot.meta & SLOT_REMOVED:
                     walk.found_none = False
                     return slot
             walk.partition += 1
-            walk.place = 0
+            walk.slot_index = 0
         return NULL
 
-    cdef bint pass_over(self, Range* walk, const uint64_t* stretches) noexcept nogil:
+    cdef bint skip_to_next_stretch(self, Range* walk, const uint64_t* stretches) noexcept nogil:
         """Advance a scan to the start of the next stretch whose bit is set. False if there is none."""
         cdef uint32_t stretch = walk.stretch + 1
         cdef uint64_t high
@@ -1196,7 +1196,7 @@ cdef class Keydir:
             return False
         high = <uint64_t>stretch << (64 - STRETCH_BITS)
         walk.partition = high >> (64 - self.bits) if self.bits else 0
-        walk.place = seek(&self.tables[walk.partition], high, 0) if self.tables[walk.partition].used else 0
+        walk.slot_index = seek(&self.tables[walk.partition], high, 0) if self.tables[walk.partition].used else 0
         return True
 
     def scan(self, after, stop, Py_ssize_t count, Py_ssize_t bytes_max=(1 << 30) - 1, uint32_t space=0):
@@ -1349,7 +1349,7 @@ cdef class Keydir:
             table = &self.tables[i]
             for at in range(table.crowds.count if table.crowds != NULL and table.used >= keys_min else 0):
                 crowd = <const Crowd*>(table.crowds + 1) + at
-                keys = crowd.places * <uint64_t>table.used // table.capacity
+                keys = crowd.homes * <uint64_t>table.used // table.capacity
                 if keys >= keys_min:
                     found[int(crowd.high).to_bytes(8, "big")] = keys
         return found

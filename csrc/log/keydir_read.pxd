@@ -2,7 +2,7 @@
 #
 # Access to a map may raise SIGBUS. So each step is plain C, and runs under `guard_run` (guard.h), which turns
 # the signal into an error result. After a fault, the caller fails the current record and resumes with the
-# next. `room` is the number of readable bytes from the start of a record.
+# next. `readable_bytes` is the number of readable bytes from the start of a record.
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
@@ -27,7 +27,7 @@ cdef enum:
 cdef struct Probe:
     # The arguments and results of a guarded read of one record. Results are written once, at its end.
     const uint8_t* record
-    uint64_t room
+    uint64_t readable_bytes
     const record_salt* salt
     uint64_t offset
     uint8_t digest[16]
@@ -43,7 +43,7 @@ cdef struct Plan:
     uint64_t low
     const uint8_t* record
     const record_salt* salt
-    uint64_t room
+    uint64_t readable_bytes
     uint64_t offset
     uint32_t name_length
     uint32_t value_length
@@ -83,7 +83,7 @@ cdef inline void read_header(void* argument) noexcept nogil:
     guard_barrier()
     probe.intact = (
         record_header_valid(probe.salt, probe.offset, &header)
-        and record_bytes(&header) <= probe.room
+        and record_bytes(&header) <= probe.readable_bytes
         and memcmp(header.digest, probe.digest, 16) == 0
     )
     probe.header = header
@@ -117,7 +117,7 @@ cdef inline void read_headers(void* argument) noexcept nogil:
             guard_barrier()
             memcpy(&header, plan.record, RECORD_HEADER)
             guard_barrier()
-            if record_header_valid(plan.salt, plan.offset, &header) and record_bytes(&header) <= plan.room and \
+            if record_header_valid(plan.salt, plan.offset, &header) and record_bytes(&header) <= plan.readable_bytes and \
                     memcmp(header.digest, work.digests + 16 * work.first, 16) == 0:
                 plan.name_length = record_name_length(&header)
                 plan.value_length = header.value_length

@@ -7,7 +7,7 @@
 # not uniform:
 #
 # - A *crowd* is a group of keys that share the first half of their digest, as the elements of one collection
-#   do. A large crowd gets a range of homes (`places`) of its own, in which the second half of the digest
+#   do. A large crowd gets a range of homes of its own, in which the second half of the digest
 #   selects a key's home. Leading bits that all keys of the crowd share are skipped, because hints share some.
 # - The other keys may be *skewed*: those of one hash tag, or those that are inserted or removed in digest
 #   order. Such a table divides the digest range into equal *bins*, and gives each bin homes according to its
@@ -32,13 +32,13 @@ cdef extern from *:
     static inline uint64_t scaled(uint64_t high, unsigned dropped, uint64_t range) {
         return (uint64_t)(((unsigned __int128)(high << dropped) * range) >> 64);
     }
-    static inline unsigned shared_bits(uint64_t one, uint64_t other) { return one == other ? 63u : (unsigned)__builtin_clzll(one ^ other); }
+    static inline unsigned shared_bits(uint64_t left, uint64_t right) { return left == right ? 63u : (unsigned)__builtin_clzll(left ^ right); }
     static inline unsigned bit_length(uint32_t x) { return x ? 32u - (unsigned)__builtin_clz(x) : 0u; }
     """
     uint64_t byteswap64(uint64_t x) nogil
     void prefetch(const void* p) nogil
     uint64_t scaled(uint64_t high, unsigned dropped, uint64_t range) nogil
-    unsigned shared_bits(uint64_t one, uint64_t other) nogil
+    unsigned shared_bits(uint64_t left, uint64_t right) nogil
     unsigned bit_length(uint32_t x) nogil
 
 cdef enum:
@@ -70,12 +70,12 @@ cdef struct Crowd:
     uint64_t high
     uint64_t low        # of its first key
     uint32_t before     # the number of homes of the crowds before it
-    uint32_t places
+    uint32_t homes
     uint32_t shared     # leading bits of `low` that all its keys shared at the last rebuild
 
 cdef struct Crowds:     # the sorted crowds follow this struct, and then the bins
     uint32_t count
-    uint32_t places
+    uint32_t homes
     uint32_t* bins      # the first home of each bin, and the end of the last; NULL: the table is not skewed
 
 cdef struct Table:
@@ -134,7 +134,7 @@ cdef inline uint64_t home_among(const Table* table, uint64_t high, uint64_t low)
     cdef const uint32_t* own = table.crowds.bins
     cdef uint64_t index
     if own == NULL:
-        index = scaled(high, table.bits, table.capacity - table.crowds.places)
+        index = scaled(high, table.bits, table.capacity - table.crowds.homes)
     else:
         own += scaled(high, table.bits, BINS)
         index = own[0] + scaled(high, table.bits + BIN_BITS, own[1] - own[0])
@@ -145,12 +145,12 @@ cdef inline uint64_t home_among(const Table* table, uint64_t high, uint64_t low)
         else:
             stop = middle
     if first == table.crowds.count:
-        return index + table.crowds.places
+        return index + table.crowds.homes
     if crowds[first].high == high:
         if shared_bits(low, crowds[first].low) >= crowds[first].shared:
-            index += scaled(low, crowds[first].shared, crowds[first].places)
+            index += scaled(low, crowds[first].shared, crowds[first].homes)
         elif low > crowds[first].low:
-            index += crowds[first].places - 1
+            index += crowds[first].homes - 1
     return index + crowds[first].before
 
 
@@ -263,8 +263,8 @@ cdef inline Py_ssize_t find_crowds(const Table* table, uint64_t capacity, Crowd*
                 out[found].low = low
                 out[found].shared = shared_bits(low, last)
                 out[found].before = <uint32_t>before
-                out[found].places = <uint32_t>(keys * capacity // table.used)
-                before += out[found].places
+                out[found].homes = <uint32_t>(keys * capacity // table.used)
+                before += out[found].homes
             found += 1
         elif counts != NULL:
             counts[scaled(high, table.bits, BINS)] += <uint32_t>keys
@@ -321,13 +321,13 @@ cdef inline Crowds* make_crowds(const Table* table, uint64_t capacity) except? N
     if plan == NULL:
         raise MemoryError()
     crowds = <Crowd*>(plan + 1)
-    plan.count, plan.places, plan.bins = <uint32_t>count, 0, NULL
+    plan.count, plan.homes, plan.bins = <uint32_t>count, 0, NULL
     if count:
         find_crowds(table, capacity, crowds, NULL)
-        plan.places = crowds[count - 1].before + crowds[count - 1].places
+        plan.homes = crowds[count - 1].before + crowds[count - 1].homes
     if skewed:
         plan.bins = <uint32_t*>(crowds + count)
-        fill_bins(plan.bins, counts, keys, capacity - plan.places, table.front)
+        fill_bins(plan.bins, counts, keys, capacity - plan.homes, table.front)
     return plan
 
 cdef inline int64_t rebuild(Table* table, uint64_t capacity, uint64_t tail, bint crowded) except -1:

@@ -432,10 +432,10 @@ cdef class Parser:
 
     # ---- commands ----
 
-    cpdef int pull(self, Batch batch, bytes prefix, Py_ssize_t room) except -1:
+    cpdef int pull(self, Batch batch, bytes prefix, Py_ssize_t operations_max) except -1:
         if prefix is None:
             raise TypeError("prefix must be bytes")
-        return self.advance(batch, prefix, room)
+        return self.advance(batch, prefix, operations_max)
 
     cpdef str drop_fast(self):
         cdef Text end = self.window + self.end
@@ -461,35 +461,35 @@ cdef class Parser:
         self.settle(False)
         return FAST_PATH[row]
 
-    cdef int advance(self, Batch batch, bytes prefix, Py_ssize_t room) except -1:
+    cdef int advance(self, Batch batch, bytes prefix, Py_ssize_t operations_max) except -1:
         cdef int result = AGAIN
         cdef Text start = <Text>PyBytes_AS_STRING(prefix)
         cdef Py_ssize_t prefix_length = PyBytes_GET_SIZE(prefix)
         if batch is not None:
             check_prefix(batch, prefix)
-            if room < 0:
-                raise ValueError(f"room must not be negative: {room}")
+            if operations_max < 0:
+                raise ValueError(f"operations_max must not be negative: {operations_max}")
         if self.failure is not None:
             raise ProtocolError(self.failure)
         self.arguments = NO_ARGUMENTS
         self.refusal = None
         if batch is not None:
-            room += batch.count
+            operations_max += batch.count
         while result >= AGAIN:
             if self.ready:
-                result = self.take_collected(batch, start, prefix_length, room)
+                result = self.take_collected(batch, start, prefix_length, operations_max)
             elif self.missing:
                 result = self.resume()
             elif self.position == self.end:
                 result = C_NEED_INPUT
             elif self.window[self.position] == c'*':
-                result = self.take_whole(batch, start, prefix_length, room)
+                result = self.take_whole(batch, start, prefix_length, operations_max)
             else:
                 result = self.take_line()
         self.settle(result == C_NEED_INPUT)
         return result
 
-    cdef int take_whole(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room) except -1:
+    cdef int take_whole(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t operations_max) except -1:
         """Parse the command at `position` in place. An incomplete or irregular command is left to `resume`."""
         cdef Text start = self.window + self.position
         cdef Text end = self.window + self.end
@@ -532,7 +532,7 @@ cdef class Parser:
                 done += 1
                 text = after + bulk + 2
             if done == count:
-                result = add_fast(batch, prefix, prefix_length, room, count, item, length, self.reads_only)
+                result = add_fast(batch, prefix, prefix_length, operations_max, count, item, length, self.reads_only)
                 if result == C_BATCH_FULL:
                     return result
                 self.position = span(self.window, text)
@@ -622,7 +622,7 @@ cdef class Parser:
         self.consume(part)
         return 0
 
-    cdef int take_collected(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room) except -1:
+    cdef int take_collected(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t operations_max) except -1:
         """Add the complete command in `partial` to the batch, or hand it out as arguments."""
         cdef int result
         cdef list arguments
@@ -630,7 +630,7 @@ cdef class Parser:
             self.refusal = self.excess
             self.drop_command()
             return C_COMMAND
-        result = add_arguments(batch, prefix, prefix_length, room, self.partial, self.reads_only)
+        result = add_arguments(batch, prefix, prefix_length, operations_max, self.partial, self.reads_only)
         if result == C_BATCH_FULL:
             return result
         arguments = self.partial
@@ -1107,7 +1107,7 @@ cdef class Runs:
         return commands, sent, rest, need_attention, unanswered
 
 
-cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t room, Runs runs):
+cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t operations_max, Runs runs):
     require(lanes, "lanes")
     require(batch, "batch")
     require(runs, "runs")
@@ -1124,7 +1124,7 @@ cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t room, Runs runs):
             continue
         before = batch.count
         try:
-            result = lane.advance(batch, lane.prefix, room)
+            result = lane.advance(batch, lane.prefix, operations_max)
             if result != C_NEED_INPUT:
                 others.append((lane.owner, result))
         except ProtocolError as error:

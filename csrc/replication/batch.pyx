@@ -112,31 +112,31 @@ cdef class Batch:
             return <const uint8_t*>PyBytes_AS_STRING(self.data)
         return <const uint8_t*>PyByteArray_AS_STRING(self.data)
 
-    cdef int allocate(self, Py_ssize_t room) except -1:
-        """Allocate the input columns for `room` operations."""
-        self.room = room
-        self.kinds = column(room)
-        self.digests = column(16 * room)
-        self.name_starts = column(8 * room)
-        self.name_lengths = column(8 * room)
-        self.payload_starts = column(8 * room)
-        self.payload_lengths = column(8 * room)
-        self.ttl_ms = column(8 * room)
-        self.commands = column(4 * room)
+    cdef int allocate(self, Py_ssize_t capacity) except -1:
+        """Allocate the input columns for `capacity` operations."""
+        self.capacity = capacity
+        self.kinds = column(capacity)
+        self.digests = column(16 * capacity)
+        self.name_starts = column(8 * capacity)
+        self.name_lengths = column(8 * capacity)
+        self.payload_starts = column(8 * capacity)
+        self.payload_lengths = column(8 * capacity)
+        self.ttl_ms = column(8 * capacity)
+        self.commands = column(4 * capacity)
         return 0
 
     cdef uint8_t* reserve(self, Py_ssize_t length) except NULL:
         """Make room for one more operation of `length` bytes. The caller has checked the limits."""
         cdef Py_ssize_t size, capacity
-        if self.count == self.room:
-            capacity = min(2 * self.room, self.operations_max)
+        if self.count == self.capacity:
+            capacity = min(2 * self.capacity, self.operations_max)
             PyByteArray_Resize(self.kinds, capacity)
             PyByteArray_Resize(self.digests, 16 * capacity)
             PyByteArray_Resize(self.commands, 4 * capacity)
             for item in (self.name_starts, self.name_lengths, self.payload_starts, self.payload_lengths, self.ttl_ms):
                 PyByteArray_Resize(item, 8 * capacity)
             # Update the capacity last, because resizing a column raises while a view of it exists.
-            self.room = capacity
+            self.capacity = capacity
         size = PyByteArray_GET_SIZE(self.data)
         if length > size - self.used:
             PyByteArray_Resize(self.data, min(max(2 * size, self.used + length), self.bytes_max))
@@ -382,11 +382,11 @@ cdef class Batch:
                 if takes_ttl(kinds[i]) and times[i] < 0 and not spaces[i] >> 31:
                     times[i] = ttl_ms
 
-    cpdef bint has_place(self, unsigned char place) except -1:
+    cpdef bint has_place(self, unsigned char routing) except -1:
         cdef Py_ssize_t i
         self.check()
         for i in range(self.count):
-            if <unsigned char>PyByteArray_AS_STRING(self.routing)[i] == place:
+            if <unsigned char>PyByteArray_AS_STRING(self.routing)[i] == routing:
                 return True
         return False
 
@@ -476,7 +476,7 @@ cdef class Batch:
 
     cdef int check_filled(self) except -1:
         """Raise ValueError if a caller has shortened an input column."""
-        cdef Py_ssize_t capacity = self.room
+        cdef Py_ssize_t capacity = self.capacity
         if self.kinds is None or (
             PyByteArray_GET_SIZE(self.kinds) < capacity
             or PyByteArray_GET_SIZE(self.digests) < 16 * capacity

@@ -1,4 +1,4 @@
-# The native expiry queue: a binary min-heap of 24 bytes per key, whose allocated capacity is `room`. It is
+# The native expiry queue: a binary min-heap of 24 bytes per key. It is
 # documented in sadik/kernels/reference/deadlines.py.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -18,7 +18,7 @@ cdef struct Item:
 
 cdef class Deadlines:
     cdef Item* items
-    cdef Py_ssize_t count, room
+    cdef Py_ssize_t count, capacity
 
     def __dealloc__(self):
         free(self.items)
@@ -32,14 +32,14 @@ cdef class Deadlines:
 
     @property
     def bytes_used(self):
-        return self.room * <Py_ssize_t>sizeof(Item)
+        return self.capacity * <Py_ssize_t>sizeof(Item)
 
-    cdef int resize(self, Py_ssize_t room) except -1:
-        cdef Item* moved = <Item*>realloc(self.items, room * sizeof(Item))
+    cdef int resize(self, Py_ssize_t capacity) except -1:
+        cdef Item* moved = <Item*>realloc(self.items, capacity * sizeof(Item))
         if moved == NULL:
             raise MemoryError
         self.items = moved
-        self.room = room
+        self.capacity = capacity
         return 0
 
     def add(self, Py_ssize_t count, digests, due):
@@ -55,9 +55,9 @@ cdef class Deadlines:
                 for i in range(count):
                     if times[i] < 0:
                         continue
-                    if self.count == self.room:
+                    if self.count == self.capacity:
                         # The heap grows by a quarter, because doubling would waste much memory with ten million keys.
-                        self.resize(max(<Py_ssize_t>CAPACITY_MIN, self.room + self.room // 4))
+                        self.resize(max(<Py_ssize_t>CAPACITY_MIN, self.capacity + self.capacity // 4))
                     item.due = times[i]
                     memcpy(item.digest, <const uint8_t*>digest_view.buf + 16 * i, 16)
                     self.rise(item)
@@ -105,6 +105,6 @@ cdef class Deadlines:
             memcpy(PyBytes_AS_STRING(expired) + 16 * taken, self.items[0].digest, 16)
             taken += 1
             self.drop_first()
-        if self.count < self.room // 2 and self.room > CAPACITY_MIN:
-            self.resize(max(<Py_ssize_t>CAPACITY_MIN, self.room - self.room // 4))
+        if self.count < self.capacity // 2 and self.capacity > CAPACITY_MIN:
+            self.resize(max(<Py_ssize_t>CAPACITY_MIN, self.capacity - self.capacity // 4))
         return expired if taken == count else expired[:16 * taken]

@@ -590,11 +590,11 @@ cdef class Tally:
 
     cdef int look(self, Py_ssize_t i, Py_ssize_t run) except -1:
         """Decide an operation if its replies allow it. Only `finish` decides forwarded operations."""
-        cdef int place = (<uint8_t*>PyByteArray_AS_STRING(self.batch.routing))[i]
+        cdef int routing = (<uint8_t*>PyByteArray_AS_STRING(self.batch.routing))[i]
         cdef int outcome
-        if self.state[i] == DECIDED or place == AT_OTHER or place == AT_FALLBACK or place == AT_ASKING:
+        if self.state[i] == DECIDED or routing == AT_OTHER or routing == AT_FALLBACK or routing == AT_ASKING:
             return 0
-        if place != AT_END:
+        if routing != AT_END:
             outcome = has_quorum(self.replies + i * self.sets, self.sets)
             if outcome < 0:
                 return 0

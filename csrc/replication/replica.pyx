@@ -281,11 +281,11 @@ cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stor
 cdef struct Arena:
     uint8_t* data
     Py_ssize_t used
-    Py_ssize_t room
+    Py_ssize_t capacity
 
 
 cdef int reserve(Arena* arena, Py_ssize_t more) except -1:
-    cdef Py_ssize_t capacity = arena.room
+    cdef Py_ssize_t capacity = arena.capacity
     cdef void* grown
     if arena.used + more <= capacity:
         return 0
@@ -295,7 +295,7 @@ cdef int reserve(Arena* arena, Py_ssize_t more) except -1:
     if grown == NULL:
         raise MemoryError
     arena.data = <uint8_t*>grown
-    arena.room = capacity
+    arena.capacity = capacity
     return 0
 
 
@@ -392,15 +392,15 @@ cpdef tuple merge(Batch batch, stored, timestamp_limit, int64_t now_ms=0):
     offsets = work.set_offsets
     try:
         arena.used = 0
-        arena.room = 128
+        arena.capacity = 128
         for i in range(work.count):
             length = work.payload_lengths[i]
             if length < 0 or work.payload_starts[i] < 0 or length > data_length or work.payload_starts[i] > data_length - length:
                 raise ValueError("a version set lies outside the data buffer")
             if not -1 <= work.previous[i] < i:
                 raise ValueError("previous must be -1 or the index of an earlier write")
-            arena.room += length
-        arena.data = <uint8_t*>PyMem_Malloc(arena.room)
+            arena.capacity += length
+        arena.data = <uint8_t*>PyMem_Malloc(arena.capacity)
         origins = <int32_t*>PyMem_Malloc((work.count + 1) * sizeof(int32_t))
         if arena.data == NULL or origins == NULL:
             raise MemoryError

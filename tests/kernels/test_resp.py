@@ -438,7 +438,7 @@ def test_prefix_is_checked(twin: Any) -> None:
     for prefix in (b"", b"\0", b"\1", b"\1ab", b"\2a", bytes([255]) + b"b" * 256):
         with pytest.raises(ValueError, match="prefix"):
             parser.pull(batch, prefix, 1)
-    with pytest.raises(ValueError, match="room"):
+    with pytest.raises(ValueError, match="operations_max"):
         parser.pull(batch, PREFIX, -1)
     longest = bytes([255]) + b"b" * 255
     assert parser.pull(batch, longest, 1) == twin.NEED_INPUT

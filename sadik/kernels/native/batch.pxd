@@ -59,7 +59,7 @@ cdef inline int payload_of(int kind) noexcept nogil:
 cdef class Batch:
     cdef readonly Py_ssize_t count, used, writes, longest
     cdef readonly Py_ssize_t operations_max, bytes_max
-    cdef Py_ssize_t room                # operations allocated in the columns that `record` fills
+    cdef Py_ssize_t capacity                # operations allocated in the columns that `record` fills
     cdef readonly object data           # a bytearray while it is being filled, or a packet's bytes
     cdef readonly bytearray kinds, digests, name_starts, name_lengths, payload_starts, payload_lengths, ttl_ms, commands
     cdef readonly bytearray previous, latest, routing, spaces, flushed_at, newest_only, flags
@@ -70,14 +70,14 @@ cdef class Batch:
 
     cpdef link(self)
     cpdef list buckets(self)
-    cpdef bint has_place(self, unsigned char place) except -1
+    cpdef bint has_place(self, unsigned char routing) except -1
     cpdef bint has_contexts(self) except -1
     cpdef bint has_due(self, int64_t first_ms, int64_t last_ms) except -1
     cpdef set_bucket(
         self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t flushed_at, bint newest_only=*, int64_t ttl_ms=*
     )
     cdef const uint8_t* text(self) except NULL
-    cdef int allocate(self, Py_ssize_t room) except -1
+    cdef int allocate(self, Py_ssize_t capacity) except -1
     cdef uint8_t* reserve(self, Py_ssize_t length) except NULL
     cdef void record(self, int kind, Py_ssize_t name, Py_ssize_t payload, int64_t ttl_ms, int command) noexcept
     cdef void repeat(self, int kind, int command, Py_ssize_t payload=*) noexcept

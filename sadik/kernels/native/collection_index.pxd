@@ -42,7 +42,7 @@ cdef class CollectionIndex:
     cdef Element** halves       # during a rehash: the doubled table, used for buckets below `split`
     cdef Py_ssize_t split
     cdef Element** all
-    cdef Py_ssize_t count, room
+    cdef Py_ssize_t count, capacity
     cdef Order order
     cdef bint has_order, has_scores, has_expiries, is_marked
     cdef bint is_sorted         # `all` is in the order of names
@@ -59,29 +59,29 @@ cdef class CollectionIndex:
 
     cpdef Py_ssize_t bytes_whole(self) noexcept
     cdef inline uint8_t flags_for(self, Py_ssize_t name_length, Py_ssize_t value_length) noexcept
-    cdef inline void account(self, const Element* one, int sign) noexcept
-    cdef tuple stored(self, const Element* one)
+    cdef inline void account(self, const Element* element, int sign) noexcept
+    cdef tuple stored(self, const Element* element)
     cdef int fail(self) except -1
-    cdef inline bytes name(self, const Element* one)
-    cdef bytes value_on_disk(self, const Element* one)
+    cdef inline bytes name(self, const Element* element)
+    cdef bytes value_on_disk(self, const Element* element)
     cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1
     cdef int check_size(self, Py_ssize_t size) except -1
     cdef list load_from_disk(self, Element** elements, Py_ssize_t count, int part)
-    cdef inline void locate(self, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept
-    cdef inline void unrank(self, const Element* one) noexcept
+    cdef inline void locate(self, const Element* element, Py_ssize_t* block, Py_ssize_t* index) noexcept
+    cdef inline void unrank(self, const Element* element) noexcept
     cdef inline Element** find(self, uint64_t low) noexcept
     cdef inline Element* half(self, Py_ssize_t number) noexcept
     cdef Element* find_name(self, name) except? NULL
     cdef int grow(self) except -1
     cdef int clear(self) except -1
-    cdef int reinsert(self, Element* one) except -1
+    cdef int reinsert(self, Element* element) except -1
     cdef inline bint is_own_element(self, const uint8_t* name, Py_ssize_t length) noexcept
     cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored) except -1
     cdef int replace(
-        self, Element** place, Element* old, uint64_t low, const char* name, Py_ssize_t name_length, double score,
+        self, Element** link, Element* old, uint64_t low, const char* name, Py_ssize_t name_length, double score,
         Py_ssize_t value_length, uint8_t flags
     ) except -1
-    cdef int drop(self, Element** place) except -1
+    cdef int drop(self, Element** link) except -1
     cpdef Py_ssize_t bytes_used(self) noexcept
     cpdef put(self, digest, name, stored)
     cpdef uint64_t mark(self) except? 0
@@ -91,11 +91,11 @@ cdef class CollectionIndex:
     cpdef Py_ssize_t count_expired(self, int64_t now_ms) noexcept
     cpdef expire(self, int64_t now_ms)
     cdef int sort_small(self) except -1
-    cdef bytes value(self, const Element* one)
+    cdef bytes value(self, const Element* element)
     cpdef bytes encode(self, int part, int protocol)
     cdef int check_sorted(self) except -1
     cdef Py_ssize_t rank_of_name(self, name, bint behind) except -1
-    cdef tuple run_of_names(self, const Limit* near, const Limit* far, bint reverse)
+    cdef tuple run_of_names(self, const Limit* start_bound, const Limit* stop_bound, bint reverse)
     cdef Element** ranked(self, Py_ssize_t* first, Py_ssize_t* stop) except? NULL
     cpdef list entries(self, Py_ssize_t first, Py_ssize_t stop)
     cpdef list names(self)

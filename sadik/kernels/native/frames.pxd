@@ -27,7 +27,7 @@ cdef class Writer:
     cdef readonly Py_ssize_t held_bytes
     cdef int64_t frames
 
-    cpdef bint add(self, int kind, uint64_t request, parts, Py_ssize_t room) except -1
+    cpdef bint add(self, int kind, uint64_t request, parts, Py_ssize_t held_bytes_max) except -1
     cpdef bytes take(self)
     cdef void close_frame(self) noexcept
     cdef int grow(self, Py_ssize_t more) except -1

@@ -50,13 +50,13 @@ cdef class Parser:
     cdef int exceed(self, Py_ssize_t missing, str text) except -1
     cdef bint skip(self) noexcept
     cpdef str drop_fast(self)
-    cpdef int pull(self, Batch batch, bytes prefix, Py_ssize_t room) except -1
-    cdef int advance(self, Batch batch, bytes prefix, Py_ssize_t room) except -1
-    cdef int take_whole(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room) except -1
+    cpdef int pull(self, Batch batch, bytes prefix, Py_ssize_t operations_max) except -1
+    cdef int advance(self, Batch batch, bytes prefix, Py_ssize_t operations_max) except -1
+    cdef int take_whole(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t operations_max) except -1
     cdef int resume(self) except -1
     cdef inline void consume(self, Py_ssize_t length) noexcept
     cdef int collect(self) except -1
-    cdef int take_collected(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room) except -1
+    cdef int take_collected(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t operations_max) except -1
     cdef int hand_out(self, list arguments) except -1
     cdef Py_ssize_t find(self, unsigned char mark) noexcept
     cdef Text long_number(self, Py_ssize_t* value, str line_name, str number_name) except? NULL
@@ -114,7 +114,7 @@ cdef class Runs:
     cpdef tuple answer(self, numbers, Batch batch, int64_t now_ms=*)
 
 
-cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t room, Runs runs)
+cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t operations_max, Runs runs)
 cpdef bytes bulk(value)
 cpdef bytes array(items)
 cpdef bytes bulk_array(list items)

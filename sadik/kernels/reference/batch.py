@@ -434,9 +434,9 @@ class Batch:
             if self.kinds[i] in WITH_TTL and times[i] < 0 <= ttl_ms and not element:
                 put(self.ttl_ms, "q", i, ttl_ms)
 
-    def has_place(self, place: int) -> bool:
+    def has_place(self, routing: int) -> bool:
         """Whether some operation has this value in the column ``routing``."""
-        return place in self.routing[: self.count]
+        return routing in self.routing[: self.count]
 
     def has_contexts(self) -> bool:
         """Return True if the batch has a CONTEXT_GET or CONTEXT_PUT."""

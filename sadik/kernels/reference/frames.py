@@ -129,15 +129,15 @@ class Writer:
     def held_bytes(self) -> int:
         return sum(HEADER_BYTES + len(frame) for frame in self._frames)
 
-    def add(self, kind: int, request: int, parts: Sequence[Buffer], room: int) -> bool:
+    def add(self, kind: int, request: int, parts: Sequence[Buffer], held_bytes_max: int) -> bool:
         """Add a message whose payload is all parts in order, copied once.
 
         Args:
             kind: 1 to 255.
             request: uint64.
-            room: The limit on ``held_bytes`` plus the length of this payload.
+            held_bytes_max: The limit on ``held_bytes`` plus the length of this payload.
         Returns:
-            False, and nothing is added: the payload exceeds ``room`` or ``payload_bytes_max``.
+            False, and nothing is added: the payload exceeds ``held_bytes_max`` or ``payload_bytes_max``.
         Raises:
             ValueError: ``kind`` out of range.
             OverflowError: ``request`` out of range.
@@ -148,7 +148,7 @@ class Writer:
             raise ValueError(f"kind must be 1 to 255, not {kind}")
         views = [memoryview(part) for part in parts]
         length = sum(view.nbytes for view in views)
-        if length > self.payload_bytes_max or self.held_bytes + length > room:
+        if length > self.payload_bytes_max or self.held_bytes + length > held_bytes_max:
             return False
         head = bytes([kind]) + request.to_bytes(8, "little") + length.to_bytes(4, "little")
         message = head + b"".join(views)

@@ -304,18 +304,18 @@ class Tally:
                 _set_needs(need, 0, view, partition, *((w, pw) if write else (r, pr)), not write, is_strict)
                 if write and table.next_n:
                     _set_needs(need, 1, table, partition, next_w, next_pw, False, is_strict)
-            place, bit = _choose_place(view, partition, coordinator, need, source)
+            routing, bit = _choose_routing(view, partition, coordinator, need, source)
             if mark_of(batch.digest(i)) in self._asking:
-                if place == HERE and table.nodes > 1:
-                    place = ASKING
-                elif place not in (HERE, OTHER):
+                if routing == HERE and table.nodes > 1:
+                    routing = ASKING
+                elif routing not in (HERE, OTHER):
                     # The handler repeats the whole command, so its later operations must not run either.
                     self._held.add(mark_of(batch.digest(i)))
                     batch.routing[i], batch.status[i] = END, AGAIN
                     continue
-            batch.routing[i] = place
-            bits |= bit | HAS_UPDATES * (updates and write and place == HERE)
-            if place == END:
+            batch.routing[i] = routing
+            bits |= bit | HAS_UPDATES * (updates and write and routing == HERE)
+            if routing == END:
                 batch.status[i] = FAILED
             elif _farthest_asked(need, 0, view, partition):
                 bits |= CROSS_SITE
@@ -464,10 +464,10 @@ class Tally:
     def _decide(self, i: int) -> None:
         """Decide an operation if that can be done."""
         count = self._counts[i]
-        place = self.batch.routing[i]
-        if count.decided or place in (OTHER, FALLBACK, ASKING):
+        routing = self.batch.routing[i]
+        if count.decided or routing in (OTHER, FALLBACK, ASKING):
             return
-        outcome = place == END or has_quorum(count.needed, count.received, count.outstanding)
+        outcome = routing == END or has_quorum(count.needed, count.received, count.outstanding)
         if outcome is None:
             return
         if not outcome:
@@ -576,7 +576,7 @@ def _farthest_asked(need: list[int], following: int, table: Table, partition: in
     return farthest
 
 
-def _choose_place(
+def _choose_routing(
     table: Table, partition: int, coordinator: int, need: list[int], source: int
 ) -> tuple[int, int]:
     """Choose an operation's place. Also returns the bit that it adds to the result of ``route``."""

@@ -391,7 +391,7 @@ class _Clock(NamedTuple):
     series_earliest: int
     now_ms: int
 
-    def stamp(self, known: int) -> int:
+    def mint(self, known: int) -> int:
         """Choose a write's timestamp, above ``known``. Returns 0 if that would exceed ``timestamp_limit``."""
         timestamp = max(self.timestamp_reserved, known + 1)
         if timestamp >= 2**64:
@@ -405,7 +405,7 @@ class _Clock(NamedTuple):
 
 def _is_timestamped_after(current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
     """Whether a write's timestamp would lie after an expiry, so that the write would survive it."""
-    return 0 <= expires_at_ms <= clock.stamp(max(timestamp_max(current), view.cleared_at)) >> 16
+    return 0 <= expires_at_ms <= clock.mint(max(timestamp_max(current), view.cleared_at)) >> 16
 
 
 def _meets_expiry(current: bytes, view: View, clock: _Clock) -> bool:
@@ -484,7 +484,7 @@ def _add(
     (amount,) = numbers(payload, "q")
     if not -(2**63) <= int(text) + amount < 2**63:
         return columns.AGAIN, b""
-    timestamp = clock.stamp(max(timestamp_max(current), view.cleared_at))
+    timestamp = clock.mint(max(timestamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     return columns.OK, increment(
@@ -509,7 +509,7 @@ def _score(
     (score,), total = struct.unpack("<d", base), view.total or 0
     if not (abs(total) < 2**50 * _UNIT and abs(score) < 2**51):
         return columns.AGAIN, b""
-    timestamp = clock.stamp(max(timestamp_max(current), view.cleared_at))
+    timestamp = clock.mint(max(timestamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     batch.answer(i, columns.OK, score_text(score + (total + units) / _UNIT))
@@ -532,7 +532,7 @@ def _replace(
     writer = ephemeral(clock.actor) if 0 <= gone_at_ms <= expires_at_ms and not makes else clock.actor
     if len({writer, *(known for known, _ in context(current))}) > ENTRIES_MAX:
         return columns.LIMIT, b""
-    timestamp = clock.stamp(max(timestamp_max(current), view.cleared_at))
+    timestamp = clock.mint(max(timestamp_max(current), view.cleared_at))
     if not timestamp:
         return columns.CLOCK, b""
     if clock.timestamp_earliest and batch.kinds[i] & UPDATES:

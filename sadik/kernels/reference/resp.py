@@ -162,41 +162,41 @@ class Parser:
         """The bytes of commands that are not pulled yet, including an incomplete one; 0 after an error."""
         return len(self._input)
 
-    def pull(self, batch: Batch | None, prefix: bytes, room: int) -> int:
+    def pull(self, batch: Batch | None, prefix: bytes, operations_max: int) -> int:
         """Take the next commands from the input.
 
-        Fast-path commands are added to ``batch`` until this call has added ``room`` >= 0 operations. Any
-        other command, a full batch or the end of the input stops it earlier. A command takes the fast path if
-        it is in ``FAST_PATH``, has valid arguments, and would fit into an empty batch. Valid arguments are
-        keys of 1 to 65535 bytes, canonical integers, and a TTL of 1 to 2**48 milliseconds. Other commands are
-        returned in ``arguments``. With ``batch=None`` all commands are, which is used in MULTI, before AUTH,
-        and with client options.
+        Fast-path commands are added to ``batch`` until this call has added ``operations_max`` >= 0
+        operations. Any other command, a full batch or the end of the input stops it earlier. A command takes
+        the fast path if it is in ``FAST_PATH``, has valid arguments, and would fit into an empty batch. Valid
+        arguments are keys of 1 to 65535 bytes, canonical integers, and a TTL of 1 to 2**48 milliseconds.
+        Other commands are returned in ``arguments``. With ``batch=None`` all commands are, which is used in
+        MULTI, before AUTH, and with client options.
 
         Args:
             prefix: ``bucket length | bucket``, the first part of each name. It is ignored without a batch.
         Returns:
             NEED_INPUT, COMMAND or BATCH_FULL. BATCH_FULL leaves the command in the input, so pulling again
-            into the same batch, or with ``room`` 0, returns BATCH_FULL again.
+            into the same batch, or with ``operations_max`` 0, returns BATCH_FULL again.
         Raises:
             ProtocolError: The text is Redis' own, without ``-ERR ``. It may contain any byte as the character
                 of that number, so encode it as latin-1. An empty text means that the connection must be
                 closed at once, without a reply (``POST`` and ``Host:``, a browser's cross-protocol request).
                 Commands that this call added before the error are in the batch, and must be run and answered
                 first. All other input is dropped, and every later call raises the same error.
-            ValueError: ``prefix`` is not of that form, ``room`` is negative, or the batch is linked; nothing
-                was taken.
+            ValueError: ``prefix`` is not of that form, ``operations_max`` is negative, or the batch is
+                linked; nothing was taken.
         Cost: about 50 ns per operation of 100 bytes, 200 ns per call.
         """
         if batch is not None:
             check_prefix(batch, prefix)
-            if room < 0:
-                raise ValueError(f"room must not be negative: {room}")
+            if operations_max < 0:
+                raise ValueError(f"operations_max must not be negative: {operations_max}")
         if self._failure is not None:
             raise ProtocolError(self._failure)
         self.arguments = []
         self.refusal = None
         try:
-            return self._pull(batch, prefix, room)
+            return self._pull(batch, prefix, operations_max)
         except ProtocolError as error:
             self._failure = str(error)
             self._input = bytearray()
@@ -216,8 +216,8 @@ class Parser:
                 return command[0][0].decode().lower()
         return ""
 
-    def _pull(self, batch: Batch | None, prefix: bytes, room: int) -> int:
-        limit = room + (batch.count if batch is not None else 0)
+    def _pull(self, batch: Batch | None, prefix: bytes, operations_max: int) -> int:
+        limit = operations_max + (batch.count if batch is not None else 0)
         while True:
             command = None if self._excess else self._command()
             if self._excess:
@@ -622,7 +622,7 @@ class Runs:
 
 
 def take_fast(
-    lanes: list[ClientBuffer], batch: Batch, room: int, runs: Runs
+    lanes: list[ClientBuffer], batch: Batch, operations_max: int, runs: Runs
 ) -> tuple[list[tuple[Any, int | ProtocolError]], int]:
     """Pull the fast-path commands of all client buffers into one batch, and add their runs to ``runs``.
 
@@ -640,7 +640,7 @@ def take_fast(
         if lane.is_fast:
             before = batch.count
             try:
-                result = lane.pull(batch, lane.prefix, room)
+                result = lane.pull(batch, lane.prefix, operations_max)
             except ProtocolError as error:
                 result = error
             if batch.count > before:

@@ -117,10 +117,10 @@ def check_time(time_ms: int) -> None:
 
 
 def checked_entries(entries: Entries) -> list[tuple[int, int]]:
-    pairs = [(actor, stamp) for actor, stamp in entries]
-    for actor, stamp in pairs:
-        check_uint64(actor, stamp)
-    if any(left[0] >= right[0] for left, right in pairwise(pairs)) or any(stamp == 0 for _, stamp in pairs):
+    pairs = [(actor, timestamp) for actor, timestamp in entries]
+    for actor, timestamp in pairs:
+        check_uint64(actor, timestamp)
+    if any(left[0] >= right[0] for left, right in pairwise(pairs)) or any(timestamp == 0 for _, timestamp in pairs):
         raise InvalidRequest("entries must be sorted by actor, one per actor, with positive timestamps")
     return pairs
 
@@ -178,9 +178,9 @@ def encode(entries: Entries, values: Sequence[Value]) -> bytes:
     checked = []
     if len(pairs) > COUNT_MAX or len(values) > COUNT_MAX:
         raise InvalidRequest(f"a version set holds at most {COUNT_MAX} entries and as many values")
-    for actor, stamp, flags, kind, expires_at_ms, metadata, payload in values:
-        check_fields(actor, stamp, flags, kind, expires_at_ms, metadata, payload)
-        checked.append(Value(actor, stamp, flags, kind, expires_at_ms, bytes(metadata), bytes(payload)))
+    for actor, timestamp, flags, kind, expires_at_ms, metadata, payload in values:
+        check_fields(actor, timestamp, flags, kind, expires_at_ms, metadata, payload)
+        checked.append(Value(actor, timestamp, flags, kind, expires_at_ms, bytes(metadata), bytes(payload)))
     if not pairs and checked:
         raise InvalidRequest("not a version set: it holds values without entries")
     if rule := broken_rule(pairs, checked):
@@ -189,9 +189,9 @@ def encode(entries: Entries, values: Sequence[Value]) -> bytes:
 
 
 def check_fields(
-    actor: int, stamp: int, flags: int, kind: int, expires_at_ms: int, metadata: bytes, payload: bytes
+    actor: int, timestamp: int, flags: int, kind: int, expires_at_ms: int, metadata: bytes, payload: bytes
 ) -> None:
-    check_uint64(actor, stamp)
+    check_uint64(actor, timestamp)
     check_time(expires_at_ms)
     if not 0 <= flags <= TOMBSTONE or not 0 <= kind <= 255:
         raise InvalidRequest(f"flags must be 0 to {TOMBSTONE} and kind 0 to 255")
@@ -216,12 +216,12 @@ def decode(data: Buffer) -> tuple[list[tuple[int, int]], list[Value]]:
     except struct.error:
         raise CorruptRecord("not a version set: its length differs from what it declares") from None
     values = []
-    for actor, stamp, expires_at_ms, payload_length, metadata_length, flags, kind in heads:
+    for actor, timestamp, expires_at_ms, payload_length, metadata_length, flags, kind in heads:
         metadata = raw[at : at + metadata_length]
         at += metadata_length
         payload = raw[at : at + payload_length]
         at += payload_length
-        values.append(Value(actor, stamp, flags, kind, expires_at_ms, metadata, payload))
+        values.append(Value(actor, timestamp, flags, kind, expires_at_ms, metadata, payload))
     if at != len(raw):
         raise CorruptRecord("not a version set: its length differs from what it declares")
     if rule := broken_rule(entries, values):
@@ -236,8 +236,8 @@ def validate(data: Buffer) -> None:
 
 def union(left: Entries, right: Entries) -> list[tuple[int, int]]:
     seen = dict(left)
-    for actor, stamp in right:
-        seen[actor] = max(stamp, seen.get(actor, 0))
+    for actor, timestamp in right:
+        seen[actor] = max(timestamp, seen.get(actor, 0))
     return sorted(seen.items())
 
 
@@ -248,7 +248,7 @@ def uncovered(values: list[Value], covers: Entries) -> list[Value]:
 
 def without_oldest(entries: Entries, with_values: set[int]) -> list[tuple[int, int]]:
     """Truncate a clock to ENTRIES_MAX by dropping the oldest entries whose actors have no values."""
-    others = sorted((-stamp, actor) for actor, stamp in entries if actor not in with_values)
+    others = sorted((-timestamp, actor) for actor, timestamp in entries if actor not in with_values)
     kept = with_values | {actor for _, actor in others[: max(0, ENTRIES_MAX - len(with_values))]}
     return [entry for entry in entries if entry[0] in kept]
 
@@ -257,7 +257,7 @@ def event(
     current: Buffer,
     covers: Entries | None,
     actor: int,
-    stamp: int,
+    timestamp: int,
     flags: int = 0,
     kind: int = 0,
     expires_at_ms: int = -1,
@@ -272,22 +272,22 @@ def event(
     (Dynamo 4.4). A replica may then bring an old value back as a sibling, but the key stays writable.
 
     Raises:
-        InvalidRequest: ``stamp`` is not greater than every timestamp in ``current`` and ``covers``, or a
+        InvalidRequest: ``timestamp`` is not greater than every timestamp in ``current`` and ``covers``, or a
             tombstone has a payload.
         LimitReached: More than SIBLINGS_MAX values would remain.
     """
-    new = Value(actor, stamp, flags, kind, expires_at_ms, bytes(metadata), bytes(payload))
+    new = Value(actor, timestamp, flags, kind, expires_at_ms, bytes(metadata), bytes(payload))
     check_fields(*new)
     if flags == TOMBSTONE and payload:
         raise InvalidRequest("a tombstone must not have a payload")
     entries, values = decode(current)
     covered = [] if covers is None else checked_entries(covers)
-    if any(stamp <= known for _, known in [*entries, *covered]) or stamp == 0:
+    if any(timestamp <= known for _, known in [*entries, *covered]) or timestamp == 0:
         raise InvalidRequest(
             "the timestamp of a write must be greater than every timestamp in its version set and context"
         )
     kept = [] if covers is None else uncovered(values, covered)
-    entries = union(union(entries, covered), [(actor, stamp)])
+    entries = union(union(entries, covered), [(actor, timestamp)])
     if len(kept) + 1 > SIBLINGS_MAX:
         raise LimitReached(f"the write would leave more than {SIBLINGS_MAX} siblings")
     if len(entries) > ENTRIES_MAX:
@@ -298,7 +298,7 @@ def event(
 def replace(
     current: bytes,
     actor: int,
-    stamp: int,
+    timestamp: int,
     flags: int,
     kind: int,
     expires_at_ms: int,
@@ -306,7 +306,7 @@ def replace(
     payload: Buffer,
 ) -> bytes:
     """An ``event`` that replaces all siblings. The actor and the timestamp must fit into 64 bits."""
-    return event(current, None, actor, stamp, flags, kind, expires_at_ms, metadata, payload)
+    return event(current, None, actor, timestamp, flags, kind, expires_at_ms, metadata, payload)
 
 
 def merge(left: Buffer, right: Buffer) -> bytes:
@@ -456,7 +456,7 @@ def context(data: Buffer) -> list[tuple[int, int]]:
 
 def timestamp_max(data: Buffer) -> int:
     """The greatest timestamp in the entries, or 0 for the empty set."""
-    return max((stamp for _, stamp in context(data)), default=0)
+    return max((timestamp for _, timestamp in context(data)), default=0)
 
 
 def age(value: Value) -> tuple[int, int]:
