@@ -153,7 +153,7 @@ cdef uint8_t* entries_from(object covers, Py_ssize_t* count) except NULL:
         for i in range(len(pairs)):
             first, second = pairs[i]
             actor = as_uint64(first, "an actor")
-            timestamp = as_uint64(second, "a stamp")
+            timestamp = as_uint64(second, "a timestamp")
             if (i and actor <= last) or timestamp == 0:
                 raise InvalidRequest("entries must be sorted by actor, one per actor, with positive timestamps")
             last = actor
@@ -266,7 +266,7 @@ def encode(entries, values):
         payload = bytes(content)
         check_sizes(len(metadata), len(payload))
         write_head(
-            head, as_uint64(actor, "an actor"), as_uint64(timestamp, "a stamp"), as_time(expires_at_ms, "expires_at_ms"),
+            head, as_uint64(actor, "an actor"), as_uint64(timestamp, "a timestamp"), as_time(expires_at_ms, "expires_at_ms"),
             len(payload), len(metadata), as_byte(flags, FLAG_TOMBSTONE, "flags"), as_byte(kind, 255, "kind"),
         )
         heads.append(PyBytes_FromStringAndSize(<const char*>head, HEAD_BYTES))
@@ -543,7 +543,7 @@ def event(
     cdef Py_buffer view
     cdef int acquired = 0
     new.actor = as_uint64(actor, "actor")
-    new.timestamp = as_uint64(timestamp, "stamp")
+    new.timestamp = as_uint64(timestamp, "timestamp")
     new.expires_at_ms = as_time(expires_at_ms, "expires_at_ms")
     new.flags = as_byte(flags, FLAG_TOMBSTONE, "flags")
     new.kind = as_byte(kind, 255, "kind")

@@ -734,7 +734,7 @@ cdef class Keydir:
             acquire(digest, &view, 0, "digest")
             try:
                 if view.len != 16:
-                    raise ValueError(f"digest has {view.len} bytes, 16 are needed")
+                    raise ValueError(f"digest has {view.len} bytes, but 16 are needed")
                 memcpy(&high, view.buf, 8)
                 memcpy(&low, <uint8_t*>view.buf + 8, 8)
             finally:

@@ -78,11 +78,11 @@ def crc32c(data, seed=0):
 
 cdef int check_lengths(Py_ssize_t digest, Py_ssize_t name, Py_ssize_t value) except -1:
     if digest != 16:
-        raise ValueError(f"digest has {digest} bytes, 16 are needed")
+        raise ValueError(f"digest has {digest} bytes, but 16 are needed")
     if name > <Py_ssize_t>RECORD_NAME_MAX:
-        raise ValueError(f"name has {name} bytes, at most {RECORD_NAME_MAX} are allowed")
+        raise ValueError(f"name must be at most {RECORD_NAME_MAX} bytes, not {name}")
     if value > <Py_ssize_t>RECORD_VALUE_MAX:
-        raise ValueError(f"value has {value} bytes, at most {RECORD_VALUE_MAX} are allowed")
+        raise ValueError(f"value must be at most {RECORD_VALUE_MAX} bytes, not {value}")
     return 0
 
 

@@ -85,9 +85,9 @@ cdef class Tree:
 
     def __cinit__(self, int leaf_bits=10, int skip_bits=DIGEST_BITS // 2):
         if not 1 <= leaf_bits <= BITS_MAX:
-            raise ValueError(f"leaf_bits is {leaf_bits}, must be 1 to {BITS_MAX}")
+            raise ValueError(f"leaf_bits must be 1 to {BITS_MAX}, not {leaf_bits}")
         if not 0 <= skip_bits <= DIGEST_BITS - leaf_bits:
-            raise ValueError(f"skip_bits is {skip_bits}, must be 0 to {DIGEST_BITS - leaf_bits}")
+            raise ValueError(f"skip_bits must be 0 to {DIGEST_BITS - leaf_bits}, not {skip_bits}")
         self.bits = leaf_bits
         self.skip = skip_bits
         self.levels = (leaf_bits + FAN_BITS - 1) // FAN_BITS
@@ -131,7 +131,7 @@ cdef class Tree:
 
     def leaf_sum(self, Py_ssize_t leaf):
         if not 0 <= leaf < <Py_ssize_t>1 << self.bits:
-            raise ValueError(f"leaf is {leaf}, must be below {1 << self.bits}")
+            raise ValueError(f"leaf must be below {1 << self.bits}, not {leaf}")
         return self.leaves[leaf]
 
     def update(self, digest, uint64_t old, uint64_t new):
@@ -230,18 +230,18 @@ cdef class Tree:
 
     cdef int check_level(self, int level, int last) except -1:
         if not 0 <= level <= last:
-            raise ValueError(f"level is {level}, must be 0 to {last}")
+            raise ValueError(f"level must be 0 to {last}, not {level}")
         return 0
 
     cdef int check_nodes(self, int level, Py_buffer* view) except -1:
         cdef Py_ssize_t index
         cdef uint32_t node
         if view.len % 4:
-            raise ValueError(f"nodes has {view.len} bytes, must be uint32 each")
+            raise ValueError(f"nodes must be an array of uint32, but has {view.len} bytes")
         for index in range(view.len // 4):
             memcpy(&node, <const char*>view.buf + 4 * index, 4)
             if node >> self.level_bits[level]:
-                raise ValueError(f"node is {node}, must be below {1 << self.level_bits[level]} on level {level}")
+                raise ValueError(f"node must be below {1 << self.level_bits[level]} on level {level}, not {node}")
         return 0
 
     cdef Py_ssize_t locate(self, digest) except -1:
@@ -250,7 +250,7 @@ cdef class Tree:
         acquire(digest, &view, DIGEST, "digest")
         try:
             if view.len != DIGEST:
-                raise ValueError(f"digest has {view.len} bytes, must have {DIGEST}")
+                raise ValueError(f"digest must be {DIGEST} bytes, not {view.len}")
             leaf = leaf_number(<const uint8_t*>view.buf, self.skip, self.bits)
         finally:
             PyBuffer_Release(&view)
@@ -369,7 +369,7 @@ cdef enum:
 cdef class Forest:
     def __cinit__(self, int partition_bits, int leaf_bits=10):
         if not 0 <= partition_bits <= PARTITION_BITS_MAX:
-            raise ValueError(f"partition_bits is {partition_bits}, must be 0 to {PARTITION_BITS_MAX}")
+            raise ValueError(f"partition_bits must be 0 to {PARTITION_BITS_MAX}, not {partition_bits}")
         self.empty = Tree(leaf_bits, partition_bits)
         self.partition_bit_count = partition_bits
         self.leaf_bit_count = leaf_bits
@@ -420,7 +420,7 @@ cdef class Forest:
         acquire(partitions, &view, 0, "partitions")
         try:
             if view.len % 4:
-                raise ValueError(f"partitions has {view.len} bytes, must be uint32 each")
+                raise ValueError(f"partitions must be an array of uint32, but has {view.len} bytes")
             for index in range(view.len // 4):
                 memcpy(&partition, <const char*>view.buf + 4 * index, 4)
                 self.check_partition(partition)
@@ -438,7 +438,7 @@ cdef class Forest:
 
     cdef int check_partition(self, Py_ssize_t partition) except -1:
         if not 0 <= partition < <Py_ssize_t>1 << self.partition_bit_count:
-            raise ValueError(f"partition is {partition}, must be below {1 << self.partition_bit_count}")
+            raise ValueError(f"partition must be below {1 << self.partition_bit_count}, not {partition}")
         return 0
 
     cdef inline Py_ssize_t partition_of(self, uint64_t high) noexcept:
@@ -494,7 +494,7 @@ cdef class Forest:
 
 cdef inline int check_count(Py_ssize_t count) except -1:
     if count < 0:
-        raise ValueError(f"count is {count}, must not be negative")
+        raise ValueError(f"count must not be negative: {count}")
     if count > (<Py_ssize_t>1 << 58):
         raise ValueError(f"count {count} is too large for any buffer")
     return 0

@@ -71,7 +71,7 @@ PATHS = tuple(name for number, name in path_names.items() if number <= b3_path)
 def use_path(str name not None):
     global b3_path
     if name not in PATHS:
-        raise ValueError(f"this processor has no code path {name!r}, only {', '.join(PATHS)}")
+        raise ValueError(f"this CPU cannot run the BLAKE3 implementation {name!r}, only {', '.join(PATHS)}")
     for number, known in path_names.items():
         if known == name:
             b3_path = number

@@ -369,7 +369,7 @@ def test_sockets_of_links_are_not_left_to_the_kernels_patience() -> None:
 @pytest.mark.parametrize(
     ("packet", "reason"),
     [
-        (HTTP, "bytes that are no frame"),
+        (HTTP, "not a frame of the internode protocol"),
         (frames.encode(Kind.WELCOME, 0, (b"",)), "expected a CHALLENGE"),
         (frames.encode(Kind.CHALLENGE, 0, (b"",)), "malformed handshake frame"),
         (frames.encode(Kind.REFUSE, 0, (encode(Refuse(0, "come back tomorrow")),)), "come back tomorrow"),
@@ -461,13 +461,11 @@ def test_node_of_another_version_is_refused_by_a_line_that_says_what_to_do(
         assert a.recorder.events == []
 
     run(story)
-    told = (
-        "speaks version 1 of the protocol between nodes, this node version 3: stop all nodes, then start all"
-    )
+    told = "speaks version 1 of the internode protocol, but this node speaks version 3: stop all nodes"
     lines = [record.getMessage() for record in caplog.records if told in record.getMessage()]
     assert any(line.startswith("node b at") for line in lines), lines
     assert sum("protocol error" in line for line in lines) >= 2, lines
-    assert all(line.endswith("the data stays") for line in lines)
+    assert all(line.endswith("no data is lost") for line in lines)
 
 
 def test_host_name_that_is_none_is_an_attempt_that_failed(caplog: pytest.LogCaptureFixture) -> None:

@@ -338,7 +338,7 @@ def test_the_digest_of_an_element_follows_from_that_of_its_key(twin: ModuleType,
     name = twin.element_name(b"0", b"key", 2, element)
     assert twin.name_under(twin.address_name(b"0", b"key"), 2, element) == name
     assert twin.element_digest(name, twin.address_digest(b"0", b"key")) == twin.name_digest(name)
-    with pytest.raises(ValueError, match="16 bytes"):
+    with pytest.raises(ValueError, match="16-byte digest"):
         twin.element_digest(name, b"short")
 
 

@@ -200,12 +200,12 @@ def test_frame_is_cut_where_it_would_become_too_long(twin: ModuleType) -> None:
 
 
 BAD_HEADERS = {
-    "another version": (4, 1, "speaks version 1 .* this node version 3: stop all nodes, then start all"),
+    "another version": (4, 1, "speaks version 1 .* speaks version 3: stop all nodes, then start all"),
     "version 0": (4, 0, "not a frame"),
     "zero bytes that are not": (5, 1, "not a frame"),
     "second of them": (6, 1, "not a frame"),
     "third of them": (7, 1, "not a frame"),
-    "too long": (2, 1, "at most 4109"),
+    "too long": (2, 1, "the limit of 4109"),
 }
 
 
@@ -255,7 +255,7 @@ def test_greetings_have_a_limit_of_their_own(twin: ModuleType) -> None:
     assert [frame.kind for frame in reader.feed(hello + hello + long)] == [2, 2, 16]
     reader = twin.Reader(MAX, 2, 10)
     reader.feed(hello)
-    with pytest.raises(ProtocolError, match="at most 23"):
+    with pytest.raises(ProtocolError, match="the limit of 23"):
         reader.feed(long[:25])
 
 

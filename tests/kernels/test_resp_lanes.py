@@ -37,10 +37,10 @@ class Station:
     def on_complete(self) -> None:
         self.completions += 1
 
-    def take(self, room: int = 10) -> Any:
+    def take(self, operations_max: int = 10) -> Any:
         """The result of a round, in comparable form."""
         runs, batch = self.twin.Runs(), batch_class(self.twin)(64, 4096)
-        others, received = self.twin.take_fast(self.line.take(), batch, room, runs)
+        others, received = self.twin.take_fast(self.line.take(), batch, operations_max, runs)
         shown = [
             (owner, str(result) if isinstance(result, ProtocolError) else result) for owner, result in others
         ]
@@ -81,7 +81,7 @@ def test_one_lane_s_error_is_not_another_s(twin: Any) -> None:
     station.lanes[0].receive(b"GET a\r\n*x\r\n")
     station.lanes[1].receive(b"*1\r\n$4\r\nPI")
     station.lanes[2].receive(b"GET b\r\n" * 3)
-    owners, stops, others, _ = station.take(room=2)
+    owners, stops, others, _ = station.take(operations_max=2)
     assert (owners, stops) == ([0, 2], [1, 3])
     assert others == [(0, "Protocol error: invalid multibulk length"), (2, twin.BATCH_FULL)]
 
@@ -112,7 +112,7 @@ pieces = st.sampled_from(
 @given(
     st.lists(st.tuples(st.integers(0, 3), pieces), max_size=20), st.sets(st.integers(0, 3)), st.integers(0, 3)
 )
-def test_twins_take_alike(sent: list[tuple[int, bytes]], aside: set[int], room: int) -> None:
+def test_twins_take_alike(sent: list[tuple[int, bytes]], aside: set[int], operations_max: int) -> None:
     stations = [Station(native, 4), Station(reference, 4)]
     for station in stations:
         for number in aside:
@@ -120,7 +120,7 @@ def test_twins_take_alike(sent: list[tuple[int, bytes]], aside: set[int], room: 
         for number, piece in sent:
             station.lanes[number].receive(piece)
     for _ in range(3):
-        assert stations[0].take(room) == stations[1].take(room)
+        assert stations[0].take(operations_max) == stations[1].take(operations_max)
         for station in stations:
             for lane in station.lanes:
                 lane.enlist()

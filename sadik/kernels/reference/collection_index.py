@@ -345,7 +345,7 @@ class CollectionIndex:
         packed_digests, name, value = bytes(digests), bytes(names), bytes(values)
         sizes, lengths = numbers(name_lengths, "I"), numbers(value_lengths, "I")
         if len(packed_digests) < 16 * count or min(len(sizes), len(lengths)) < count:
-            raise ValueError("a column is too short for the number of elements")
+            raise ValueError(f"a column is too short: {count} items are needed")
         for i in range(count):
             if sizes[i] > len(name) or lengths[i] > len(value):
                 raise ValueError("names or values are shorter than their lengths say")
@@ -718,7 +718,7 @@ class Index:
 def _checked(digest: Buffer) -> bytes:
     raw = bytes(memoryview(digest))
     if len(raw) < 16:
-        raise ValueError(f"digest has {len(raw)} bytes, 16 are needed")
+        raise ValueError(f"digest has {len(raw)} bytes, but 16 are needed")
     return raw
 
 

@@ -52,7 +52,7 @@ def use_path(name: str) -> None:
         ValueError: Not one of ``PATHS``.
     """
     if name not in PATHS:
-        raise ValueError(f"no code path {name!r}, only {', '.join(PATHS)}")
+        raise ValueError(f"this CPU cannot run the BLAKE3 implementation {name!r}, only {', '.join(PATHS)}")
 
 
 def digest(data: Buffer, /) -> bytes:
@@ -77,7 +77,7 @@ def _view(source: Buffer, need: int, name: str, *, writable: bool = False) -> me
     # An empty array cannot be cast.
     view = view.cast("B") if view.nbytes else memoryview(b"")
     if len(view) < need:
-        raise ValueError(f"{name} has {len(view)} bytes, {need} are needed")
+        raise ValueError(f"{name} has {len(view)} bytes, but {need} are needed")
     return view
 
 

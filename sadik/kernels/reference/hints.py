@@ -153,5 +153,5 @@ def sift(
 def _bytes(source: Buffer, need: int, name: str) -> bytes:
     data = bytes(memoryview(source).cast("B"))
     if len(data) < need:
-        raise ValueError(f"{name} has {len(data)} bytes, {need} are needed")
+        raise ValueError(f"{name} has {len(data)} bytes, but {need} are needed")
     return data

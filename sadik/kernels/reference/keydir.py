@@ -127,7 +127,7 @@ def _entries(entries: Buffer) -> list[tuple[bytes, int, int, int, int, int]]:
 def _digest(digest: Buffer) -> bytes:
     whole = bytes(digest)
     if len(whole) != 16:
-        raise ValueError(f"digest has {len(whole)} bytes, 16 are needed")
+        raise ValueError(f"digest has {len(whole)} bytes, but 16 are needed")
     return whole
 
 

@@ -400,7 +400,7 @@ def take_answers(batch: Batch, index: Buffer, packet: bytes, wanted: Buffer | No
             raise ProtocolError("a response reports a failure without a reason")
     is_wanted = [1] * len(chosen) if wanted is None else numbers(wanted, "B")
     if len(is_wanted) < len(chosen):
-        raise ValueError(f"wanted has {len(is_wanted)} bytes, {len(chosen)} are needed")
+        raise ValueError(f"wanted has {len(is_wanted)} bytes, but {len(chosen)} are needed")
     for i, outcome, value, mark in zip(chosen, status, values, is_wanted, strict=False):
         if mark:
             batch.answer(i, outcome, value)

@@ -453,7 +453,7 @@ class Tally:
         chosen = numbers(index, "i")
         marks = [1] * len(chosen) if good is None else numbers(good, "B")
         if len(marks) < len(chosen):
-            raise ValueError(f"good has {len(marks)} bytes, {len(chosen)} are needed")
+            raise ValueError(f"good has {len(marks)} bytes, but {len(chosen)} are needed")
         for i, mark in zip(chosen, marks, strict=False):
             self.batch._check_index(i)
             _count(self._counts[i].outstanding, sets, -1)

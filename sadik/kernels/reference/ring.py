@@ -164,14 +164,14 @@ class Ring:
             return [True] * self.node_count
         flags = bytes(memoryview(up))
         if len(flags) < self.node_count:
-            raise ValueError(f"up has {len(flags)} bytes, {self.node_count} are needed")
+            raise ValueError(f"up has {len(flags)} bytes, but {self.node_count} are needed")
         return [flag != 0 for flag in flags]
 
     def _batch(self, count: int, tokens: Buffer) -> list[int]:
         count = _number(count, 0, 1 << 40, "count")
         data = bytes(memoryview(tokens))
         if len(data) < 8 * count:
-            raise ValueError(f"tokens has {len(data)} bytes, {8 * count} are needed")
+            raise ValueError(f"tokens has {len(data)} bytes, but {8 * count} are needed")
         return list(struct.unpack(f"<{count}Q", data[: 8 * count]))
 
     @staticmethod
@@ -180,7 +180,7 @@ class Ring:
         if view.readonly:
             raise BufferError("out is read-only")
         if view.nbytes < 4 * need:
-            raise ValueError(f"out has {view.nbytes} bytes, {4 * need} are needed")
+            raise ValueError(f"out has {view.nbytes} bytes, but {4 * need} are needed")
         # An empty array cannot be cast, and need not be.
         if nodes:
             struct.pack_into(f"<{len(nodes)}I", view.cast("B"), 4 * index, *nodes)

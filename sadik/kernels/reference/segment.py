@@ -165,7 +165,7 @@ def _check_bounds(offset: int, seq: int, count: int, length: int) -> None:
 def _acquired(source: Buffer, need: int, name: str) -> bytes:
     data = bytes(source)
     if len(data) < need:
-        raise ValueError(f"{name} has {len(data)} bytes, {need} are needed")
+        raise ValueError(f"{name} has {len(data)} bytes, but {need} are needed")
     return data
 
 

@@ -120,7 +120,9 @@ def checked_entries(entries: Entries) -> list[tuple[int, int]]:
     pairs = [(actor, timestamp) for actor, timestamp in entries]
     for actor, timestamp in pairs:
         check_uint64(actor, timestamp)
-    if any(left[0] >= right[0] for left, right in pairwise(pairs)) or any(timestamp == 0 for _, timestamp in pairs):
+    if any(left[0] >= right[0] for left, right in pairwise(pairs)) or any(
+        timestamp == 0 for _, timestamp in pairs
+    ):
         raise InvalidRequest("entries must be sorted by actor, one per actor, with positive timestamps")
     return pairs
 
@@ -517,7 +519,7 @@ def fingerprint(digest: Buffer, data: Buffer) -> int:
     """
     raw = bytes(digest)
     if len(raw) < 16:
-        raise ValueError(f"digest has {len(raw)} bytes, 16 are needed")
+        raise ValueError(f"digest has {len(raw)} bytes, but 16 are needed")
     _, values = decode(data)
     if not values:
         return 0
