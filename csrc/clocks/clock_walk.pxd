@@ -1,4 +1,5 @@
-# Merge and comparison of vector clocks, for the version sets of nodes (versions.pyx) and for `VectorClock` (vclock.pyx).
+# Merge and comparison of vector clocks, for the version sets of nodes (versions.pyx) and for `VectorClock`
+# (vclock.pyx).
 #
 # A clock is an array of entries, sorted by actor. Each caller passes the size of its entries and the
 # functions that compare them. These arguments are constants, so the C compiler generates a specialised loop,

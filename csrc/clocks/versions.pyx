@@ -201,7 +201,8 @@ cdef bytes assemble(
         if pending and (i == source.value_count or actor_of(head) > new.actor):
             pending = False
             write_head(
-                out_head, new.actor, new.timestamp, new.expires_at_ms, new.payload.len, new.metadata.len, new.flags, new.kind
+                out_head, new.actor, new.timestamp, new.expires_at_ms, new.payload.len, new.metadata.len,
+                new.flags, new.kind
             )
             out_head += HEAD_BYTES
             memcpy(out_body, new.metadata.buf, new.metadata.len)
@@ -266,7 +267,8 @@ def encode(entries, values):
         payload = bytes(content)
         check_sizes(len(metadata), len(payload))
         write_head(
-            head, as_uint64(actor, "an actor"), as_uint64(timestamp, "a timestamp"), as_time(expires_at_ms, "expires_at_ms"),
+            head, as_uint64(actor, "an actor"), as_uint64(timestamp, "a timestamp"),
+            as_time(expires_at_ms, "expires_at_ms"),
             len(payload), len(metadata), as_byte(flags, FLAG_TOMBSTONE, "flags"), as_byte(kind, 255, "kind"),
         )
         heads.append(PyBytes_FromStringAndSize(<const char*>head, HEAD_BYTES))
@@ -644,7 +646,9 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
             new.timestamp <= greatest_timestamp(source.entries, source.entry_count)
             or new.timestamp <= greatest_timestamp(packed, cover_count)
         ):
-            raise InvalidRequest("the timestamp of a write must be greater than every timestamp in its version set and context")
+            raise InvalidRequest(
+                "the timestamp of a write must be greater than every timestamp in its version set and context"
+            )
         entries_bytes = (source.entry_count + cover_count + 1) * ENTRY_BYTES
         if 2 * entries_bytes + source.value_count > STACK_BYTES:
             united = <uint8_t*>PyMem_Malloc(2 * entries_bytes + source.value_count)

@@ -360,8 +360,9 @@ cdef class Reader:
             raise ProtocolError("received data that is not a frame of the internode protocol")
         if header[4] != OUR_VERSION:
             raise ProtocolError(
-                f"it speaks version {header[4]} of the internode protocol, but this node speaks version {OUR_VERSION}: stop all nodes, "
-                "then start all of them with the same version of Sadik; no data is lost"
+                f"it speaks version {header[4]} of the internode protocol, but this node speaks version "
+                f"{OUR_VERSION}: stop all nodes, then start all of them with the same version of Sadik; "
+                "no data is lost"
             )
         if header[5] != 0 or length < HEAD:
             raise ProtocolError("received data that is not a frame of the internode protocol")

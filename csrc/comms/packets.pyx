@@ -4,7 +4,9 @@
 # A packet is validated completely before any of it is used: its lengths must add up, and each name must be
 # well-formed.
 
-from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_GET_SIZE, PyByteArray_Resize
+from cpython.bytearray cimport (
+    PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_GET_SIZE, PyByteArray_Resize,
+)
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
@@ -13,8 +15,9 @@ cimport cython
 
 from buffers cimport PyBuffer_Release, acquire, require
 from sadik.kernels.native.batch cimport (
-    APPEND_KIND, DELETE_KIND, FAILED_STATUS, GET_KIND, KEY_KIND, LOOK_KIND, MERGE_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND,
-    CONTEXT_GET_KIND, SET_KIND, WRITE_BITS, Batch, has_text, make_batch, payload_of, takes_ttl,
+    APPEND_KIND, DELETE_KIND, FAILED_STATUS, GET_KIND, KEY_KIND, LOOK_KIND, MERGE_KIND, NOTHING_STATUS,
+    OK_STATUS, SCORE_KIND, CONTEXT_GET_KIND, SET_KIND, WRITE_BITS, Batch, has_text, make_batch, payload_of,
+    takes_ttl,
 )
 from tuples cimport fields_of
 from version_set cimport load32, load64, store32, store64
@@ -332,7 +335,8 @@ cdef Py_ssize_t open_packets(list packets, Py_ssize_t header, Py_ssize_t least) 
 
 
 cdef int locate_slices(
-    Cursor* cursor, const uint8_t* lengths, Py_ssize_t count, Py_ssize_t base, Py_ssize_t position, const uint8_t* start,
+    Cursor* cursor, const uint8_t* lengths, Py_ssize_t count, Py_ssize_t base, Py_ssize_t position,
+    const uint8_t* start,
     Batch batch, bint names
 ) except -1:
     """Record the starts and lengths of a packet's next `count` names or payloads in the batch.
@@ -482,7 +486,11 @@ cpdef take_answers(Batch batch, index, bytes packet, wanted=None):
     if len(packet) < ANSWERS_HEADER:
         raise ProtocolError("a response is shorter than its header")
     failure_bytes, value_bytes = load32(start + 4), load64(start + 8)
-    if load32(start) != count or value_bytes < 0 or len(packet) - ANSWERS_HEADER - 5 * count - failure_bytes != value_bytes:
+    if (
+        load32(start) != count
+        or value_bytes < 0
+        or len(packet) - ANSWERS_HEADER - 5 * count - failure_bytes != value_bytes
+    ):
         raise ProtocolError("a response does not match the operations of its request")
     status = start + ANSWERS_HEADER
     lengths = status + count

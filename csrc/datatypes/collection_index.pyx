@@ -29,10 +29,9 @@ from buffers cimport PyBuffer_Release, acquire, require
 from element_view cimport Shown, checksum_of, look_at, print_of, step
 from element_replies cimport ranking_reply, reply_of, text_of_score
 from ranking cimport (
-    NAME_KEPT, NAME_ON_DISK, ON_DISK, SPARE, VALUE_ON_DISK, Element, Item, Order, clear_order, compare_names, compare_with,
-    copy_ranks, element_bytes, find_in_order, insert_ordered, name_bytes, name_of, lower_bound, rank_at,
-    rank_of_score, remove_at,
-    sort_names, value_of,
+    NAME_KEPT, NAME_ON_DISK, ON_DISK, SPARE, VALUE_ON_DISK, Element, Item, Order, clear_order, compare_names,
+    compare_with, copy_ranks, element_bytes, find_in_order, insert_ordered, name_bytes, name_of, lower_bound,
+    rank_at, rank_of_score, remove_at, sort_names, value_of,
 )
 from hasher cimport hash_into
 from slots cimport slot_factor, slot_of
@@ -238,7 +237,9 @@ cdef class CollectionIndex:
             or payload_bytes(shown.view.value) != element.value_length
         ):
             self.fail()
-        return (<const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value))[:element.value_length]
+        return (
+            <const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value)
+        )[:element.value_length]
 
     cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1:
         """Refuse an oversized read before allocating, and pass the elements on disk to `read.expect`."""
@@ -388,7 +389,8 @@ cdef class CollectionIndex:
         if buckets == NULL:
             raise MemoryError
         self.size -= (
-            (<Py_ssize_t>1 << self.bits) - (<Py_ssize_t>1 << BITS_MIN) + (<Py_ssize_t>2 << self.bits) * (self.halves != NULL)
+            (<Py_ssize_t>1 << self.bits) - (<Py_ssize_t>1 << BITS_MIN)
+            + (<Py_ssize_t>2 << self.bits) * (self.halves != NULL)
         ) * <Py_ssize_t>sizeof(Element*)
         free(self.buckets)
         free(self.halves)
@@ -418,7 +420,9 @@ cdef class CollectionIndex:
         cdef Py_ssize_t own = PyBytes_GET_SIZE(self.key)
         return length > own and name[own] == self.kind and memcmp(name, PyBytes_AS_STRING(self.key), own) == 0
 
-    cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored) except -1:
+    cdef int take(
+        self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored
+    ) except -1:
         """Update an element from its version set. `name` does not include the key's name."""
         cdef Shown shown
         cdef Element** link = self.find(low)
@@ -718,7 +722,9 @@ cdef class CollectionIndex:
         return highest, gone
 
     def above(self, uint64_t cleared_at, bint in_memory=False):
-        cdef CollectionIndex made = CollectionIndex(self.key, self.kind, max(self.cleared_at, cleared_at), self.add_up, self.hasher)
+        cdef CollectionIndex made = CollectionIndex(
+            self.key, self.kind, max(self.cleared_at, cleared_at), self.add_up, self.hasher
+        )
         cdef Element* element
         cdef Element* copy
         cdef Py_ssize_t i
@@ -1082,7 +1088,9 @@ cdef class CollectionIndex:
         cdef Py_ssize_t i, block, index, count = min(looked_max, self.count)
         cdef const Element* element
         cdef list found = []
-        cdef uint16_t checksum = checksum_of(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) if self.disk_bytes else 0
+        cdef uint16_t checksum = (
+            checksum_of(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) if self.disk_bytes else 0
+        )
         if self.kind < LIST:
             raise ValueError("this collection type has no ordered values")
         block = self.order.count if reverse else 0

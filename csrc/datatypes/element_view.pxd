@@ -33,7 +33,9 @@ cdef struct Shown:
     uint64_t print      # fingerprint
 
 
-cdef inline bint look_at(const Set* source, uint64_t low, uint64_t visible_after, int64_t now_ms, Shown* out) noexcept nogil:
+cdef inline bint look_at(
+    const Set* source, uint64_t low, uint64_t visible_after, int64_t now_ms, Shown* out
+) noexcept nogil:
     """Read an element's version set above the clear timestamp `visible_after`. False if nothing is visible."""
     cdef Py_ssize_t i, offset = 0
     cdef uint64_t since

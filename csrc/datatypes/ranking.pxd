@@ -14,7 +14,7 @@ from resp_text cimport to_int64
 cdef enum:
     BLOCK_MIN = 16
     BLOCK_MAX = 256
-    BLOCK_SPARSE = 64       # a smaller block is joined with its neighbour, if the two fill two thirds of a block at most
+    BLOCK_SPARSE = 64       # a smaller block joins its neighbour, if the two fill at most two thirds of a block
     NAME_KEPT = 24          # the bytes of a name that stay in memory while the rest is on disk
     # The flags of an element.
     NAME_ON_DISK = 1
@@ -46,7 +46,9 @@ cdef struct Order:
     int32_t* counts
     Py_ssize_t count, capacity  # of blocks
     # Compares an element with a sought name by reading the disk. `lower_bound` explains the arguments.
-    int (*compare_on_disk)(void* owner, const Element* element, const char* name, Py_ssize_t length, const Element* sought) noexcept nogil
+    int (*compare_on_disk)(
+        void* owner, const Element* element, const char* name, Py_ssize_t length, const Element* sought
+    ) noexcept nogil
     void* owner
 
 
@@ -58,7 +60,9 @@ cdef inline const char* value_of(const Element* element) noexcept nogil:
     return <const char*>(element + 1) + element.name_length
 
 
-cdef inline int compare_names(const char* left, Py_ssize_t left_length, const char* right, Py_ssize_t right_length) noexcept nogil:
+cdef inline int compare_names(
+    const char* left, Py_ssize_t left_length, const char* right, Py_ssize_t right_length
+) noexcept nogil:
     cdef int order = memcmp(left, right, min(left_length, right_length))
     return order if order else (left_length > right_length) - (left_length < right_length)
 
@@ -211,7 +215,8 @@ cdef inline Py_ssize_t rank_of_score(const Order* order, double score, bint behi
     if block == order.count:
         return rank_at(order, block, 0)
     return rank_at(
-        order, block, scores_below(&order.blocks[block].score, sizeof(Item) // sizeof(double), order.counts[block], score, behind)
+        order, block,
+        scores_below(&order.blocks[block].score, sizeof(Item) // sizeof(double), order.counts[block], score, behind)
     )
 
 
@@ -274,7 +279,9 @@ cdef inline void remove_block(Order* order, Py_ssize_t at) noexcept nogil:
     memmove(order.counts + at, order.counts + at + 1, (order.count - at) * sizeof(int32_t))
 
 
-cdef inline void move_items(Item* target, Py_ssize_t to, const Item* source, Py_ssize_t first, Py_ssize_t count) noexcept nogil:
+cdef inline void move_items(
+    Item* target, Py_ssize_t to, const Item* source, Py_ssize_t first, Py_ssize_t count
+) noexcept nogil:
     memmove(target + to, source + first, count * sizeof(Item))
 
 

@@ -11,15 +11,16 @@ from libc.stdint cimport INT64_MAX, UINT64_MAX, int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
 
 from version_set cimport (
-    ENTRY_BYTES, FLAG_TOMBSTONE, HEAD_BYTES, HEADER_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, expires_of, flags_of, kind_of, load64,
-    metadata_bytes, payload_bytes, timestamp_of, store64, write_head, write_header,
+    ENTRY_BYTES, FLAG_TOMBSTONE, HEAD_BYTES, HEADER_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes,
+    expires_of, flags_of, kind_of, load64, metadata_bytes, payload_bytes, timestamp_of, store64, write_head,
+    write_header,
 )
 from version_walk cimport greatest_timestamp, is_live, mix, put_entries
 
 cdef extern from *:
     """
     typedef __int128 int128;
-    /* Ten days in stamps: a series of increments is extended for no longer than that after its last one. */
+    /* Ten days, as a timestamp difference. A series of increments that is idle for longer is not extended. */
     #define QUIET_TIMESTAMPS (((uint64_t)864000000) << 16)
     #define UNIT ((int128)100000000000000000ll)     /* units of a total in one */
     """
@@ -32,7 +33,8 @@ cdef enum:
     KIND_SORTED = 3         # a sorted set
     KIND_LAST = 5
     TOTAL_BYTES = 24        # since 8, total 16
-    FIRST_INCREMENT_BYTES = 78         # bytes that a first increment adds: an entry, a head, a total, and the header of an empty set
+    # The bytes that a first increment adds: an entry, a head, a total, and the header of an empty set.
+    FIRST_INCREMENT_BYTES = 78
     HEAD_PAYLOAD = 17       # clear timestamp 8, created 8, kind 1
     FIELD_METADATA = 17     # field head: `visible_after` 8, reach 8, has a value 1; a dead head adds its expiry, 8
     TIMESTAMP_SHIFT = 16        # the bits of a timestamp above these are Unix milliseconds
@@ -117,7 +119,12 @@ cdef inline bint is_renewed(const Set* source, const uint8_t* dead) noexcept nog
         return False
     for i in range(source.value_count):
         payload = body + metadata_bytes(head)
-        if is_head(head) and payload[16] == 0 and timestamp_of(head) > timestamp_of(dead) and load64(payload + 8) <= end_of(dead):
+        if (
+            is_head(head)
+            and payload[16] == 0
+            and timestamp_of(head) > timestamp_of(dead)
+            and load64(payload + 8) <= end_of(dead)
+        ):
             return True
         body += body_bytes(head)
         head += HEAD_BYTES
@@ -190,7 +197,9 @@ cdef inline bint has_times(const Set* source) noexcept nogil:
     return False
 
 
-cdef inline bint take_expiry(const uint8_t* head, const uint8_t* body, uint64_t began, int64_t now_ms, View* out) noexcept nogil:
+cdef inline bint take_expiry(
+    const uint8_t* head, const uint8_t* body, uint64_t began, int64_t now_ms, View* out
+) noexcept nogil:
     """Give a field the expiry of a value. If it has passed, raise `cleared_at` instead, and return False."""
     cdef bint is_dead = flags_of(head) & FLAG_TOMBSTONE
     cdef uint64_t end = load64(body + FIELD_METADATA) if is_dead else <uint64_t>expires_of(head)
@@ -252,7 +261,9 @@ cdef inline void view_field(const Set* source, uint64_t visible_after, int64_t n
 
 
 @cython.overflowcheck(False)
-cdef inline void view_set(const Set* source, uint64_t visible_after, int64_t now_ms, bint element, View* out) noexcept nogil:
+cdef inline void view_set(
+    const Set* source, uint64_t visible_after, int64_t now_ms, bint element, View* out
+) noexcept nogil:
     """Compute the visible state of a key or an element above `visible_after`, like `typed.look`."""
     cdef Py_ssize_t i, offset = 0
     cdef uint64_t reset = visible_after, newest = 0, expiry_set_at = 0, folded = 0

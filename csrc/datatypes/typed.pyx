@@ -12,7 +12,10 @@ from type_view cimport (
     is_total, put_increment, series_name, since_of, view_set,
     may_expire_fields as set_may_expire_fields,
 )
-from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, timestamp_of, store64
+from version_set cimport (
+    ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64,
+    metadata_bytes, open_checked, timestamp_of, store64,
+)
 from version_value cimport make_value, new_named, number_of, put_field
 from version_walk cimport greatest_timestamp, has_types, seen_by
 
@@ -56,7 +59,9 @@ def look(data, uint64_t visible_after, int64_t now_ms, bint element=False):
         put_field(named, 0, found.kind)
         put_field(named, 1, found.expires)
         put_field(named, 2, found.cleared_at)
-        put_field(named, 3, None if found.value == NULL else make_value(VALUE, found.value, source.bodies + found.body_start))
+        put_field(
+            named, 3, None if found.value == NULL else make_value(VALUE, found.value, source.bodies + found.body_start)
+        )
         put_field(named, 4, number_of(found.total) if found.counts else None)
         return named
     finally:
@@ -130,7 +135,9 @@ cpdef bytes increment(
     try:
         open_set(&view, &source)
         if timestamp <= greatest_timestamp(source.entries, source.entry_count) or timestamp <= cleared_at:
-            raise InvalidRequest("the timestamp of an increment must be greater than every timestamp in the version set")
+            raise InvalidRequest(
+                "the timestamp of an increment must be greater than every timestamp in the version set"
+            )
         result = PyBytes_FromStringAndSize(NULL, increment_bytes_max(view.len))
         length = put_increment(
             <uint8_t*>PyBytes_AS_STRING(result), &source, cleared_at, actor, &timestamp, units, earliest,
@@ -146,7 +153,11 @@ cdef bint is_series_of(uint64_t actor, uint64_t name, const Set* source) noexcep
     cdef Py_ssize_t i, offset = 0
     cdef const uint8_t* head = source.heads
     for i in range(source.value_count):
-        if actor_of(head) == name and is_total(head) and series_name(actor, since_of(head, source.bodies + offset)) == name:
+        if (
+            actor_of(head) == name
+            and is_total(head)
+            and series_name(actor, since_of(head, source.bodies + offset)) == name
+        ):
             return True
         offset += body_bytes(head)
         head += HEAD_BYTES

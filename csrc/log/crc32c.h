@@ -1,4 +1,4 @@
-/* CRC-32C (Castagnoli, reflected polynomial 0x82F63B78) of byte strings, with the processor's own instruction where there is one.
+/* CRC-32C (Castagnoli, reflected polynomial 0x82F63B78) of byte strings, with the CPU's instruction if it has one.
  *
  * No -march flags are needed: the fast paths are compiled for their target by attribute and chosen at run time by
  * crc32c_prepare(), which each extension that includes this calls once at import. A "state" is the inverted CRC; so
@@ -36,7 +36,8 @@ static uint32_t crc32c_portable(uint32_t state, const uint8_t *data, size_t leng
 
 #if defined(__x86_64__)
 #include <nmmintrin.h>
-/* The loops below differ only in the intrinsics: 3 cycles per 8 bytes, about 8 GB/s, more than a record is ever read with. */
+/* The loops below differ only in the intrinsics. They take 3 cycles per 8 bytes, or about 8 GB/s, which is
+ * faster than records are ever read. */
 __attribute__((target("sse4.2"))) static uint32_t crc32c_hardware(uint32_t state, const uint8_t *data, size_t length) {
     uint64_t wide = state;
     while (length >= 8) {

@@ -1,9 +1,9 @@
 /* Turns a SIGBUS while reading a memory map into an error.
  *
- * A page of a mapped file that lies beyond the file's end (someone truncated it) or that the disk cannot deliver raises SIGBUS. Work
- * that touches maps runs under guard_run(): a fault inside it comes back as -1 instead of ending the process. The work must be plain C:
- * no Python object, lock or allocation, because a fault leaves it in the middle. Faults of other code, and a SIGBUS that was
- * sent and not raised by memory, go to whatever handler was there before.
+ * Reading a mapped page raises SIGBUS if the file was truncated, or if the disk cannot deliver the page. Code
+ * that reads maps therefore runs under guard_run(), which returns -1 after such a fault instead of ending the
+ * process. That code must be plain C, without Python objects, locks or allocations, because a fault abandons
+ * it midway. Faults of other code, and a SIGBUS that a process has sent, go to the previous handler.
  */
 #ifndef SADIK_GUARD_H
 #define SADIK_GUARD_H
@@ -14,8 +14,9 @@
 
 typedef void (*guard_work_t)(void *argument);
 
-/* glibc would allocate a thread's copy at its first use, which may be in the handler. initial-exec has it made with the thread; other
- * C libraries may refuse to load a module that asks for that, and musl makes every copy with its thread anyway. */
+/* glibc allocates a thread-local variable at its first use, which may be in the signal handler. With
+ * initial-exec it is allocated with the thread. Other C libraries may refuse to load a module that asks for
+ * that, and musl allocates all of them with the thread anyway. */
 #ifdef __GLIBC__
 #define GUARD_EARLY __attribute__((tls_model("initial-exec")))
 #else
@@ -33,7 +34,8 @@ static void guard_handler(int number, siginfo_t *info, void *context) {
     } else if (guard_previous.sa_handler != SIG_DFL && guard_previous.sa_handler != SIG_IGN) {
         guard_previous.sa_handler(number);
     } else {
-        /* No handler wants this fault, so restore the default. The faulting instruction runs again and ends the process. */
+        /* No handler wants this fault, so restore the default. The faulting instruction runs again and ends
+         * the process. */
         sigaction(number, &guard_previous, NULL);
         if (info->si_code <= 0)
             raise(number);

@@ -25,8 +25,9 @@ from keydir_table cimport (
     table_bytes,
 )
 from record cimport (
-    FLAG_DEAD_, FLAG_REMOVED_, FLAG_STEP_, FLAG_SYSTEM_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_SEQ_MAX, crc32c_prepare,
-    index_entry, record_bytes, record_flags, record_header, record_name_length, record_salt, record_salt_set,
+    FLAG_DEAD_, FLAG_REMOVED_, FLAG_STEP_, FLAG_SYSTEM_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_SEQ_MAX,
+    crc32c_prepare, index_entry, record_bytes, record_flags, record_header, record_name_length, record_salt,
+    record_salt_set,
 )
 
 from typing import NamedTuple
@@ -431,7 +432,11 @@ cdef class Keydir:
         cdef Table* table = NULL
         while (count + 1) * RECORD_HEADER <= size:
             memcpy(&header, data + count * RECORD_HEADER, RECORD_HEADER)
-            if not record_flags(&header) & FLAG_REMOVED_ or header.seq == 0 or (count and record_bytes(&header) != RECORD_HEADER):
+            if (
+                not record_flags(&header) & FLAG_REMOVED_
+                or header.seq == 0
+                or (count and record_bytes(&header) != RECORD_HEADER)
+            ):
                 break
             memcpy(halves, header.digest, 16)
             high = byteswap64(halves[0])
@@ -668,7 +673,10 @@ cdef class Keydir:
         self.check_segment(target)
         acquire(records, &view, 0, "records")
         try:
-            if base + <uint64_t>view.len > self.segments[target].mapped_bytes or base + <uint64_t>view.len > 0x100000000:
+            if (
+                base + <uint64_t>view.len > self.segments[target].mapped_bytes
+                or base + <uint64_t>view.len > 0x100000000
+            ):
                 raise ValueError(f"records reach beyond segment {target}")
             while at + RECORD_HEADER <= <uint64_t>view.len:
                 if at == ahead:
@@ -745,8 +753,10 @@ cdef class Keydir:
         cdef Slot* slot = self.slot_for(digest)
         if slot == NULL:
             return None
-        return Location(slot.segment, slot.offset, slot.meta >> 16,
-                        (FLAG_DEAD_ if slot.meta & SLOT_DEAD else 0) | (FLAG_UNREADABLE_ if slot.meta & SLOT_UNREADABLE else 0))
+        return Location(
+            slot.segment, slot.offset, slot.meta >> 16,
+            (FLAG_DEAD_ if slot.meta & SLOT_DEAD else 0) | (FLAG_UNREADABLE_ if slot.meta & SLOT_UNREADABLE else 0),
+        )
 
     def present(self, digests):
         cdef list found = []
@@ -813,7 +823,12 @@ cdef class Keydir:
         cdef list found = []
         for i in range(count):
             slot = self.slot_at(<const char*>lines, i, count, sizeof(index_entry))
-            if slot != NULL and slot.meta & SLOT_UNSCANNED and slot.segment == segment and slot.offset == lines[i].offset:
+            if (
+                slot != NULL
+                and slot.meta & SLOT_UNSCANNED
+                and slot.segment == segment
+                and slot.offset == lines[i].offset
+            ):
                 found.append(digest_of(slot))
         return found
 
@@ -1264,7 +1279,10 @@ cdef class Keydir:
                     break
                 reached[0] = byteswap64(slot.high)
                 reached[1] = byteswap64(slot.low)
-                if <int>(slot.meta & (SLOT_DEAD | SLOT_UNREADABLE)) == unwanted and slot.meta >> 16 >= self.unverified_below:
+                if (
+                    <int>(slot.meta & (SLOT_DEAD | SLOT_UNREADABLE)) == unwanted
+                    and slot.meta >> 16 >= self.unverified_below
+                ):
                     skipped += 1
                     examined += skipped % SKIPS_PER_LOOK == 0
                     continue
@@ -1296,7 +1314,8 @@ cdef class Keydir:
         cdef bytes last = (<uint8_t*>reached)[:16]
         cdef bytearray name_lengths = PyByteArray_FromStringAndSize(NULL, 4 * planned)
         cdef bytearray value_lengths = PyByteArray_FromStringAndSize(NULL, 4 * planned)
-        cdef bytes all_names = PyBytes_FromStringAndSize(NULL, names), all_values = PyBytes_FromStringAndSize(NULL, values)
+        cdef bytes all_names = PyBytes_FromStringAndSize(NULL, names)
+        cdef bytes all_values = PyBytes_FromStringAndSize(NULL, values)
         memset(&work, 0, sizeof(PageWork))
         work.plans = self.plans
         work.stop = planned

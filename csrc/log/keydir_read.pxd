@@ -117,8 +117,11 @@ cdef inline void read_headers(void* argument) noexcept nogil:
             guard_barrier()
             memcpy(&header, plan.record, RECORD_HEADER)
             guard_barrier()
-            if record_header_valid(plan.salt, plan.offset, &header) and record_bytes(&header) <= plan.readable_bytes and \
-                    memcmp(header.digest, work.digests + 16 * work.first, 16) == 0:
+            if (
+                record_header_valid(plan.salt, plan.offset, &header)
+                and record_bytes(&header) <= plan.readable_bytes
+                and memcmp(header.digest, work.digests + 16 * work.first, 16) == 0
+            ):
                 plan.name_length = record_name_length(&header)
                 plan.value_length = header.value_length
                 plan.body_crc = header.body_crc

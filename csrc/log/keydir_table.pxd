@@ -32,7 +32,9 @@ cdef extern from *:
     static inline uint64_t scaled(uint64_t high, unsigned dropped, uint64_t range) {
         return (uint64_t)(((unsigned __int128)(high << dropped) * range) >> 64);
     }
-    static inline unsigned shared_bits(uint64_t left, uint64_t right) { return left == right ? 63u : (unsigned)__builtin_clzll(left ^ right); }
+    static inline unsigned shared_bits(uint64_t left, uint64_t right) {
+        return left == right ? 63u : (unsigned)__builtin_clzll(left ^ right);
+    }
     static inline unsigned bit_length(uint32_t x) { return x ? 32u - (unsigned)__builtin_clz(x) : 0u; }
     """
     uint64_t byteswap64(uint64_t x) nogil
@@ -226,7 +228,9 @@ cdef inline uint64_t seek_back(
     return bisect(table, high, low, start, index)
 
 
-cdef inline uint64_t bisect(const Table* table, uint64_t high, uint64_t low, uint64_t first, uint64_t last) noexcept nogil:
+cdef inline uint64_t bisect(
+    const Table* table, uint64_t high, uint64_t low, uint64_t first, uint64_t last
+) noexcept nogil:
     cdef uint64_t middle
     while first < last:
         middle = (first + last) >> 1

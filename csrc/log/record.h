@@ -1,4 +1,5 @@
-/* The bytes of one record, shared by the segment and keydir kernels. docs/inside/segment-format.md is the description; little-endian.
+/* The layout of one record, shared by the segment and keydir kernels. Numbers are little-endian.
+ * docs/inside/segment-format.md specifies the format.
  *
  *    0 mark u32          four bytes of the segment's salt: a cheap first look when searching
  *    4 header crc u32    of salt, offset (u64), bytes 8..48
@@ -73,7 +74,9 @@ static inline int record_header_valid(const record_salt *salt, uint64_t offset, 
            record_name_length(header) <= RECORD_NAME_MAX;
 }
 
-static inline uint32_t record_body_crc(const uint8_t *name, size_t name_length, const uint8_t *value, size_t value_length) {
+static inline uint32_t record_body_crc(
+    const uint8_t *name, size_t name_length, const uint8_t *value, size_t value_length
+) {
     uint32_t state = crc32c_extend(0xffffffffu, name, name_length);
     return ~crc32c_extend(state, value, value_length);
 }
@@ -84,10 +87,11 @@ static inline void record_seal(const record_salt *salt, uint64_t offset, record_
     header->header_crc = record_header_crc(salt, offset, header);
 }
 
-/* Write a whole record at `out`, which has room. */
-static inline void record_write(uint8_t *out, const record_salt *salt, uint64_t offset, uint64_t seq, const uint8_t *digest,
-                                uint32_t space, uint32_t flags, const uint8_t *name, uint32_t name_length,
-                                const uint8_t *value, uint32_t value_length) {
+/* Write a whole record at `out`, which must be large enough. */
+static inline void record_write(
+    uint8_t *out, const record_salt *salt, uint64_t offset, uint64_t seq, const uint8_t *digest, uint32_t space,
+    uint32_t flags, const uint8_t *name, uint32_t name_length, const uint8_t *value, uint32_t value_length
+) {
     record_header header;
     header.body_crc = record_body_crc(name, name_length, value, value_length);
     header.value_length = value_length;

@@ -9,10 +9,10 @@ from libc.string cimport memchr, memcpy, memset
 
 from buffers cimport acquire
 from record cimport (
-    FLAG_DEAD_, FLAG_FOOTER_, FLAG_MARK_, FLAG_STEP_, FLAG_UNREADABLE_,
-    RECORD_HEADER, RECORD_NAME_MAX, RECORD_SEQ_MAX, RECORD_VALUE_MAX,
-    crc32c_extend, crc32c_hardware_there, crc32c_prepare, crc32c_use, index_entry, record_body_crc, record_bytes, record_flags, record_header,
-    record_header_valid, record_name_length, record_salt, record_salt_set, record_seal, record_write,
+    FLAG_DEAD_, FLAG_FOOTER_, FLAG_MARK_, FLAG_STEP_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_NAME_MAX,
+    RECORD_SEQ_MAX, RECORD_VALUE_MAX, crc32c_extend, crc32c_hardware_there, crc32c_prepare, crc32c_use,
+    index_entry, record_body_crc, record_bytes, record_flags, record_header, record_header_valid,
+    record_name_length, record_salt, record_salt_set, record_seal, record_write,
 )
 
 from typing import NamedTuple
@@ -117,9 +117,11 @@ cdef class Codec:
                     check_lengths(digest_view.len, name_view.len, value_view.len)
                     check_bounds(offset, seq, 1, RECORD_HEADER + name_view.len + value_view.len)
                     out = PyBytes_FromStringAndSize(NULL, RECORD_HEADER + name_view.len + value_view.len)
-                    record_write(<uint8_t*>PyBytes_AS_STRING(out), &self.salt, offset, seq, <const uint8_t*>digest_view.buf,
-                                 space, flags, <const uint8_t*>name_view.buf, <uint32_t>name_view.len,
-                                 <const uint8_t*>value_view.buf, <uint32_t>value_view.len)
+                    record_write(
+                        <uint8_t*>PyBytes_AS_STRING(out), &self.salt, offset, seq, <const uint8_t*>digest_view.buf,
+                        space, flags, <const uint8_t*>name_view.buf, <uint32_t>name_view.len,
+                        <const uint8_t*>value_view.buf, <uint32_t>value_view.len,
+                    )
                 finally:
                     PyBuffer_Release(&value_view)
             finally:
@@ -144,9 +146,11 @@ cdef class Codec:
         out = PyBytes_FromStringAndSize(NULL, total)
         target = <uint8_t*>PyBytes_AS_STRING(out)
         for digest, name, value in rows:
-            record_write(target + at, &self.salt, offset + at, seq, <const uint8_t*>PyBytes_AS_STRING(digest), space, flags,
-                         <const uint8_t*>PyBytes_AS_STRING(name), <uint32_t>len(name),
-                         <const uint8_t*>PyBytes_AS_STRING(value), <uint32_t>len(value))
+            record_write(
+                target + at, &self.salt, offset + at, seq, <const uint8_t*>PyBytes_AS_STRING(digest), space, flags,
+                <const uint8_t*>PyBytes_AS_STRING(name), <uint32_t>len(name),
+                <const uint8_t*>PyBytes_AS_STRING(value), <uint32_t>len(value),
+            )
             at += RECORD_HEADER + <uint64_t>len(name) + <uint64_t>len(value)
             seq += 1
         return out
@@ -350,7 +354,9 @@ cdef class Codec:
             try:
                 acquire(mask, &mask_view, entry_view.len // sizeof(index_entry), "mask")
                 try:
-                    return self.copy_marked(source, &data_view, base, &entry_view, <const uint8_t*>mask_view.buf, offset)
+                    return self.copy_marked(
+                        source, &data_view, base, &entry_view, <const uint8_t*>mask_view.buf, offset
+                    )
                 finally:
                     PyBuffer_Release(&mask_view)
             finally:
@@ -382,7 +388,10 @@ cdef class Codec:
                 continue
             record = <const uint8_t*>data.buf + (lines[i].offset - base)
             memcpy(&header, record, RECORD_HEADER)
-            if not record_header_valid(&source.salt, lines[i].offset, &header) or record_bytes(&header) != lines[i].length:
+            if (
+                not record_header_valid(&source.salt, lines[i].offset, &header)
+                or record_bytes(&header) != lines[i].length
+            ):
                 raise CorruptRecord(f"the record at offset {lines[i].offset} fails its checksum")
             record_seal(&self.salt, offset + at, &header)
             memcpy(target + at, &header, RECORD_HEADER)

@@ -32,8 +32,8 @@ from resp_run cimport (
 )
 from resp_text cimport Text, is_word, next_word, short_number, span, to_int64
 from sadik.kernels.native.batch cimport (
-    ADD_KIND, CLAIM_KIND, CONTEXT_PUT_KIND, GET_KIND, KEY_KIND, LOOK_KIND, MAKE_KIND, SCORE_KIND, SET_KIND, WRITE_BITS, Batch,
-    has_text,
+    ADD_KIND, CLAIM_KIND, CONTEXT_PUT_KIND, GET_KIND, KEY_KIND, LOOK_KIND, MAKE_KIND, SCORE_KIND, SET_KIND,
+    WRITE_BITS, Batch, has_text,
 )
 from scores cimport to_score
 from version_set cimport store64
@@ -171,7 +171,11 @@ cdef int add_fast(
     if batch is None:
         return NOT_FAST
     row = fast_row_of(count, item, length)
-    if row < 0 or (reads_only and FAST_ROWS[row].kind & WRITE_BITS) or not fast_numbers(row, count, item, length, numbers):
+    if (
+        row < 0
+        or (reads_only and FAST_ROWS[row].kind & WRITE_BITS)
+        or not fast_numbers(row, count, item, length, numbers)
+    ):
         return NOT_FAST
     kind, value, step, element = FAST_ROWS[row].kind, FAST_ROWS[row].value, FAST_ROWS[row].step, FAST_ROWS[row].element
     each, start = operations_of(row), first_of(row) + (value == SCORED)
@@ -239,7 +243,9 @@ cdef int add_fast(
         elif payload:
             memcpy(out, item[at + value], payload)
         if each == 1:
-            batch.record(kind, name, context + payload, numbers[0] if kind == SET_KIND or kind == CLAIM_KIND else -1, first | row)
+            batch.record(
+                kind, name, context + payload, numbers[0] if kind == SET_KIND or kind == CLAIM_KIND else -1, first | row
+            )
         elif kind == ADD_KIND:
             batch.record(kind, name, payload, -1, first | row)
             batch.reserve(0)
@@ -622,7 +628,9 @@ cdef class Parser:
         self.consume(part)
         return 0
 
-    cdef int take_collected(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t operations_max) except -1:
+    cdef int take_collected(
+        self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t operations_max
+    ) except -1:
         """Add the complete command in `partial` to the batch, or hand it out as arguments."""
         cdef int result
         cdef list arguments

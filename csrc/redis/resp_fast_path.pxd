@@ -3,12 +3,15 @@
 from libc.stdint cimport INT64_MIN, int64_t
 
 from resp_text cimport Text, is_word, to_int64
-from sadik.kernels.native.batch cimport ADD_KIND, DELETE_KIND, GET_KIND, KEY_KIND, LOOK_KIND, MAKE_KIND, SCORE_KIND, SET_KIND
+from sadik.kernels.native.batch cimport (
+    ADD_KIND, DELETE_KIND, GET_KIND, KEY_KIND, LOOK_KIND, MAKE_KIND, SCORE_KIND, SET_KIND,
+)
 
 cdef extern from *:
     """
     enum {
-        AS_DONE, AS_VALUE, AS_VALUES, AS_COUNT, AS_DELETED, AS_LENGTH, AS_TYPE, AS_TTL, AS_PTTL, AS_EXPIRETIME, AS_PEXPIRETIME, AS_RANGE,
+        AS_DONE, AS_VALUE, AS_VALUES, AS_COUNT, AS_DELETED, AS_LENGTH, AS_TYPE, AS_TTL, AS_PTTL, AS_EXPIRETIME,
+        AS_PEXPIRETIME, AS_RANGE,
         AS_SUM, AS_ADDED, AS_FLAGS, AS_CLAIMED, AS_NUMBER, AS_SCORE, AS_SIBLINGS, AS_CONTEXT
     };
     enum { GETS = 0, SETS = 1, LOOKS = 4, DELETES = 5, ADDS = 9, CLAIMS = 17, APPENDS = 21, SCORES = 25 };
@@ -19,11 +22,13 @@ cdef extern from *:
         unsigned char name_length;
         unsigned char arguments;  /* their number, including the name; 0: any number of keys */
         unsigned char step;       /* the distance from one key to the next */
-        signed char value;        /* the distance from a key to its value; 0: none; SCORED: a score stands before an element */
+        signed char value;        /* the distance from a key to its value; 0: none;
+                                     SCORED: each element follows its score */
         unsigned char kind;       /* the operation on each key; a LOOK precedes a DELETE, and a GET follows an ADD */
         unsigned char reply;
         short unit;               /* milliseconds in a unit of the time to live, or the sign of an increment */
-        unsigned char element;    /* the kind of the collection, or 0; `step` is then between elements, and writes LOOK first */
+        unsigned char element;    /* the kind of the collection, or 0. For a collection, `step` is the
+                                     distance between elements, and a write begins with a LOOK */
     } fast_row;
     enum { SCORED = -1 };
     /* The row numbers of GET and SET equal the kinds of their operations. */
@@ -77,7 +82,8 @@ cdef extern from *:
     #define TTL_MS_MAX ((int64_t)1 << 48)
     """
     const int AS_DONE, AS_VALUE, AS_VALUES, AS_COUNT, AS_DELETED, AS_LENGTH, AS_TYPE, AS_SIBLINGS, AS_CONTEXT
-    const int AS_TTL, AS_PTTL, AS_EXPIRETIME, AS_PEXPIRETIME, AS_RANGE, AS_SUM, AS_ADDED, AS_FLAGS, AS_CLAIMED, AS_NUMBER, AS_SCORE
+    const int AS_TTL, AS_PTTL, AS_EXPIRETIME, AS_PEXPIRETIME, AS_RANGE, AS_SUM
+    const int AS_ADDED, AS_FLAGS, AS_CLAIMED, AS_NUMBER, AS_SCORE
     const int ROWS
     const int SCORED
     const int64_t TTL_MS_MAX
@@ -141,7 +147,9 @@ cdef inline int fast_row_of(Py_ssize_t count, const Text* item, const Py_ssize_t
     return NONE
 
 
-cdef inline bint fast_numbers(int row, Py_ssize_t count, const Text* item, const Py_ssize_t* length, int64_t* numbers) noexcept nogil:
+cdef inline bint fast_numbers(
+    int row, Py_ssize_t count, const Text* item, const Py_ssize_t* length, int64_t* numbers
+) noexcept nogil:
     """Parse a command's numbers: a time to live in milliseconds (-1 for none), a range, or an increment."""
     cdef int64_t unit = FAST_ROWS[row].unit
     cdef int at = 2

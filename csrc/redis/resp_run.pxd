@@ -8,14 +8,14 @@ from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
 
 from resp_fast_path cimport (
-    AS_ADDED, AS_CLAIMED, AS_COUNT, AS_DELETED, AS_DONE, AS_EXPIRETIME, AS_FLAGS, AS_LENGTH, AS_NUMBER, AS_PEXPIRETIME, AS_PTTL, AS_RANGE,
-    AS_SCORE, AS_SUM, AS_TTL, AS_TYPE, AS_VALUE, AS_VALUES, FAST_ROWS, ROWS, kind_of_operation, leading_of, operations_of,
-    AS_CONTEXT, AS_SIBLINGS,
+    AS_ADDED, AS_CLAIMED, AS_COUNT, AS_DELETED, AS_DONE, AS_EXPIRETIME, AS_FLAGS, AS_LENGTH, AS_NUMBER,
+    AS_PEXPIRETIME, AS_PTTL, AS_RANGE, AS_SCORE, AS_SUM, AS_TTL, AS_TYPE, AS_VALUE, AS_VALUES, FAST_ROWS, ROWS,
+    kind_of_operation, leading_of, operations_of, AS_CONTEXT, AS_SIBLINGS,
 )
 from resp_text cimport Text
 from sadik.kernels.native.batch cimport (
-    ADD_KIND, APPEND_KIND, CONTEXT_BIT, CONTEXT_GET_KIND, GET_KIND, KEY_KIND, LOOK_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND,
-    SET_KIND, WRITE_BITS,
+    ADD_KIND, APPEND_KIND, CONTEXT_BIT, CONTEXT_GET_KIND, GET_KIND, KEY_KIND, LOOK_KIND, NOTHING_STATUS,
+    OK_STATUS, SCORE_KIND, SET_KIND, WRITE_BITS,
 )
 from version_set cimport load16, load32, load64
 
@@ -134,7 +134,9 @@ cdef inline Py_ssize_t siblings_reply(Text answer, Py_ssize_t length, unsigned c
     return total
 
 
-cdef inline Py_ssize_t line_reply(unsigned char mark, const Answers* batch, Py_ssize_t i, unsigned char* out) noexcept nogil:
+cdef inline Py_ssize_t line_reply(
+    unsigned char mark, const Answers* batch, Py_ssize_t i, unsigned char* out
+) noexcept nogil:
     """Encode a marker, the number that operation i returned as text, and CRLF."""
     cdef Py_ssize_t size = batch.lengths[i] if batch.status[i] == OK_STATUS else 0
     if out != NULL:
@@ -201,10 +203,13 @@ cdef inline Py_ssize_t check_answers(const Answers* batch, int row, Py_ssize_t f
     for i in range(first, stop):
         wanted = kind_of_operation(row, i - first + skipped)
         if batch.kinds[i] != wanted or batch.status[i] > (
-            OK_STATUS if wanted in (SET_KIND, ADD_KIND, APPEND_KIND, SCORE_KIND) or wanted & CONTEXT_BIT else NOTHING_STATUS
+            OK_STATUS if wanted in (SET_KIND, ADD_KIND, APPEND_KIND, SCORE_KIND) or wanted & CONTEXT_BIT
+            else NOTHING_STATUS
         ):
             return NO_REPLY
-        if batch.status[i] == OK_STATUS and (wanted in (GET_KIND, LOOK_KIND, APPEND_KIND, SCORE_KIND) or wanted & CONTEXT_BIT) and (
+        if batch.status[i] == OK_STATUS and (
+            wanted in (GET_KIND, LOOK_KIND, APPEND_KIND, SCORE_KIND) or wanted & CONTEXT_BIT
+        ) and (
             batch.starts[i] < 0 or not 0 <= batch.lengths[i] <= batch.available
             or batch.starts[i] > batch.available - batch.lengths[i] or (wanted == LOOK_KIND and batch.lengths[i] != 16)
         ):

@@ -90,7 +90,9 @@ cdef inline int hex_digit(unsigned char c) noexcept nogil:
     return c - 87 if 97 <= c <= 102 else -1
 
 
-cdef inline Py_ssize_t next_word(Text line, Py_ssize_t length, Py_ssize_t* position, unsigned char* word) noexcept nogil:
+cdef inline Py_ssize_t next_word(
+    Text line, Py_ssize_t length, Py_ssize_t* position, unsigned char* word
+) noexcept nogil:
     """Write the next word of an inline command to `word`.
 
     Returns its length, -1 at the end of the line, or -2 for unbalanced quotes.

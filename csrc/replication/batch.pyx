@@ -98,7 +98,8 @@ cdef class Batch:
         cdef PyObject* columns[23]
         columns[:] = [
             <PyObject*>self.kinds, <PyObject*>self.digests, <PyObject*>self.name_starts, <PyObject*>self.name_lengths,
-            <PyObject*>self.payload_starts, <PyObject*>self.payload_lengths, <PyObject*>self.ttl_ms, <PyObject*>self.commands,
+            <PyObject*>self.payload_starts, <PyObject*>self.payload_lengths, <PyObject*>self.ttl_ms,
+            <PyObject*>self.commands,
             <PyObject*>self.previous, <PyObject*>self.latest, <PyObject*>self.routing, <PyObject*>self.spaces,
             <PyObject*>self.flushed_at, <PyObject*>self.newest_only, <PyObject*>self.flags, <PyObject*>self.status,
             <PyObject*>self.value_starts, <PyObject*>self.value_lengths, <PyObject*>self.set_offsets,
@@ -168,7 +169,10 @@ cdef class Batch:
     def append(self, int kind, name, payload=b"", int64_t ttl_ms=-1):
         cdef Py_buffer name_view, payload_view
         cdef uint8_t* out
-        if kind not in (GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, ADD_KIND, MAKE_KIND, CONTEXT_GET_KIND) and not has_text(kind):
+        if (
+            kind not in (GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, ADD_KIND, MAKE_KIND, CONTEXT_GET_KIND)
+            and not has_text(kind)
+        ):
             raise ValueError(f"operation kind {kind} is not valid for client requests")
         if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET_KIND, CLAIM_KIND, CONTEXT_PUT_KIND)):
             raise ValueError(f"ttl_ms must be -1, or positive for a SET, CLAIM or CONTEXT_PUT, not {ttl_ms}")
@@ -180,7 +184,9 @@ cdef class Batch:
             acquire(payload, &payload_view, 0, "payload")
             try:
                 if not has_text(kind) and payload_view.len != payload_of(kind):
-                    raise ValueError("invalid payload: SET and updates need one, ADD needs 8 bytes, and MAKE needs 1 byte")
+                    raise ValueError(
+                        "invalid payload: SET and updates need one, ADD needs 8 bytes, and MAKE needs 1 byte"
+                    )
                 if (
                     self.count == self.operations_max
                     or name_view.len > self.bytes_max - self.used
@@ -225,7 +231,10 @@ cdef class Batch:
                 offsets[i + 1] = total
             batch.sets = column(total)
             for i in range(batch.count):
-                memcpy(PyByteArray_AS_STRING(batch.sets) + offsets[i], PyBytes_AS_STRING(sets[i]), offsets[i + 1] - offsets[i])
+                memcpy(
+                    PyByteArray_AS_STRING(batch.sets) + offsets[i], PyBytes_AS_STRING(sets[i]),
+                    offsets[i + 1] - offsets[i]
+                )
         return batch
 
     cdef bytes slice_of(self, bytearray starts, bytearray lengths, Py_ssize_t index):
@@ -278,7 +287,9 @@ cdef class Batch:
             raise ValueError("link() was already called on this batch")
         self.check_filled()
         capacity_hint = max(self.count, <Py_ssize_t>CAPACITY_MIN, capacity_hint * 7 // 8)
-        bytes_hint = min(max(self.used, <Py_ssize_t>BYTES_MIN, bytes_hint - bytes_hint // 8), <Py_ssize_t>BYTES_HINT_MAX)
+        bytes_hint = min(
+            max(self.used, <Py_ssize_t>BYTES_MIN, bytes_hint - bytes_hint // 8), <Py_ssize_t>BYTES_HINT_MAX
+        )
         self.previous = column(4 * count)
         self.latest = column(4 * count)
         self.routing = zeros(count)
@@ -317,8 +328,10 @@ cdef class Batch:
                 raise MemoryError
         memset(table, 255, 8 * slots)
         find_links(
-            self.count, <const uint8_t*>PyByteArray_AS_STRING(self.kinds), <const uint8_t*>PyByteArray_AS_STRING(self.digests),
-            <int32_t*>PyByteArray_AS_STRING(self.previous), <int32_t*>PyByteArray_AS_STRING(self.latest), table, slot_bits,
+            self.count, <const uint8_t*>PyByteArray_AS_STRING(self.kinds),
+            <const uint8_t*>PyByteArray_AS_STRING(self.digests),
+            <int32_t*>PyByteArray_AS_STRING(self.previous), <int32_t*>PyByteArray_AS_STRING(self.latest), table,
+            slot_bits,
         )
         if table != on_stack:
             PyMem_Free(table)
@@ -348,11 +361,14 @@ cdef class Batch:
                 first_name = name
             writes |= kinds[i] & WRITE_BITS != 0
         if first_name != NULL:
-            found.append((PyBytes_FromStringAndSize(<const char*>first_name + 1, first_name[0]), first, self.count, writes))
+            found.append(
+                (PyBytes_FromStringAndSize(<const char*>first_name + 1, first_name[0]), first, self.count, writes)
+            )
         return found
 
     cpdef set_bucket(
-        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t flushed_at, bint newest_only=False, int64_t ttl_ms=-1
+        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t flushed_at, bint newest_only=False,
+        int64_t ttl_ms=-1
     ):
         cdef Py_ssize_t i, length = len(self.data)
         cdef uint32_t* spaces

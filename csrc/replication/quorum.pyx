@@ -16,12 +16,13 @@ from libc.string cimport memcpy, memset
 
 from buffers cimport PyBuffer_Release, acquire, require
 from replica_sets cimport (
-    IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NO_NODE, OF_EACH_SITE, BASE_SETS,
-    LOCAL_SET, SITE_SETS,
-    Local, Replies, Sites, farthest_asked, has, has_pair, has_quorum, is_voter, live_primaries, need_primaries, own_copy, set_needs,
+    IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NO_NODE, OF_EACH_SITE, BASE_SETS, LOCAL_SET,
+    SITE_SETS, Local, Replies, Sites, farthest_asked, has, has_pair, has_quorum, is_voter, live_primaries,
+    need_primaries, own_copy, set_needs,
 )
 from sadik.kernels.native.batch cimport (
-    AGAIN_STATUS, AT_ASKING, AT_END, AT_HERE, AT_HERE_BLIND, AT_OTHER, AT_FALLBACK, FAILED_STATUS, NOTHING_STATUS, WRITE_BITS, Batch,
+    AGAIN_STATUS, AT_ASKING, AT_END, AT_HERE, AT_HERE_BLIND, AT_OTHER, AT_FALLBACK, FAILED_STATUS,
+    NOTHING_STATUS, WRITE_BITS, Batch,
 )
 from updated_keys cimport Updated, is_update, is_updated, mark, mark_updates
 
@@ -413,7 +414,10 @@ cdef class Tally:
                             # A fallback stored the write as a hint, so it is no primary even among the next
                             # replicas.
                             sets |= IN_NEXT | (IN_NEXT_PRIMARIES if own and has(next_owners, next_n, table.me) else 0)
-                        sets = self.with_site(sets, table, partition, own_copy(&table.sites, owners, asked, table.n, table.me), table.me, write)
+                        sets = self.with_site(
+                            sets, table, partition, own_copy(&table.sites, owners, asked, table.n, table.me),
+                            table.me, write
+                        )
                         if write and pending:
                             self.add(slots, nodes, TO_DISK, nodes, -1, sets, i)
                         else:
@@ -428,14 +432,19 @@ cdef class Tally:
                     for j in range(table.n):
                         if asked[j] == table.me:
                             continue
-                        sets = IN_NEXT if next_n and has_pair(next_owners, next_asked, next_n, owners[j], asked[j]) else 0
+                        sets = (
+                            IN_NEXT if next_n and has_pair(next_owners, next_asked, next_n, owners[j], asked[j]) else 0
+                        )
                         if asked[j] == NO_NODE:
                             if write and owners[j] != table.me and owners[j] != NO_NODE:
                                 self.add(slots, nodes, IS_MISSING, owners[j], -1, 0, i)
                             continue
                         # The PRIMARIES bit of a replica set is one above its ALL bit, so a shift adds it.
                         sets |= IN_ALL
-                        sets = self.with_site(sets | sets << 1 if asked[j] == owners[j] else sets, table, partition, owners[j], asked[j], write)
+                        sets = self.with_site(
+                            sets | sets << 1 if asked[j] == owners[j] else sets, table, partition, owners[j],
+                            asked[j], write
+                        )
                         if write:
                             if asked[j] == owners[j]:
                                 self.add(slots, nodes, TO_WRITE, asked[j], -1, sets, i)
@@ -444,7 +453,9 @@ cdef class Tally:
                         else:
                             is_spare = table.sites.of[asked[j]] > farthest
                             if asked[j] != owners[j] and not is_spare:
-                                is_spare = 0 < self.replies[i * self.sets].needed <= live_primaries(owners, asked, table.n)
+                                is_spare = (
+                                    0 < self.replies[i * self.sets].needed <= live_primaries(owners, asked, table.n)
+                                )
                             self.add(
                                 slots, nodes, TO_SPARE if is_spare else TO_READ, asked[j],
                                 -1 if asked[j] == owners[j] else owners[j], sets, i,
@@ -461,7 +472,9 @@ cdef class Tally:
                             if not has_pair(owners, asked, table.n, next_owners[j], NO_NODE):
                                 self.add(slots, nodes, IS_MISSING, next_owners[j], -1, 0, i)
                         elif next_asked[j] == next_owners[j]:
-                            sets = self.with_site(IN_NEXT | IN_NEXT_PRIMARIES, table, partition, next_owners[j], next_asked[j], True)
+                            sets = self.with_site(
+                                IN_NEXT | IN_NEXT_PRIMARIES, table, partition, next_owners[j], next_asked[j], True
+                            )
                             self.add(slots, nodes, TO_WRITE, next_asked[j], -1, sets, i)
                         else:
                             sets = self.with_site(IN_NEXT, table, partition, next_owners[j], next_asked[j], True)
@@ -482,17 +495,22 @@ cdef class Tally:
             run += 1
         return requests
 
-    cdef inline uint64_t with_site(self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node, bint write) noexcept:
+    cdef inline uint64_t with_site(
+        self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node, bint write
+    ) noexcept:
         """Add the replica sets of `local` and `each` in which a node's reply for an owner counts."""
         cdef Py_ssize_t at = partition * table.n, next_at = partition * table.next_n
         cdef int site = table.sites.of[node]
         if self.sets <= BASE_SETS:
             return sets
         if sets & IN_ALL and table.local != NULL:
-            sets |= is_voter(local_of(table, partition, write), table.primaries + at, table.reachable + at, table.n, owner, node) << LOCAL_SET
+            sets |= is_voter(
+                local_of(table, partition, write), table.primaries + at, table.reachable + at, table.n, owner, node
+            ) << LOCAL_SET
         if sets & IN_NEXT and table.next_local != NULL:
             sets |= is_voter(
-                table.next_local + partition, table.next_primaries + next_at, table.next_reachable + next_at, table.next_n, owner, node
+                table.next_local + partition, table.next_primaries + next_at, table.next_reachable + next_at,
+                table.next_n, owner, node
             ) << (LOCAL_SET + 1)
         if SITE_SETS + 2 * site >= self.sets or site != table.sites.of[owner]:
             return sets

@@ -55,7 +55,7 @@ MERGED, KNOWN, INVALID, LIMIT, CLOCK = range(5)
 
 cdef extern from *:
     """
-    /* A key that is ahead of the clock gains one stamp with each write. A replica may have missed this many. */
+    /* Each write adds 1 to a timestamp that is ahead of the clock. A replica may have missed this many writes. */
     #define AHEAD_STEP ((uint64_t)1 << 32)
     """
     const uint64_t AHEAD_STEP
@@ -395,7 +395,12 @@ cpdef tuple merge(Batch batch, stored, timestamp_limit, int64_t now_ms=0):
         arena.capacity = 128
         for i in range(work.count):
             length = work.payload_lengths[i]
-            if length < 0 or work.payload_starts[i] < 0 or length > data_length or work.payload_starts[i] > data_length - length:
+            if (
+                length < 0
+                or work.payload_starts[i] < 0
+                or length > data_length
+                or work.payload_starts[i] > data_length - length
+            ):
                 raise ValueError("a version set lies outside the data buffer")
             if not -1 <= work.previous[i] < i:
                 raise ValueError("previous must be -1 or the index of an earlier write")

@@ -86,7 +86,8 @@ cdef inline bint is_voter(
 
 
 cdef inline void set_needs(
-    Replies* replies, int next, const Sites* sites, const Local* local, const uint16_t* owners, Py_ssize_t n, int need, int primaries
+    Replies* replies, int next, const Sites* sites, const Local* local, const uint16_t* owners, Py_ssize_t n,
+    int need, int primaries
 ) noexcept nogil:
     """Record the quorum that an operation needs from its current replicas (`next` 0) or its next ones (1)."""
     cdef Py_ssize_t j
@@ -113,7 +114,8 @@ cdef inline int live_primaries(const uint16_t* owners, const uint16_t* asked, Py
 
 
 cdef inline void need_primaries(
-    Replies* replies, int next, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n, bint is_read, bint is_strict
+    Replies* replies, int next, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n, bint is_read,
+    bint is_strict
 ) noexcept nogil:
     """Raise PR or PW to `primaries_needed` of sadik/kernels/reference/quorum_rule.py."""
     cdef int majority = <int>(n // 2 + 1), live = live_primaries(owners, asked, n)

@@ -5,8 +5,9 @@ from libc.stdint cimport uint64_t
 
 cdef extern from *:
     """
-    /* Multiply and shift, in C because it wraps. The factor comes from where stack and heap lie in this process: a client cannot
-       know it, so it cannot send keys that meet in one slot (2**11 hashes for each would do). What is found does not depend on it. */
+    /* A multiply-shift hash, in C because it overflows. The factor is derived from the addresses of this
+       process's stack and heap, so a client cannot know it, and cannot choose keys that collide (a known factor
+       would take only 2**11 tries per key). The results of lookups do not depend on the factor. */
     #define slot_factor(table, links) \\
         ((((uint64_t)(uintptr_t)(table) << 20) ^ (uint64_t)(uintptr_t)(links)) * 0x9E3779B97F4A7C15u | 1)
     #define slot_of(low, factor, shift) ((Py_ssize_t)((low) * (factor) >> (shift)))

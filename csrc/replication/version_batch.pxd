@@ -37,12 +37,15 @@ from version_set cimport (
     write_head,
     write_header,
 )
-from version_walk cimport all_gone_at, due_after, fingerprint_of, first_expiry, greatest_timestamp, has_types, is_live, newest_head, put_entries, seen_by
+from version_walk cimport (
+    all_gone_at, due_after, fingerprint_of, first_expiry, greatest_timestamp, has_types, is_live, newest_head,
+    put_entries, seen_by,
+)
 
 from sadik.kernels.native.batch cimport (
-    ADD_KIND, AGAIN_STATUS, APPEND_KIND, AT_ASKING, AT_HERE, CLAIM_KIND, CLOCK_STATUS, DELETE_KIND, GET_KIND, KEY_KIND,
-    LIMIT_STATUS, LOOK_KIND, MAKE_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND, SET_KIND, UPDATE_BIT, WRITE_BITS, has_text,
-    CONTEXT_BIT, CONTEXT_GET_KIND, CONTEXT_PUT_KIND,
+    ADD_KIND, AGAIN_STATUS, APPEND_KIND, AT_ASKING, AT_HERE, CLAIM_KIND, CLOCK_STATUS, DELETE_KIND, GET_KIND,
+    KEY_KIND, LIMIT_STATUS, LOOK_KIND, MAKE_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND, SET_KIND, UPDATE_BIT,
+    WRITE_BITS, has_text, CONTEXT_BIT, CONTEXT_GET_KIND, CONTEXT_PUT_KIND,
 )
 from record cimport FLAG_DEAD_
 from resp_text cimport to_int64
@@ -259,7 +262,9 @@ cdef inline uint64_t timestamp_for(Work* work, Py_ssize_t i, uint64_t known) noe
     return timestamp
 
 
-cdef inline uint64_t backdated(const Work* work, const Set* source, const View* view, uint64_t visible_after) noexcept nogil:
+cdef inline uint64_t backdated(
+    const Work* work, const Set* source, const View* view, uint64_t visible_after
+) noexcept nogil:
     """The smallest timestamp that a backdated update of a key may have.
 
     An expiry counts only if it has ended a counter or collection.
@@ -283,7 +288,9 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
     cdef Py_ssize_t metadata = metadata_bytes(view.value) if keeps else 0
     cdef Py_ssize_t kept = metadata + payload_bytes(view.value) if keeps else 0
     cdef int64_t length = 0 if deletes else HEAD_PAYLOAD if makes else kept + work.payload_lengths[i], gone
-    cdef int64_t expires = expires_of(view.value) if keeps else work.now_ms + work.ttl_ms[i] if work.ttl_ms[i] >= 0 else -1
+    cdef int64_t expires = (
+        expires_of(view.value) if keeps else work.now_ms + work.ttl_ms[i] if work.ttl_ms[i] >= 0 else -1
+    )
     cdef uint8_t* out = work.sets + work.set_offsets[i]
     if deletes or expires >= 0:
         gone = all_gone_at(source)
@@ -384,7 +391,10 @@ cdef inline int score_one(Work* work, Py_ssize_t i, Set* source, const View* vie
     cdef int128 units, limit = (<int128>1 << 50) * UNIT
     cdef double base = 0
     cdef int status
-    if source.entry_count >= LIMIT_ENTRIES or not to_decimal(work.data + work.payload_starts[i], work.payload_lengths[i], &number, &scale):
+    if (
+        source.entry_count >= LIMIT_ENTRIES
+        or not to_decimal(work.data + work.payload_starts[i], work.payload_lengths[i], &number, &scale)
+    ):
         return AGAIN_STATUS
     if view.value != NULL:
         if payload_bytes(view.value) != 8:
@@ -523,7 +533,11 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
         return AGAIN_STATUS if kind == KIND_SORTED and (view.counts or work.kinds[i] == ADD_KIND) else OK_STATUS
     if has_types(source) or work.kinds[i] >= ADD_KIND:
         view_set(source, work.flushed_at[i], work.now_ms, False, view)
-        if work.kinds[i] == ADD_KIND and (view.expires >= 0 or has_types(source)) and meets_expiry(work, i, source, view):
+        if (
+            work.kinds[i] == ADD_KIND
+            and (view.expires >= 0 or has_types(source))
+            and meets_expiry(work, i, source, view)
+        ):
             return AGAIN_STATUS
         return AGAIN_STATUS if view.kind and work.kinds[i] not in (KEY_KIND, MAKE_KIND) else OK_STATUS
     view.kind, view.counts, view.cleared_at, view.expires = 0, False, work.flushed_at[i], -1
@@ -563,12 +577,18 @@ cdef inline int write_one(Work* work, Py_ssize_t i, Set* source, const View* vie
     if kind == SCORE_KIND:
         return score_one(work, i, source, view)
     # The collection exists already. If the key has another type, the KEY operation has reported that.
-    if (kind == DELETE_KIND and not exists) or (kind == CLAIM_KIND and exists) or (kind == MAKE_KIND and (exists or view.kind)):
+    if (
+        (kind == DELETE_KIND and not exists)
+        or (kind == CLAIM_KIND and exists)
+        or (kind == MAKE_KIND and (exists or view.kind))
+    ):
         return NOTHING_STATUS
     return replace_one(work, i, source, view)
 
 
-cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_readable, run_context, list answers) except -1:
+cdef inline int call_back(
+    Work* work, Py_ssize_t i, const Set* source, bint is_readable, run_context, list answers
+) except -1:
     """Run an operation with a context. Its answer waits in `answers`, because `values` must not move yet."""
     cdef bytes text, new_set
     cdef Set result

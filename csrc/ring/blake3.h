@@ -1,8 +1,9 @@
 /* BLAKE3 truncated to 128 bits, for short input first (BLAKE3 paper, sections 2.1 to 2.5).
  *
- * Three code paths give the same bytes: portable C, SSE4.1 (one block, its four rows in four registers) and AVX2 (the same,
- * and eight blocks side by side: eight short inputs of a batch, or eight chunks of a long one). The path is chosen at
- * run time, so no -march flag is needed. Words are little-endian in memory, as on every machine Sadik runs on.
+ * Three code paths give the same bytes: portable C, SSE4.1 (one block, its four rows in four registers) and AVX2
+ * (the same, and eight blocks side by side: eight short inputs of a batch, or eight chunks of a long one). The
+ * path is chosen at run time, so no -march flag is needed.
+ * Words are little-endian in memory, as on every machine Sadik runs on.
  *
  * Each extension that includes this header has its own copy of the chosen path; call b3_path_best once at import.
  */
@@ -62,7 +63,9 @@ B3_INLINE void b3_g(uint32_t *v, int a, int b, int c, int d, uint32_t x, uint32_
 }
 
 /* Replace the chaining value `cv` by the first half of the compression's output. */
-static void b3_compress_portable(uint32_t cv[8], const uint8_t *block, uint32_t length, uint64_t counter, uint32_t flags) {
+static void b3_compress_portable(
+    uint32_t cv[8], const uint8_t *block, uint32_t length, uint64_t counter, uint32_t flags
+) {
     uint32_t m[16];
     uint32_t v[16];
     memcpy(m, block, sizeof m);
@@ -124,9 +127,9 @@ b3_compress_rows(uint32_t cv[8], const uint8_t *block, uint32_t length, uint64_t
     const __m128i m1 = _mm_loadu_si128((const __m128i *)(block + 16));
     const __m128i m2 = _mm_loadu_si128((const __m128i *)(block + 32));
     const __m128i m3 = _mm_loadu_si128((const __m128i *)(block + 48));
-    /* The four message vectors of a round: first and second words of the column step, then of the diagonal step. The latter
-       are held one lane to the right, because the diagonal step leaves row b in place and moves the other rows instead:
-       b is the row that is finished last. */
+    /* The four message vectors of a round: first and second words of the column step, then of the diagonal
+       step. The latter are held one lane to the right, because the diagonal step leaves row b in place and moves
+       the other rows instead: b is the row that is finished last. */
     __m128i column_x = B3_PICK(m0, m1, 0, 2, 0, 2); /* places 0 2 4 6 */
     __m128i column_y = B3_PICK(m0, m1, 1, 3, 1, 3); /* places 1 3 5 7 */
     __m128i diagonal_x = _mm_shuffle_epi32(B3_PICK(m2, m3, 0, 2, 0, 2), B3_LANES(3, 0, 1, 2)); /* 14 8 10 12 */
@@ -146,7 +149,7 @@ b3_compress_rows(uint32_t cv[8], const uint8_t *block, uint32_t length, uint64_t
         c = _mm_shuffle_epi32(c, B3_LANES(3, 0, 1, 2));
         d = _mm_shuffle_epi32(d, B3_LANES(2, 3, 0, 1));
         if (r == 6) break;
-        /* B3_ORDER's second row, written for these vectors: places (2 3 7 4), (6 10 0 13), (15 1 12 9) and (8 11 5 14). */
+        /* B3_ORDER's second row for these vectors: words (2 3 7 4), (6 10 0 13), (15 1 12 9) and (8 11 5 14). */
         const __m128i x = column_x, y = column_y, dx = diagonal_x, dy = diagonal_y;
         const __m128i high = _mm_unpackhi_epi32(dx, dy);                     /* 10 11 12 13 */
         const __m128i mixed = _mm_unpackhi_epi32(dy, y);                     /* 11 5 13 7 */
@@ -204,7 +207,9 @@ B3_INLINE_AVX2 void b3_g8(__m256i *v, int a, int b, int c, int d, __m256i x, __m
     b3_g8(v, 3, 4, 9, 14, m[B3_ORDER[r][14]], m[B3_ORDER[r][15]]);
 
 B3_INLINE_AVX2 void
-b3_compress8(__m256i cv[8], const __m256i m[16], __m256i counter_low, __m256i counter_high, __m256i length, __m256i flags) {
+b3_compress8(
+    __m256i cv[8], const __m256i m[16], __m256i counter_low, __m256i counter_high, __m256i length, __m256i flags
+) {
     __m256i v[16];
     for (int i = 0; i < 8; i++) v[i] = cv[i];
     for (int i = 0; i < 4; i++) v[8 + i] = _mm256_set1_epi32((int)B3_IV[i]);
@@ -249,11 +254,12 @@ static const uint8_t B3_KEEP[128] = {
 #undef B3_ONES
 };
 
-/* Digests of eight inputs of one chunk at most that take the same number of blocks. `stop` ends the buffer that holds them
-   all: a last block is read whole and masked where the buffer reaches that far, which it nearly always does, and copied
-   where it does not. */
+/* Digests of eight inputs of one chunk at most that take the same number of blocks. `stop` ends the buffer that
+   holds them all: a last block is read whole and masked where the buffer reaches that far, which it nearly always
+   does, and copied where it does not. */
 B3_TARGET_AVX2 static void b3_lanes8_avx2(
-    const uint8_t *const inputs[8], const uint32_t lengths[8], uint32_t blocks, const uint8_t *stop, uint8_t *const outs[8]
+    const uint8_t *const inputs[8], const uint32_t lengths[8], uint32_t blocks, const uint8_t *stop,
+    uint8_t *const outs[8]
 ) {
     __m256i cv[8];
     for (int i = 0; i < 8; i++) cv[i] = _mm256_set1_epi32((int)B3_IV[i]);
@@ -287,7 +293,7 @@ B3_TARGET_AVX2 static void b3_lanes8_avx2(
         const int flags = (block == 0 ? B3_CHUNK_START : 0) | (last ? B3_CHUNK_END | B3_ROOT : 0);
         b3_compress8(cv, m, _mm256_setzero_si256(), _mm256_setzero_si256(), length, _mm256_set1_epi32(flags));
     }
-    /* Only words 0 to 3 are wanted: a transpose of four rows leaves inputs i and i + 4 in the halves of one register. */
+    /* Only words 0 to 3 are needed. Transposing four rows leaves inputs i and i + 4 in the halves of a register. */
     const __m256i p0 = _mm256_unpacklo_epi32(cv[0], cv[1]), p1 = _mm256_unpackhi_epi32(cv[0], cv[1]);
     const __m256i p2 = _mm256_unpacklo_epi32(cv[2], cv[3]), p3 = _mm256_unpackhi_epi32(cv[2], cv[3]);
     const __m256i done[4] = {
@@ -406,7 +412,8 @@ static void b3_parent(uint32_t left[8], const uint32_t right[8], uint32_t last) 
 /* More than one chunk: whole subtrees wait on a stack, one for each bit of the number of chunks seen, and are
    joined as that number carries. The last chunk never goes on it, so no join but the final one can be the root. */
 static void b3_tree(const uint8_t *input, size_t length, uint32_t root[8]) {
-    uint32_t stack[56][8]; /* 2**54 chunks are all that 64 bits of length can give, and eight chunks are pushed singly */
+    /* A 64-bit length allows at most 2**54 chunks, and eight chunks are pushed singly. */
+    uint32_t stack[56][8];
     uint32_t last[8];
     int depth = 0;
     uint64_t chunks = 0;
@@ -455,7 +462,8 @@ B3_INLINE uint32_t b3_blocks(size_t length) { return length ? (uint32_t)((length
 
 /* Digests of eight inputs that all take `blocks` blocks, at most one chunk, within a buffer that ends at `stop`. */
 static inline void b3_lanes8(
-    const uint8_t *const inputs[8], const uint32_t lengths[8], uint32_t blocks, const uint8_t *stop, uint8_t *const outs[8]
+    const uint8_t *const inputs[8], const uint32_t lengths[8], uint32_t blocks, const uint8_t *stop,
+    uint8_t *const outs[8]
 ) {
 #if B3_X86
     if (b3_path == B3_AVX2) {

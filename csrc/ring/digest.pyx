@@ -527,7 +527,8 @@ cdef Py_ssize_t find_bucket(
 
 cdef int open_rules(bytes buckets, Rules* rules) except -1:
     rules.known = <const uint8_t*>PyBytes_AS_STRING(buckets)
-    rules.total = rules.slots_start = rules.slots_end = rules.together_start = rules.together_end = PyBytes_GET_SIZE(buckets)
+    rules.total = PyBytes_GET_SIZE(buckets)
+    rules.slots_start = rules.slots_end = rules.together_start = rules.together_end = rules.total
     rules.tags_end = end_of_buckets(rules.known, 0, rules.total, 0)
     rules.bits = 0
     rules.last = NULL
@@ -591,7 +592,9 @@ cdef inline int place_by_rules(hasher, Rules* rules, const uint8_t* name, Py_ssi
     if rules.way == TOGETHER:
         put_in_partition(rules.partition, rules.bits, digest)
     elif rules.way == BY_SLOTS:
-        put_in_partition(slot_of_key(name + 3 + name[0], own - 3 - name[0]) >> (SLOT_BITS - rules.bits), rules.bits, digest)
+        put_in_partition(
+            slot_of_key(name + 3 + name[0], own - 3 - name[0]) >> (SLOT_BITS - rules.bits), rules.bits, digest
+        )
     elif rules.way == BY_TAGS:
         place_by_tag(hasher, name, length, digest)
     return 0

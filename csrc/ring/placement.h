@@ -26,7 +26,8 @@ static inline unsigned slot_of_key(const uint8_t* key, size_t length) {
         stop = last;
     }
     for (; stop - key >= 4; key += 4)
-        crc = crc_table[3][crc >> 8 ^ key[0]] ^ crc_table[2][(crc & 255) ^ key[1]] ^ crc_table[1][key[2]] ^ crc_table[0][key[3]];
+        crc = crc_table[3][crc >> 8 ^ key[0]] ^ crc_table[2][(crc & 255) ^ key[1]]
+            ^ crc_table[1][key[2]] ^ crc_table[0][key[3]];
     for (; key < stop; key++) crc = (crc & 255) << 8 ^ crc_table[0][crc >> 8 ^ *key];
     return crc & 0x3FFF;
 }

@@ -107,7 +107,9 @@ cdef class Ring:
         cdef Py_ssize_t nodes = hosts.len // 4
         cdef Py_ssize_t i
         if tokens.len != 8 * count or owners.len != 4 * count:
-            raise ValueError(f"{tokens.len} bytes of tokens (8 each) do not match {owners.len} bytes of owners (4 each)")
+            raise ValueError(
+                f"{tokens.len} bytes of tokens (8 each) do not match {owners.len} bytes of owners (4 each)"
+            )
         if hosts.len != 4 * nodes or zones.len != 4 * nodes:
             raise ValueError(f"{hosts.len} bytes of hosts (4 each) do not match {zones.len} bytes of zones (4 each)")
         if count >= <Py_ssize_t>NO_ENTRY or nodes >= <Py_ssize_t>NO_ENTRY:
@@ -292,7 +294,9 @@ cdef class Ring:
         if found == want or listed == self.present_count:
             return found
         # A longer list begins with the same nodes, so continue where the row ended.
-        listed = self.walk(position, self.present_count if up is not NULL or want > self.present_count else want, self.walked)
+        listed = self.walk(
+            position, self.present_count if up is not NULL or want > self.present_count else want, self.walked
+        )
         for i in range(self.row, listed):
             if found == want:
                 break

@@ -74,7 +74,8 @@ cdef class Batch:
     cpdef bint has_contexts(self) except -1
     cpdef bint has_due(self, int64_t first_ms, int64_t last_ms) except -1
     cpdef set_bucket(
-        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t flushed_at, bint newest_only=*, int64_t ttl_ms=*
+        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t flushed_at, bint newest_only=*,
+        int64_t ttl_ms=*
     )
     cdef const uint8_t* text(self) except NULL
     cdef int allocate(self, Py_ssize_t capacity) except -1

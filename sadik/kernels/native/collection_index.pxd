@@ -76,7 +76,9 @@ cdef class CollectionIndex:
     cdef int clear(self) except -1
     cdef int reinsert(self, Element* element) except -1
     cdef inline bint is_own_element(self, const uint8_t* name, Py_ssize_t length) noexcept
-    cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored) except -1
+    cdef int take(
+        self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored
+    ) except -1
     cdef int replace(
         self, Element** link, Element* old, uint64_t low, const char* name, Py_ssize_t name_length, double score,
         Py_ssize_t value_length, uint8_t flags

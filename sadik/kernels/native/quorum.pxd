@@ -70,7 +70,9 @@ cdef class Tally:
         bint are_updates, int next_w=*, int next_pw=*,
     ) except -1
     cpdef list ask(self, bint pending=*)
-    cdef inline uint64_t with_site(self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node, bint write) noexcept
+    cdef inline uint64_t with_site(
+        self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node, bint write
+    ) noexcept
     cdef int add(
         self, int32_t* slots, int nodes, int what, int node, int owner, uint64_t sets, Py_ssize_t i
     ) except -1

@@ -56,7 +56,9 @@ cdef class Parser:
     cdef int resume(self) except -1
     cdef inline void consume(self, Py_ssize_t length) noexcept
     cdef int collect(self) except -1
-    cdef int take_collected(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t operations_max) except -1
+    cdef int take_collected(
+        self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t operations_max
+    ) except -1
     cdef int hand_out(self, list arguments) except -1
     cdef Py_ssize_t find(self, unsigned char mark) noexcept
     cdef Text long_number(self, Py_ssize_t* value, str line_name, str number_name) except? NULL

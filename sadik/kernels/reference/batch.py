@@ -89,7 +89,7 @@ CONTEXT_GET: Final = 32
 
     context length u16, siblings u16, context
     for each sibling, newest first:
-        actor u64, stamp u64, expiry i64, kind u8, metadata length u16, value length u32, metadata, value
+        actor u64, timestamp u64, expiry i64, kind u8, metadata length u16, value length u32, metadata, value
 """
 CONTEXT_PUT: Final = 33
 """Replace the versions that a context covers by a value or a tombstone. The payload is, little-endian::
