@@ -21,7 +21,7 @@ from tests.kernels.library_types import check_library_types
         ("sadik.kernels.native.ring", "preference(self, token"),
         ("sadik.kernels.native.vclock", "merge(self, other"),
         ("sadik.kernels.native.versions", "merge(left, right"),
-        ("sadik.kernels.reference.vclock", "Least upper bound"),
+        ("sadik.kernels.reference.vclock", "least upper bound"),
     ],
 )
 def test_help_describes_the_libraries(name, text):

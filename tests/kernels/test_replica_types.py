@@ -192,7 +192,7 @@ for rounds in range(2, 40):
 def test_looking_at_a_long_counter_has_room() -> None:
     """The longest text of a counter is longer than what a LOOK answers."""
     without_overflow("""
-counter = typed.increment(b"", 0, 9, stamp(0), -(2**63) * 10**17 + 1)
+counter = typed.increment(b"", 0, 9, timestamp(0), -(2**63) * 10**17 + 1)
 for count in range(1, 40):
     batch = applied(native_batch, native, [(0, LOOK, b"")] * count, [counter] * 4)
     assert struct.unpack("=2q", bytes(batch.values[:16])) == (-1, 38)
@@ -254,7 +254,7 @@ def test_an_append_keeps_expiry_and_metadata_and_a_claim_keeps_the_value() -> No
 def test_appends_to_a_long_value_end_before_they_fill_the_memory() -> None:
     """Each one makes a whole version set."""
     without_overflow("""
-old = versions.event(b"", None, 1, stamp(1), payload=bytes(1 << 20))
+old = versions.event(b"", None, 1, timestamp(1), payload=bytes(1 << 20))
 for columns, twin in ((native_batch, native), (reference_batch, reference)):
     batch = applied(columns, twin, [(0, APPEND, b"x" * 99), (0, GET, b"")] * 9, [old] * 4)
     assert list(batch.status) == [0] * 8 + [native_batch.AGAIN] * 10
