@@ -118,9 +118,9 @@ def test_manifests_fit_together(tmp_path: Path) -> None:
     pod = nodes["spec"]["template"]
     (container,) = pod["spec"]["containers"]
     labels = pod["metadata"]["labels"]
-    assert all(one["spec"]["selector"] == labels for one in services)
+    assert all(service["spec"]["selector"] == labels for service in services)
     assert budget["spec"]["selector"]["matchLabels"] == nodes["spec"]["selector"]["matchLabels"] == labels
-    assert nodes["spec"]["serviceName"] in {one["metadata"]["name"] for one in services}
+    assert nodes["spec"]["serviceName"] in {service["metadata"]["name"] for service in services}
     probes = ("startupProbe", "livenessProbe", "readinessProbe")
     paths = [container[probe]["httpGet"]["path"] for probe in probes]
     assert paths == [Route.HEALTH.template, Route.HEALTH.template, Route.READY.template]

@@ -57,7 +57,7 @@ def test_installed_package_passes_its_suites_and_runs_real_nodes(tmp_path):
 def test_package_has_one_part_of_each_kind():
     points = tomllib.loads((EXAMPLE / "pyproject.toml").read_text())["project"]["entry-points"]
     assert "phi" in points.pop(parts.POLICIES.group)
-    assert {group: len(names) for group, names in points.items()} == {one.group: 1 for one in GROUPS}
+    assert {group: len(names) for group, names in points.items()} == {group.group: 1 for group in GROUPS}
 
 
 @pytest.mark.parametrize("path", sorted((EXAMPLE / "sadik_example").glob("*.py")), ids=lambda path: path.name)

@@ -41,9 +41,9 @@ def row_of(table, **cells) -> dict:
 
 
 def test_page_has_each_command_and_plot():
-    assert re.findall(r"^sadik study .*", PAGE, re.M) == [one.command for one in findings.FINDINGS]
+    assert re.findall(r"^sadik study .*", PAGE, re.M) == [finding.command for finding in findings.FINDINGS]
     assert re.findall(r"\]\(\.\./images/(.*?)\)", PAGE) == [
-        name for one in findings.FINDINGS for name in one.plots
+        name for finding in findings.FINDINGS for name in finding.plots
     ]
 
 

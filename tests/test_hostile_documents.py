@@ -53,7 +53,7 @@ from sadik.sim.scenarios.scenario import ScenarioError, parse
 from sadik.study.round_trips import read_round_trips
 from tests import hostile
 from tests.certificates import Authority, Files
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 ROOT = Path(__file__).resolve().parent.parent
 DIGEST, KEY = bytes(16), bytes(32)
@@ -88,12 +88,12 @@ def directory() -> TemporaryDirectory[str]:
 def layout() -> bytes:
     """As a node tells it to clients."""
 
-    async def story() -> bytes:
-        async with cluster(2) as one:
-            reply = await one.connect("n1").call(b"SADIK.LAYOUT")
+    async def scenario() -> bytes:
+        async with Cluster(2) as cluster:
+            reply = await cluster.connect("n1").call(b"SADIK.LAYOUT")
             return reply.partition(b"\r\n")[2][:-2]
 
-    return run(story())
+    return run(scenario())
 
 
 def read_layout(data: bytes) -> None:
@@ -279,7 +279,9 @@ PARSERS = {
         lambda: [turn()], lambda data: uncompress(compress(data)), (ProtocolError,)
     ),
     "hyperloglog": Parser(
-        lambda: [hyperloglog.union([], [b"%d" % one for one in range(count)])[0] for count in (5, 9000)],
+        lambda: [
+            hyperloglog.union([], [b"%d" % number for number in range(count)])[0] for count in (5, 9000)
+        ],
         lambda data: hyperloglog.count([data, hyperloglog.union([data], [b"x"])[0]]),
         (SadikError,),
     ),

@@ -20,7 +20,7 @@ STANDARD_METRICS: Final = ("process_resident_memory_bytes", "process_cpu_seconds
 SCRAPE_LABELS: Final = {"job", "instance", "cluster", "namespace", "le"}
 
 EXPRESSIONS: Final = [
-    *(one.expression for one in monitoring.ALERTS),
+    *(alert.expression for alert in monitoring.ALERTS),
     *(query for row in monitoring.ROWS.values() for panel in row for query in panel.queries.values()),
 ]
 
@@ -206,7 +206,7 @@ def test_prometheus_takes_all_expressions(tmp_path: Path) -> None:
 def test_each_alert_fires_for_its_fault_alone(tmp_path: Path) -> None:
     """The rules see three hours of samples. No alert fires for a healthy node."""
     absences = {alert for _, alerts in OUTAGES.values() for alert, _ in alerts}
-    assert FAULTS.keys() | absences == {one.name for one in monitoring.ALERTS}
+    assert FAULTS.keys() | absences == {alert.name for alert in monitoring.ALERTS}
     tests: list[dict[str, Any]] = []
     for fault, samples in {"": {}, **FAULTS}.items():
         series = [labelled(name, 'job="sadik"', values) for name, values in {**HEALTHY, **samples}.items()]

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from sadik.node.quorums.options import RequestOptions
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -27,7 +27,7 @@ async def check():
         r"^\| \d \| `(\S+)` \| `(\w+)` \|", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE
     )
     assert len(path) == 9
-    async with cluster(4) as nodes:
+    async with Cluster(4) as nodes:
         await nodes.pass_s(1)
         entry = nodes.preference(b"k")[-1]
         call, http, node = nodes.connect(entry).call, nodes.plain(entry), nodes.node(entry)

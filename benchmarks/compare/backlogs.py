@@ -50,7 +50,7 @@ def push(port: int, kind: str, key: bytes, numbers: range) -> None:
 
 
 def memory(clients: list[redis.Redis]) -> int:
-    texts = [Path(f"/proc/{one.info('server')['process_id']}/status").read_text() for one in clients]
+    texts = [Path(f"/proc/{client.info('server')['process_id']}/status").read_text() for client in clients]
     return max(int(re.findall(r"RssAnon:\s+(\d+)", text)[0]) << 10 for text in texts)
 
 
@@ -73,7 +73,7 @@ def measure(kind: str, jobs: int) -> str:
         for first in range(0, jobs, PART):
             push(ports[0], kind, b"long", range(first, min(jobs, first + PART)))
         push_s = time.perf_counter() - began
-        first_s = max(took_s(one, RANGE[kind].format("long")) for one in clients)
+        first_s = max(took_s(client, RANGE[kind].format("long")) for client in clients)
         for key in ("short", "long") if kind == "stream" else ():
             clients[0].xgroup_create(key, "g", 0)
         # Each node takes its turn, because the two keys may have different coordinators.

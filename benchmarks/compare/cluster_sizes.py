@@ -51,7 +51,7 @@ def processor_seconds(processes: list[int]) -> tuple[float, float]:
     """Time that processes have spent so far, in user space and in the system."""
     ticks = os.sysconf("SC_CLK_TCK")
     fields = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in processes]
-    return sum(int(one[11]) for one in fields) / ticks, sum(int(one[12]) for one in fields) / ticks
+    return sum(int(field[11]) for field in fields) / ticks, sum(int(field[12]) for field in fields) / ticks
 
 
 def measure(wanted: list[Load], nodes: int, connections: int, seconds: float) -> dict[Load, Run]:

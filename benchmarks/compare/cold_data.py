@@ -90,7 +90,7 @@ def main() -> None:
             drop_from_page_cache(directory)
             own = keys[number :: len(LOADS)]
             with ProcessPoolExecutor(max(1, clients)) as pool:
-                cold = [pool.submit(read, port, own[one::clients], count) for one in range(clients)]
+                cold = [pool.submit(read, port, own[number::clients], count) for number in range(clients)]
                 cuts = statistics.quantiles(read(port, [0] * 5000, 1, 0.002), n=100)
                 rate = sum(len(one.result()) for one in cold) * count / SECONDS
             print(

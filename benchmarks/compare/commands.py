@@ -119,8 +119,8 @@ def chosen(commands: dict[str, bool], options: argparse.Namespace) -> tuple[list
     """The examples to run, and the wanted commands that have none."""
     examples = [one for one in (COMMON if options.common else EXAMPLES) if one.name in commands]
     if options.only:
-        examples = [one for one in examples if one.name in options.only]
-        return examples, sorted(set(options.only) - {one.name for one in examples})
+        examples = [example for example in examples if example.name in options.only]
+        return examples, sorted(set(options.only) - {example.name for example in examples})
     return examples, [] if options.common else without_example(commands)
 
 

@@ -164,7 +164,8 @@ def peak_load(servers: list[Address], seconds: float) -> None:
         words = f"redis-benchmark -h {host} -p {port} -c 25 -r 2000 -n 2000000000 {options} {command}"
         programs.append(words.replace("#", "__rand_int__").split())
     running = [
-        subprocess.Popen(["timeout", str(seconds), *one], stdout=subprocess.DEVNULL) for one in programs
+        subprocess.Popen(["timeout", str(seconds), *program], stdout=subprocess.DEVNULL)
+        for program in programs
     ]
     if {one.wait() for one in running} != {TIMED_OUT}:
         sys.exit("a client of the peak load has ended with an error")
@@ -218,7 +219,7 @@ def sadik(directory: Path) -> Iterator[Store]:
 
         def is_settled() -> bool:
             members = first.document("GET", "/v1/members")["members"]
-            return all(one["state"] == "alive" and "passed_over" not in one for one in members)
+            return all(member["state"] == "alive" and "passed_over" not in member for member in members)
 
         def settle() -> None:
             wait_for("all nodes coordinate", is_settled)
@@ -268,7 +269,7 @@ def valkey(directory: Path, program: str) -> Iterator[Store]:
 def measure(name: str, store: Store, faults: list[str], seconds: float) -> dict[str, list[Outcome]]:
     """Print a row for each fault."""
     found = {}
-    for fault in [one for one in store.faults if one in faults or not faults]:
+    for fault in [fault for fault in store.faults if fault in faults or not faults]:
         store.settle()
         per_s = PEAK_PER_S if fault == "peak-load" else PER_S
         found[fault] = observe(store.servers, name != "Sadik", store.faults[fault], seconds, per_s)
@@ -287,7 +288,7 @@ def main() -> None:
     parser.add_argument("--plot", type=Path, metavar="FILE", help="write an SVG")
     parser.add_argument("--seconds", type=float, default=5.0, help="the length of a fault")
     options = parser.parse_args()
-    if unknown := [one for one in options.faults if one not in known]:
+    if unknown := [fault for fault in options.faults if fault not in known]:
         parser.error(f"there is no fault {unknown[0]}; choose from {', '.join(known)}")
     if options.plot and options.faults and "freeze" not in options.faults:
         parser.error("--plot needs the fault freeze")

@@ -46,7 +46,7 @@ def fill(client: redis.Redis, kind: str, keys: int) -> None:
     for number in range(keys):
         key = b"key:%012d" % number
         if kind == "hashes":
-            pipeline.hset(key, mapping={f"field{one}": rng.randbytes(20) for one in range(5)})
+            pipeline.hset(key, mapping={f"field{number}": rng.randbytes(20) for number in range(5)})
         else:
             pipeline.set(key, rng.randbytes(100), ex=86400 if kind == "expiring" else None)
         if len(pipeline) == 10_000:
@@ -61,7 +61,7 @@ def measure(port: int, processes: list[int], keys: int, *arguments: str) -> list
     subprocess.run([*command, *arguments], check=True, stdout=subprocess.DEVNULL)
     after = time.monotonic(), children_s(), processor_s(processes)
     seconds = [end - start for start, end in zip(before, after, strict=True)]
-    return [f"{keys / seconds[0]:,.0f}", *(f"{one:.1f}" for one in seconds)]
+    return [f"{keys / seconds[0]:,.0f}", *(f"{second:.1f}" for second in seconds)]
 
 
 def measure_steps(keys: int, kind: str = "strings", port: int = SADIK_PORT) -> list[list[str]]:

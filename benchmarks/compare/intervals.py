@@ -38,7 +38,7 @@ def fresh_reads(trials: int) -> list[bool]:
 def mean_reads(trials: int) -> list[bool]:
     """A routed client waits for one round trip (2 links) and the faster of two (1.25 links)."""
 
-    async def story(bed: Testbed) -> list[bool]:
+    async def scenario(bed: Testbed) -> list[bool]:
         held = []
         told = Load()
         client = bed.client(told, through="layout")
@@ -55,7 +55,9 @@ def mean_reads(trials: int) -> list[bool]:
 
     shape = steady(nodes=4, sync="interval")
     seeds = range(-(-trials // TRIALS_OF_A_CLUSTER))
-    return [one for seed in seeds for one in measure(story, shape, link=Exponential(1), seed=seed)][:trials]
+    return [one for seed in seeds for one in measure(scenario, shape, link=Exponential(1), seed=seed)][
+        :trials
+    ]
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ KEYS = [b"key%d" % number for number in range(1000)]
 def simulate(nodes: int, on_step: Callable[[str], None]) -> None:
     """Run all steps on a new cluster, and report each when it is done."""
 
-    async def story(bed: Testbed) -> None:
+    async def scenario(bed: Testbed) -> None:
         cluster, client = bed.cluster, bed.client(node=0)
 
         async def check(step: str) -> None:
@@ -39,7 +39,7 @@ def simulate(nodes: int, on_step: Callable[[str], None]) -> None:
         await cluster.wait_until(lambda: not cluster.is_moving() and cluster.is_agreed(), "the join", 600)
         await check("add a node")
 
-    measure(story, steady(nodes=nodes, spares=1, partitions=256))
+    measure(scenario, steady(nodes=nodes, spares=1, partitions=256))
 
 
 def main() -> None:

@@ -40,7 +40,7 @@ class LoneCost(NamedTuple):
 
 
 def _total(processes: Sequence[int], file: str, field: str) -> int:
-    texts = [Path(f"/proc/{one}/{file}").read_text() for one in processes]
+    texts = [Path(f"/proc/{process}/{file}").read_text() for process in processes]
     return sum(int(number) for text in texts for number in re.findall(rf"(?m)^{field}:\s*(\d+)", text))
 
 

@@ -71,7 +71,11 @@ class Clients:
         self._attempts: OrderedDict[int, Attempt] = OrderedDict()
 
     def close(self) -> None:
-        for connection in (*self._idle, *(one.connection for one in self._attempts.values()), self._poll):
+        for connection in (
+            *self._idle,
+            *(attempt.connection for attempt in self._attempts.values()),
+            self._poll,
+        ):
             connection.close()
 
     def run(self, seconds: float, *, rate: float = 0, clients: int = 0, retries: int = 0) -> float:

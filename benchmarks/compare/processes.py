@@ -104,7 +104,7 @@ def cluster(directory: str, shape: Shape) -> Iterator[tuple[list[int], list[int]
 
 def _count_processes(remote: Remote) -> int:
     members = remote.get("/v1/members")["members"]
-    return sum(len(one.get("processes", [one])) for one in members if one["state"] == "alive")
+    return sum(len(member.get("processes", [member])) for member in members if member["state"] == "alive")
 
 
 def masters(port: int, owners: Path) -> list[int]:

@@ -124,8 +124,14 @@ def compare(pair: Pair, ours: list[Figures], theirs: list[Figures]) -> Compariso
 def table_of(results: list[Comparison], rounds: int) -> Table:
     title = f"requests per second, medians of {rounds} rounds"
     table = Table("load, compared with", "depth", "Sadik", "other", "ratio", title=title)
-    for one in results:
-        table.add_row(one.what, str(one.depth), f"{one.ours:,.0f}", f"{one.theirs:,.0f}", f"{one.ratio:.2f}")
+    for result in results:
+        table.add_row(
+            result.what,
+            str(result.depth),
+            f"{result.ours:,.0f}",
+            f"{result.theirs:,.0f}",
+            f"{result.ratio:.2f}",
+        )
     return table
 
 

@@ -94,7 +94,7 @@ async def relay(ports: Sequence[tuple[int, int]]) -> None:
         writer.close()
 
     servers = [await asyncio.start_server(partial(serve, i), "127.0.0.1", ports[i][0]) for i in range(3)]
-    await asyncio.gather(*(one.serve_forever() for one in servers))
+    await asyncio.gather(*(server.serve_forever() for server in servers))
 
 
 def run_relay(ports: Sequence[tuple[int, int]]) -> None:
@@ -139,7 +139,7 @@ async def send(cluster: Cluster, bucket: str, requests: Sequence[Traced], trace:
 
     await fill(new_client(0, 0), requests)
     players = [Playback(partial(new_client, site)) for site in range(3)]
-    own = [[one for one in requests if one.site == site] for site in range(3)]
+    own = [[request for request in requests if request.site == site] for site in range(3)]
     await asyncio.gather(*map(Playback.open, players, own))
     words = ["record", str(trace), "--time", "1h", "--node", f"127.0.0.1:{cluster[0].http_port}"]
     recorder = await asyncio.create_subprocess_exec(

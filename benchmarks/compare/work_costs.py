@@ -100,7 +100,7 @@ def fitted(program: str, directory: str, seconds: float) -> Costs:
         kept[costs.argmin()] = False
     for name, part in zip(names, matrix @ costs, strict=True):
         print(f"{name}, fitted {part - 1:+.0%}")
-    return Costs(*(float(f"{max(0, one):.2g}") for one in costs))
+    return Costs(*(float(f"{max(0, cost):.2g}") for cost in costs))
 
 
 def simulated(costs: Costs, nodes: int, per_s: float) -> tuple[float, float, float]:
@@ -109,7 +109,7 @@ def simulated(costs: Costs, nodes: int, per_s: float) -> tuple[float, float, flo
     As in the real load, requests are due at even intervals, and any free connection sends the next one.
     """
 
-    async def story(bed: Testbed) -> tuple[float, float, float]:
+    async def scenario(bed: Testbed) -> tuple[float, float, float]:
         await bed.client().fill([b"key %d" % number for number in range(KEYS)])
         clients = [bed.client(node=number % nodes) for number in range(CHECKED[0])]
         await bed.together(*(client.open() for client in clients))
@@ -126,7 +126,7 @@ def simulated(costs: Costs, nodes: int, per_s: float) -> tuple[float, float, flo
         await bed.together(*map(send, clients))
         return SIMULATED / (bed.now_s - began_s), *np.quantile(times_ms, (0.5, 0.999))
 
-    return measure(story, steady(nodes=nodes, sync="interval"), link=Constant(0.02), costs=costs)
+    return measure(scenario, steady(nodes=nodes, sync="interval"), link=Constant(0.02), costs=costs)
 
 
 def check(program: str, directory: str, nodes: int, costs: Costs, seconds: float) -> None:

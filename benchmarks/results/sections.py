@@ -297,8 +297,8 @@ def overloads(effort: Effort) -> Section:
         with overload.servers("scripts", program) as (ports, requests):
             bursts = {one: burst(ports, requests, one, 0, 8 * effort.seconds) for one in OFFERED}
         curves[name] = {factor: one.share for factor, one in bursts.items()}
-        cells = [f"{one.share:.0%}; {one.recovery_s:g} s" for one in bursts.values()]
-        capacity = statistics.median(one.capacity for one in bursts.values())
+        cells = [f"{burst.share:.0%}; {burst.recovery_s:g} s" for burst in bursts.values()]
+        capacity = statistics.median(burst.capacity for burst in bursts.values())
         rows.append([name, f"{rounded(capacity):,.0f}", *cells])
     head = ["answered in time; recovery", "capacity per second", *(f"{factor:g} ×" for factor in OFFERED)]
     text = f"![Answered against offered load, as in the table below](overload.svg)\n\n{table(head, rows)}"

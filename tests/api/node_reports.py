@@ -40,7 +40,7 @@ def overview_of(
 def by_name(document: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """The nodes of an overview by name, once the overview is checked against its schema."""
     assert OPENAPI.fits(json.loads(msgspec.json.encode(document)), {"$ref": "#/components/schemas/Overview"})
-    return {one["node"]: one for one in document["nodes"]}
+    return {node["node"]: node for node in document["nodes"]}
 
 
 def scraped(nodes: Cluster, name: str = "n1") -> Samples:

@@ -16,7 +16,7 @@ from sadik.api import logins
 from sadik.api.http.routes import user_routes
 from sadik.features.access.permissions import Level, User
 from tests.api.resp_node import OK
-from tests.node.cluster import Cluster, NodeClient, cluster, run
+from tests.node.cluster import Cluster, NodeClient, run
 
 SECRET = b"the secret of the nodes"
 NAMES = ("ann", "bob", "eve")
@@ -38,8 +38,8 @@ class Known:
         levels = [
             LEVELS[name]
             for name, patterns in self.grants.items()
-            for one in patterns
-            if one == text or (one.endswith("*") and text.startswith(one[:-1]))
+            for pattern in patterns
+            if pattern == text or (pattern.endswith("*") and text.startswith(pattern[:-1]))
         ]
         return max(levels, default=Level.NONE)
 
@@ -47,8 +47,8 @@ class Known:
 class Story:
     """The users that there are, and all credentials that there ever were."""
 
-    def __init__(self, one: Cluster, rng: random.Random) -> None:
-        self.one = one
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self.one = cluster
         self.rng = rng
         self.users: dict[str, Known] = {}
         self.passwords: list[tuple[str, str]] = [("ann", "never a password")]
@@ -142,26 +142,26 @@ class Story:
 
 async def story(seed: int) -> None:
     rng = random.Random(seed)
-    async with cluster(3, seed=seed, secret=SECRET) as one:
-        it = Story(one, rng)
-        one.connect("n1")
+    async with Cluster(3, seed=seed, secret=SECRET) as cluster:
+        it = Story(cluster, rng)
+        cluster.connect("n1")
         for _ in range(12):
-            entries = list(one.names)
+            entries = list(cluster.names)
             if is_split := rng.random() < 0.2:
-                await one.isolate("n3")
+                await cluster.isolate("n3")
                 entries.remove("n3")
             # Of two versions of a user the later one counts, whole: a node must know the last to change it.
             entry = rng.choice(entries)
             done = [await it.change(entry) for _ in range(rng.choice((1, 1, 1, 2)))]
             if is_split:
-                await one.heal()
-            tables = [life.node.users for life in one.lives.values()]
-            await one.wait_until(
-                lambda tables=tables: len({one.summary.digest() for one in tables}) == 1, "all know it"
+                await cluster.heal()
+            tables = [life.node.users for life in cluster.lives.values()]
+            await cluster.wait_until(
+                lambda tables=tables: len({table.summary.digest() for table in tables}) == 1, "all know it"
             )  # type: ignore[misc]
             try:
                 await it.check_connections()
-                for entry in one.names:
+                for entry in cluster.names:
                     await it.check(entry)
             except AssertionError as error:
                 raise AssertionError(f"after {done}: {error}") from error

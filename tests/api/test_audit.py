@@ -46,7 +46,7 @@ def audit(monkeypatch: pytest.MonkeyPatch) -> Iterator[Audit]:
 def test_changes_over_http_are_told_without_passwords(audit: Audit) -> None:
     """Users, layout and properties; neither reads nor writes of values, nor what is refused."""
 
-    async def story(http: Harness) -> None:
+    async def scenario(http: Harness) -> None:
         headers = {"Authorization": f"Bearer {SECRET.decode()}", "Content-Type": "application/json"}
         order = b'{"action": "add", "name": "ann", "password": "correct horse", "write": ["shop*"]}'
         for method, target, body in (
@@ -59,7 +59,7 @@ def test_changes_over_http_are_told_without_passwords(audit: Audit) -> None:
         ):
             await http.request(method, target, headers, body)
 
-    run_http(story, secret=SECRET)
+    run_http(scenario, secret=SECRET)
     found = audit()
     assert [(one["user"], one["change"], one["outcome"]) for one in found] == [
         ("default", "POST /v1/users", "done"),
@@ -74,7 +74,7 @@ def test_changes_over_http_are_told_without_passwords(audit: Audit) -> None:
 def test_flushes_and_settings_are_told(audit: Audit) -> None:
     """With whoever sent them over the Redis protocol."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(configuration(secret=SECRET)) as world:
             client = world.connect()
             await client.call(b"AUTH", SECRET)
@@ -84,7 +84,7 @@ def test_flushes_and_settings_are_told(audit: Audit) -> None:
             assert await client.call(b"CONFIG", b"SET", b"slowlog-max-len", b"7") == OK
             assert (await client.call(b"CONFIG", b"SET", b"slowlog-max-len", b"x")).startswith(b"-ERR")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     found = audit()
     assert [one["change"] for one in found] == ["FLUSHDB"] * 100 + ["CONFIG SET"]
     assert found[0]["given"] == {"buckets": ["shop"]}

@@ -6,14 +6,14 @@ import dataclasses
 
 from sadik.api.cluster_metrics import LINKS_MAX
 from tests.api.node_reports import scraped
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_links_membership_and_layout_are_seen() -> None:
     """Links with their round trips, the age of gossip, and the layout in use."""
 
-    async def story() -> None:
-        async with cluster(3) as nodes:
+    async def scenario() -> None:
+        async with Cluster(3) as nodes:
             nodes.delay = lambda: 0.001
             links = nodes.node("n1").transport.statistics
             await nodes.wait_until(lambda: all(link.round_trip_ns for link in links()), "beats")
@@ -43,14 +43,14 @@ def test_links_membership_and_layout_are_seen() -> None:
             assert later["sadik_members_live",] == later["sadik_layout_live_nodes",] == 2
             assert later["sadik_view",] > found["sadik_view",]
 
-    run(story())
+    run(scenario())
 
 
 def test_reads_and_writes_are_timed_apart() -> None:
     """Time to R and time to W, each once per operation; a quorum that is out of reach counts as refused."""
 
-    async def story() -> None:
-        async with cluster(3) as nodes:
+    async def scenario() -> None:
+        async with Cluster(3) as nodes:
             instruments = nodes.node("n1").instruments
             for number in range(3):
                 assert (await nodes.set("n1", b"%d" % number, b"x")).ok
@@ -64,7 +64,7 @@ def test_reads_and_writes_are_timed_apart() -> None:
             assert instruments.refused.value == 1
             assert sum(instruments.read_seconds.counts) == 1
 
-    run(story())
+    run(scenario())
 
 
 async def kill(nodes: Cluster, *names: str) -> None:
@@ -76,8 +76,8 @@ async def kill(nodes: Cluster, *names: str) -> None:
 def test_hints_are_counted_by_owner_until_they_are_delivered() -> None:
     """A growing number says that a node is away, and for how long; at the end the totals agree (H1)."""
 
-    async def story() -> None:
-        async with cluster(3) as nodes:
+    async def scenario() -> None:
+        async with Cluster(3) as nodes:
             disk = nodes.crash("n3")
             await nodes.wait_until(lambda: sum(nodes.node("n1").batches.view.up) == 2, "n3 is missed")
             for number in range(5):
@@ -98,14 +98,14 @@ def test_hints_are_counted_by_owner_until_they_are_delivered() -> None:
                 found[f"sadik_hints_{end}_total",] for end in ("delivered", "expired", "dropped")
             )
 
-    run(story())
+    run(scenario())
 
 
 def test_comparisons_are_counted() -> None:
     """A round of exchange counts compared and repaired keys, and the trees it can compare."""
 
-    async def story() -> None:
-        async with cluster(2) as nodes:
+    async def scenario() -> None:
+        async with Cluster(2) as nodes:
             assert (await nodes.set("n1", b"a", b"x")).ok
             for name in nodes.names:
                 trees = nodes.node(name).trees
@@ -121,14 +121,14 @@ def test_comparisons_are_counted() -> None:
             assert found["sadik_exchange_keys_repaired_total",] == 0
             assert found["sadik_exchange_bytes_total", "out"] > 0
 
-    run(story())
+    run(scenario())
 
 
 def test_moves_are_counted_where_the_data_goes_and_where_it_was() -> None:
     """What a new replica has yet to get falls to nothing, and so does what others hold too much."""
 
-    async def story() -> None:
-        async with cluster(4, engine="log", spares=1) as nodes:
+    async def scenario() -> None:
+        async with Cluster(4, engine="log", spares=1) as nodes:
             for number in range(50):
                 assert (await nodes.set("n1", b"%d" % number, b"x")).ok
             operator = nodes.node("n1").administration
@@ -148,14 +148,14 @@ def test_moves_are_counted_where_the_data_goes_and_where_it_was() -> None:
             await nodes.wait_until(lambda: old.statistics().bytes_given_back_total > 0, "n1 gives back")
             assert scraped(nodes, "n1")["sadik_move_given_back_bytes_total",] > 0
 
-    run(story())
+    run(scenario())
 
 
 def test_more_links_than_are_shown_do_not_make_a_scrape_grow() -> None:
     """A label that follows the number of nodes has a bound, as every label has."""
 
-    async def story() -> None:
-        async with cluster(2) as nodes:
+    async def scenario() -> None:
+        async with Cluster(2) as nodes:
             node = nodes.node("n1")
             one = node.transport.statistics()[0]
             many = [dataclasses.replace(one, node=f"n{number:05d}") for number in range(LINKS_MAX + 1)]
@@ -163,4 +163,4 @@ def test_more_links_than_are_shown_do_not_make_a_scrape_grow() -> None:
             up = [labels for labels in scraped(nodes) if labels[0] == "sadik_link_up"]
             assert len(up) == LINKS_MAX
 
-    run(story())
+    run(scenario())

@@ -49,7 +49,7 @@ REQUESTS = {
 
 @pytest.mark.parametrize("name", REQUESTS)
 def test_a_redis_connection(name):
-    async def story():
+    async def scenario():
         async with serving(3, BUCKETS[0]) as nodes:
             await nodes.caller("n1")("SET", "key", VALUE)
 
@@ -60,7 +60,7 @@ def test_a_redis_connection(name):
 
             assert await bytes_per_connection(use) < KEPT_BYTES_MAX
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_a_redis_connection(name):
     [("GET", "/v1/kv/0/key", 200), ("PUT", "/v1/kv/0/key", 400), ("PUT", "/x", 404)],
 )
 def test_an_http_connection(method, path, status):
-    async def story():
+    async def scenario():
         async with http_harness.serving_node() as port:
             clients = []
 
@@ -87,4 +87,4 @@ def test_an_http_connection(method, path, status):
                 await client.close()
             assert kept < KEPT_BYTES_MAX
 
-    asyncio.run(story())
+    asyncio.run(scenario())

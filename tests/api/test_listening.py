@@ -47,7 +47,7 @@ async def part(*everybody: asyncio.BaseTransport | socket.socket) -> None:
 def test_hundred_clients_are_let_in_within_a_few_turns() -> None:
     """A turn may take long where many others are busy."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         guests = Guests()
         listener = await listen(guests, Address("127.0.0.1", 0))
         clients = crowd(listener, 100)
@@ -57,13 +57,13 @@ def test_hundred_clients_are_let_in_within_a_few_turns() -> None:
         listener.close()
         await part(*clients, *await guests.meet(100))
 
-    uvloop.run(story())
+    uvloop.run(scenario())
 
 
 def test_silent_clients_are_asked_for_a_sign_of_life() -> None:
     """By the system, as told last; each connection as it was when it came."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         guests = Guests()
         listener = await listen(guests, Address("127.0.0.1", 0))
         found = []
@@ -81,13 +81,13 @@ def test_silent_clients_are_asked_for_a_sign_of_life() -> None:
         assert found[4][0] == 0
         listener.close()
 
-    uvloop.run(story())
+    uvloop.run(scenario())
 
 
 def test_closed_listener_gives_its_port_back() -> None:
     """At once, so that the next start of a node finds it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         guests = Guests()
         listener = await listen(guests, Address("127.0.0.1", 0))
         (late,) = crowd(listener, 1)
@@ -99,7 +99,7 @@ def test_closed_listener_gives_its_port_back() -> None:
         await part(late)
         assert guests.came.empty()
 
-    uvloop.run(story())
+    uvloop.run(scenario())
 
 
 def test_clients_that_cannot_be_taken_together_come_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,7 +110,7 @@ def test_clients_that_cannot_be_taken_together_come_one_by_one(monkeypatch: pyte
 
     monkeypatch.setattr(socket.socket, "accept", scarce)
 
-    async def story() -> None:
+    async def scenario() -> None:
         guests = Guests()
         listener = await listen(guests, Address("127.0.0.1", 0))
         clients = crowd(listener, 3)
@@ -118,19 +118,21 @@ def test_clients_that_cannot_be_taken_together_come_one_by_one(monkeypatch: pyte
         listener.close()
         await part(*clients, *transports)
 
-    uvloop.run(story())
+    uvloop.run(scenario())
 
 
 def test_a_node_that_sheds_load_opens_the_newest_connections_first() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         guests, shed = Guests(), []
         listener = await listen(guests, Address("127.0.0.1", 0))
         listener.is_shedding, listener.on_shed = lambda: True, lambda: shed.append(1)
         clients = crowd(listener, 140)
         transports = await guests.meet(129)
-        assert clients[-1].getsockname() in [one.get_extra_info("peername") for one in transports[:5]]
-        assert [one.recv(1) for one in clients[1:12]] == [b""] * len(shed)
+        assert clients[-1].getsockname() in [
+            transport.get_extra_info("peername") for transport in transports[:5]
+        ]
+        assert [client.recv(1) for client in clients[1:12]] == [b""] * len(shed)
         listener.close()
         await part(*clients, *transports)
 
-    uvloop.run(story())
+    uvloop.run(scenario())

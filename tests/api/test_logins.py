@@ -24,7 +24,7 @@ from tests.api.resp_node import (
     running,
 )
 from tests.clocks import HandClock
-from tests.node.cluster import cluster
+from tests.node.cluster import Cluster
 from tests.node.cluster import run as run_cluster
 
 DENIED = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
@@ -33,7 +33,7 @@ DENIED = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
 def test_user_logs_in_by_auth_and_by_hello() -> None:
     """With the password only; the secret of the nodes opens everything, as ever."""
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         await add_user(world, "ann", write=(b"0",))
         client = world.connect()
         assert await client.call(b"AUTH", b"ann", b"another") == DENIED
@@ -53,13 +53,13 @@ def test_user_logs_in_by_auth_and_by_hello() -> None:
         assert b"write" in await client.call(b"ACL", b"CAT")
         assert b"flushdb" in await client.call(b"ACL", b"CAT", b"dangerous")
 
-    run_with_secret(story)
+    run_with_secret(scenario)
 
 
 def test_changes_hold_for_open_connections() -> None:
     """The next command meets them, whether it is one for the batch or not; a removed user is cut off."""
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         await add_user(world, "ann", write=(b"0",))
         client = world.connect()
         await client.call(b"AUTH", b"ann", PASSWORD)
@@ -76,13 +76,13 @@ def test_changes_hold_for_open_connections() -> None:
         assert client.closed
         assert await world.connect().call(b"AUTH", b"ann", PASSWORD) == DENIED
 
-    run_with_secret(story)
+    run_with_secret(scenario)
 
 
 def test_messages_reach_whoever_may_read_their_bucket() -> None:
     """Channels have no owner: the bucket from which a message is published decides."""
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         await add_user(world, "ann", read=(b"a",))
         await add_user(world, "bob", write=(b"b",))
         ann, bob, operator = world.connect(), world.connect(), world.connect()
@@ -97,13 +97,13 @@ def test_messages_reach_whoever_may_read_their_bucket() -> None:
         assert [b"of a" in one for one in ann.replies()[3:]] == [True]
         assert [b"of b" in one for one in bob.replies()[3:]] == [True]
 
-    run_with_secret(story)
+    run_with_secret(scenario)
 
 
 def test_old_secret_counts_while_it_is_replaced() -> None:
     """Operators see by a metric when no client gives it any more."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         known = logins(SECRET, old_secret=b"the one before this")
         assert known.by_token(SECRET) is OPERATOR
         assert await known.log_in(b"default", SECRET, "h:1") is OPERATOR
@@ -113,13 +113,13 @@ def test_old_secret_counts_while_it_is_replaced() -> None:
         assert known._old.value == 2
         assert known.by_token(b"the one before that") is None
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_good_password_is_hashed_once() -> None:
     """Clients that all come back at once cost one slow hash, and a changed password another."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         known = logins(SECRET)
         hashed = 0
         slow = known._scrypt
@@ -139,7 +139,7 @@ def test_good_password_is_hashed_once() -> None:
         assert await known.log_in(b"ann", b"another password", "h2:1") is not None
         assert hashed == 5
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_password_is_hashed_as_owasp_asks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -152,7 +152,7 @@ def test_password_is_hashed_as_owasp_asks(monkeypatch: pytest.MonkeyPatch) -> No
 def test_password_hash_of_one_pass_stays_valid() -> None:
     """Earlier versions have stored such hashes. A wrong password takes as long to check as usual."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         new, salt = logins(SECRET), bytes(range(16))
         kept = {"old": salt + await new._scrypt(PASSWORD, salt, 1), "new": await new.hash_password(PASSWORD)}
         passes: list[int] = []
@@ -171,13 +171,13 @@ def test_password_hash_of_one_pass_stays_valid() -> None:
             assert passes == found
             assert (await new.log_in(name.encode(), PASSWORD, "h2:1") is not None) == (name in kept)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_whoever_fails_waits_longer_each_time() -> None:
     """Per name and address, up to a second; a minute later it is forgotten, and others never notice."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         pauses: list[float] = []
         clock = HandClock(EPOCH_MS)
         known = logins(SECRET, clock=clock, pauses=pauses)
@@ -193,13 +193,13 @@ def test_whoever_fails_waits_longer_each_time() -> None:
         assert len(pauses) == 6
         assert known._failed.value == 9
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_guesses_side_by_side_are_no_faster() -> None:
     """They wait for each other, the right one too, and beyond a few they are refused."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         gate = asyncio.Event()
         known = logins(SECRET)
         known._pause = lambda seconds: gate.wait()  # type: ignore[assignment,return-value]
@@ -217,19 +217,19 @@ def test_guesses_side_by_side_are_no_faster() -> None:
         assert await asyncio.gather(*wrong) == [None] * 15
         assert await right is not None
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_users_come_to_all_nodes_and_rights_hold_there() -> None:
     """Within a second, also for commands that the client's node forwards."""
 
-    async def story() -> None:
-        async with cluster(3, secret=SECRET) as one:
-            first = one.connect("n1")
-            known = one.lives["n1"].server.logins  # type: ignore[union-attr]
+    async def scenario() -> None:
+        async with Cluster(3, secret=SECRET) as cluster:
+            first = cluster.connect("n1")
+            known = cluster.lives["n1"].server.logins  # type: ignore[union-attr]
             await known.store(Account("ann", 0, await known.hash_password(PASSWORD), write=(b"a",)))
-            client = one.connect("n3")
-            await one.wait_until(lambda: one.node("n3").users.account("ann") is not None, within_s=1)
+            client = cluster.connect("n3")
+            await cluster.wait_until(lambda: cluster.node("n3").users.account("ann") is not None, within_s=1)
             assert await client.call(b"AUTH", b"ann", PASSWORD) == OK
             assert (await client.call(b"APPEND", b"k", b"v")).startswith(b"-NOPERM")
             await client.call(b"SADIK.USE", b"a")
@@ -238,16 +238,16 @@ def test_users_come_to_all_nodes_and_rights_hold_there() -> None:
                 script = b"return redis.call('APPEND', KEYS[1], 'v')"
                 assert await client.call(b"EVAL", script, b"1", b"k%d" % number) == b":2\r\n"
             await known.store(Account("ann", 0, removed=True))
-            await one.wait_until(lambda: client.closed, within_s=1)
+            await cluster.wait_until(lambda: client.closed, within_s=1)
             assert (await first.call(b"PING")).startswith(b"-NOAUTH")
 
-    run_cluster(story())
+    run_cluster(scenario())
 
 
 def test_node_that_has_lost_its_secret_says_what_that_means(caplog: pytest.LogCaptureFixture) -> None:
     """Users of an open node are no protection."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         for secret in (SECRET, None):
             async with running(configuration(secret=secret)) as world:
                 await add_user(world, "ann")
@@ -256,7 +256,7 @@ def test_node_that_has_lost_its_secret_says_what_that_means(caplog: pytest.LogCa
                     assert await world.connect().call(b"FLUSHALL") == OK
                     logins(None, world.node)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert caplog.messages == [
         "users are defined but --secret-file is not set: authentication is off, and every client has all "
         "permissions"

@@ -48,7 +48,7 @@ def test_only_the_default_for_collections_falls() -> None:
 
 
 def test_processes_share_one_limit() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, BUCKETS[0]) as nodes:
             node, shared = nodes.node("n1"), SharedMemoryUsage()
             watch = MemoryWatch(node, MemoryBudget(1000 * MIB), shared, lambda: 800 * MIB)
@@ -59,11 +59,11 @@ def test_processes_share_one_limit() -> None:
                 assert ("memory" in node.readiness.write_error) == is_full
             watch.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_collections_leave_their_cache_unless_they_are_in_use() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, BUCKETS[0]) as nodes:
             node, client = nodes.node("n1"), nodes.caller("n1")
             index = node.collections.cache
@@ -82,12 +82,12 @@ def test_collections_leave_their_cache_unless_they_are_in_use() -> None:
             assert (len(index), index.get(nodes.digest(b"hot"))) == (1, hot)
             assert await client("LLEN", "cold") == 300
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("through", ["n1", "n2", "n3"])
 def test_a_short_queue_in_use_stays_loaded_on_its_replicas(through):
-    async def story():
+    async def scenario():
         async with serving(3, BUCKETS[0]) as nodes:
             client, members = nodes.caller(through), [nodes.node(name) for name in nodes.names]
             watches = [
@@ -111,13 +111,13 @@ def test_a_short_queue_in_use_stays_loaded_on_its_replicas(through):
             for watch in watches:
                 watch.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_many_small_collections_give_way_but_one_behind_tombstones_stays(monkeypatch):
     monkeypatch.setattr("sadik.storage.maintenance._LARGE_RECORDS", 1000)
 
-    async def story():
+    async def scenario():
         async with serving(1, BUCKETS[0]) as nodes:
             cache, client = nodes.node("n1").collections.cache, nodes.caller("n1")
             cache._bytes_max = MIB
@@ -134,11 +134,11 @@ def test_many_small_collections_give_way_but_one_behind_tombstones_stays(monkeyp
                 cache.shed(GIB, ages=True)
             assert (len(cache), cache.get(nodes.digest(b"queue"))) == (1, queue)
 
-    run(story())
+    run(scenario())
 
 
 def test_the_limit_follows_a_container_that_is_resized(monkeypatch):
-    async def story():
+    async def scenario():
         async with serving(1, BUCKETS[0]) as nodes:
             node = nodes.node("n1")
             watch = MemoryWatch(node, MemoryBudget(1000 * MIB), None, lambda: 800 * MIB)
@@ -149,4 +149,4 @@ def test_the_limit_follows_a_container_that_is_resized(monkeypatch):
                 assert node.store.memory.is_full == is_full
             watch.stop()
 
-    run(story())
+    run(scenario())

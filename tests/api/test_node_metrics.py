@@ -8,12 +8,12 @@ from sadik.api.node_metrics import export_node
 from sadik.metrics import Registry
 from sadik.sim.runtime.files import Fault
 from tests.api.node_reports import scraped
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_storage_is_that_of_the_node() -> None:
-    async def story() -> None:
-        async with cluster(1, engine="log") as nodes:
+    async def scenario() -> None:
+        async with Cluster(1, engine="log") as nodes:
             before = scraped(nodes)
             assert (await nodes.set("n1", b"k", bytes(1000))).ok
             found = scraped(nodes)
@@ -23,14 +23,14 @@ def test_storage_is_that_of_the_node() -> None:
             assert found["sadik_buckets",] == 1
             assert any(name[0] == "sadik_job_steps_total" for name in found)
 
-    run(story())
+    run(scenario())
 
 
 def test_failed_sync_is_counted_and_writes_end() -> None:
     """The alert for it asks these two."""
 
-    async def story() -> None:
-        async with cluster(1, engine="log", storage={"sync": "always"}) as nodes:
+    async def scenario() -> None:
+        async with Cluster(1, engine="log", storage={"sync": "always"}) as nodes:
             registry, node = Registry(process=False), nodes.node("n1")
             export_node(registry, node)
             assert (await nodes.set("n1", b"k", b"v")).ok
@@ -46,4 +46,4 @@ def test_failed_sync_is_counted_and_writes_end() -> None:
             assert sample("sadik_storage_writable") == 0
             nodes.crash("n1")
 
-    run(story())
+    run(scenario())

@@ -63,7 +63,7 @@ async def outcome_of(node, request, timeout_s=None):
 
 @pytest.mark.deep
 def test_patient_loaders_outlast_the_request_timeout_while_other_clients_give_up():
-    async def story(bed, node):
+    async def scenario(bed, node):
         loaders = asyncio.gather(*(outcome_of(node, mset(number)) for number in range(800)))
         departures = 0
         while not loaders.done():
@@ -73,22 +73,22 @@ def test_patient_loaders_outlast_the_request_timeout_while_other_clients_give_up
         assert Counter(await loaders) == {"ok": 800}
         assert departures > 100, "the queue has lasted for over five seconds"
 
-    play(story, slowness=15)
+    play(scenario, slowness=15)
 
 
 @pytest.mark.deep
 def test_a_burst_of_large_http_writes_waits_for_the_links():
-    async def story(bed, node):
+    async def scenario(bed, node):
         requests = (outcome_of(node, put(number, 1 << 20)) for number in range(100))
         assert Counter(await asyncio.gather(*requests)) == {"ok": 100}
 
-    play(story, slowness=0)
+    play(scenario, slowness=0)
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("factor", [2, 5])
 def test_clients_that_time_out_get_most_of_the_capacity_and_the_cluster_recovers(factor):
-    async def story(bed, node):
+    async def scenario(bed, node):
         loop, requests = asyncio.get_running_loop(), map(mset, count())
         begun_s = loop.time()
         await asyncio.gather(*(outcome_of(node, next(requests)) for _ in range(200)))
@@ -106,12 +106,12 @@ def test_clients_that_time_out_get_most_of_the_capacity_and_the_cluster_recovers
         assert (await burst).count("ok") > 0.6 * 5 * capacity
         assert set(await calm) == {"ok"}
 
-    play(story, slowness=15)
+    play(scenario, slowness=15)
 
 
 @pytest.mark.parametrize("is_read_before", [False, True])
 def test_clients_that_send_and_close_are_served_despite_a_slow_command(is_read_before):
-    async def story(bed, node):
+    async def scenario(bed, node):
         for peer in bed.nodes:
             bed.slow(peer, link_ms=10 * (peer is not node))
         if not is_read_before:
@@ -132,7 +132,7 @@ def test_clients_that_send_and_close_are_served_despite_a_slow_command(is_read_b
             sent[at][1].close()
             assert await ask(node, f"EXISTS {{k}}{at}") == b":1\r\n", write
 
-    play(story, slowness=0)
+    play(scenario, slowness=0)
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
@@ -141,7 +141,7 @@ def test_all_complete_commands_run_although_the_connection_is_reset(size, bucket
     pair = command(b"RPUSH", b"events", bytes(10_000)) + command(b"SELECT", b"0")
     large_replies = command(b"LRANGE", b"events", b"0", b"-1") * 12
 
-    async def story():
+    async def scenario():
         async with serving(size, bucket) as nodes:
             await nodes.pass_s(1)
             other = nodes.caller("n1")
@@ -155,4 +155,4 @@ def test_all_complete_commands_run_although_the_connection_is_reset(size, bucket
                 assert await other.pipeline([["LLEN", "events"], ["DEL", "events"]]) == [11, 1]
                 assert client.connection.session not in nodes.server("n1").sessions()
 
-    run(story())
+    run(scenario())

@@ -181,7 +181,7 @@ def level_of(user: str, bucket: bytes) -> Level:
 def test_no_command_shows_or_changes_what_its_user_may_not(name: str, way: str) -> None:
     """Each command of the table, alone, in MULTI and in a script."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving() as world:
             for bucket in (MINE, THEIRS):
                 level = level_of(name, bucket)
@@ -200,14 +200,14 @@ def test_no_command_shows_or_changes_what_its_user_may_not(name: str, way: str) 
                     assert not client.closed, row.name
                 assert await dump(world) == before
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("name", USERS)
 def test_each_command_asks_for_the_right_it_declares(name: str) -> None:
     """With the right it runs, whatever comes of it; without, it is refused by name."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving() as world:
             client = await log_in(world, name, MINE)
             user = USERS[name].user()
@@ -224,7 +224,7 @@ def test_each_command_asks_for_the_right_it_declares(name: str) -> None:
                     is_outside = row.name == "move" and call[2] == b"1"
                     assert reply.startswith(b"-NOPERM") == (not may or is_outside), (call, reply)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_scripts_learn_what_their_user_may_do() -> None:
@@ -232,7 +232,7 @@ def test_scripts_learn_what_their_user_may_do() -> None:
     pytest.importorskip("lupa.lua51")
     script = b"local may = redis.acl_check_cmd return {may('get', 'k'), may('SET'), may('config', 'set')}"
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving() as world:
             reader, writer = await log_in(world, "reader", MINE), await log_in(world, "writer", MINE)
             assert await reader.call(b"EVAL_RO", script, b"0") == b"*3\r\n:1\r\n$-1\r\n$-1\r\n"
@@ -240,7 +240,7 @@ def test_scripts_learn_what_their_user_may_do() -> None:
             everybody = await operator(world, MINE)
             assert await everybody.call(b"EVAL", script, b"0") == b"*3\r\n:1\r\n:1\r\n:1\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def expected(user: User, right: Permission, bucket: bytes) -> bool:
@@ -269,7 +269,7 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
     """Each method of each path of the OpenAPI document, on both buckets."""
     paths = json.loads(json.dumps(openapi.document(openapi.HttpLimits())))["paths"]
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving() as world:
             config = NodeConfig(http=HttpConfig(listen=Address("127.0.0.1", 0)))
             server = HttpServer(
@@ -320,13 +320,13 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
             assert world.node.users.export() == users
             await server.stop(0.5)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_no_route_leads_a_user_into_a_spare_bucket():
     spare = spare_of(THEIRS)
 
-    async def story():
+    async def scenario():
         async with serving() as world:
             node, logins = world.node, world.server.logins
             await world.server.executor.execute(Session.of_node(spare, 3), [[b"SET", b"string", HIDDEN]])
@@ -375,4 +375,4 @@ def test_no_route_leads_a_user_into_a_spare_bucket():
             assert node.keyspace.keys_here(spare) == 0
             await server.stop(0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -22,7 +22,7 @@ def test_no_grant_covers_a_spare_bucket(pattern):
 
 
 def test_a_conversion_shows_nothing_of_its_copy():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.pass_messages()
             await filled(nodes)
@@ -37,4 +37,4 @@ def test_a_conversion_shows_nothing_of_its_copy():
             assert not await listener.drain()
             assert "key:" not in repr(await monitor.drain())
 
-    run(story())
+    run(scenario())

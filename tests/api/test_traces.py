@@ -107,7 +107,7 @@ def test_every_end_takes_the_taps_out(end: str) -> None:
         yield
         notes.clear()
 
-    async def story() -> None:
+    async def scenario() -> None:
         tracer = Tracer("n1", "east", HandClock(EPOCH_MS), SeededEntropy(1))
         tracer.taps.append(tap)
         order = TraceOrder(SALT, time_ms_max=45_000 if end == "time" else 10**6, bytes_max=100)
@@ -135,4 +135,4 @@ def test_every_end_takes_the_taps_out(end: str) -> None:
                 tracer.read(name, 0)
             assert tracer.begin(order)["trace"] != name
 
-    run(story())
+    run(scenario())

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.api.resp_harness import REDIS_SERVER, Redis
 from tests.api.resp_node import command
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 needs_redis = pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
 ELEMENTS = st.sampled_from([b"", b"a", b"b", b"member 3", b"\xff\r\n"])
@@ -27,13 +27,13 @@ def words(line: str) -> list[bytes]:
 def replies(commands: Sequence[Sequence[bytes]], nodes: int = 1) -> list[bytes]:
     """What a new cluster answers to one client that sends all at once."""
 
-    async def story() -> list[bytes]:
-        async with cluster(nodes) as one:
-            client = one.connect("n1")
+    async def scenario() -> list[bytes]:
+        async with Cluster(nodes) as cluster:
+            client = cluster.connect("n1")
             client.send(b"".join(command(*sent) for sent in commands))
             return await client.wait(len(commands))
 
-    return run(story())
+    return run(scenario())
 
 
 def expected(redis: Redis, commands: Sequence[Sequence[bytes]]) -> list[bytes]:

@@ -126,7 +126,9 @@ async def contents(nodes: Nodes, name: str, bucket: str, keys: list[str]) -> dic
             items = found[key].pop()
             found[key] += sorted(zip(items[::2], items[1::2], strict=True) if kind.text == "hash" else items)
     page = (await ask(nodes, name, "GET", f"/v1/kv/{bucket}/page", {"Accept": "application/json"})).json()
-    found["page"] += [(one["content_type"], one["metadata"], one["value"]) for one in page["siblings"]]
+    found["page"] += [
+        (sibling["content_type"], sibling["metadata"], sibling["value"]) for sibling in page["siblings"]
+    ]
     properties = json.loads(await client("SADIK.BUCKET", "GET"))
     # Each cluster chooses the partitions, and a database keeps the slots that it is born with.
     return found | {

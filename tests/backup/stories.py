@@ -31,9 +31,9 @@ FILES = SystemFiles()
 KEYS = 300
 
 
-def disk_of(one: Cluster, name: str) -> SimFiles:
+def disk_of(cluster: Cluster, name: str) -> SimFiles:
     """A copy of a node's disk as it is now."""
-    disk = one.disks[name].fork()
+    disk = cluster.disks[name].fork()
     disk.kill()
     return disk
 
@@ -42,13 +42,15 @@ def merged_of(disks: Iterable[SimFiles]) -> Merged:
     return Merged([LogEngine.open(f"{DIRECTORY}/log", files=disk, reserve_bytes=0) for disk in disks])
 
 
-def exact_packets(one: Cluster) -> list[bytes]:
+def exact_packets(cluster: Cluster) -> list[bytes]:
     """The exact buckets of a backup of all nodes."""
-    return [packet for _, packet in merged_of(disk_of(one, name) for name in one.names).strong.packets()]
+    return [
+        packet for _, packet in merged_of(disk_of(cluster, name) for name in cluster.names).strong.packets()
+    ]
 
 
-def restoring_at(one: Cluster, name: str) -> RestoreService:
-    node = one.node(name)
+def restoring_at(cluster: Cluster, name: str) -> RestoreService:
+    node = cluster.node(name)
     return RestoreService(
         me=node.id,
         store=node.store,
@@ -64,11 +66,11 @@ def restoring_at(one: Cluster, name: str) -> RestoreService:
     )
 
 
-async def restore_exact(one: Cluster, packets: Iterable[bytes], name: str = "n1") -> Counter[str]:
+async def restore_exact(cluster: Cluster, packets: Iterable[bytes], name: str = "n1") -> Counter[str]:
     """The sums of the numbers that a node answers."""
     sums: Counter[str] = Counter()
     for packet in packets:
-        told = await restoring_at(one, name).write_strong(packet)
+        told = await restoring_at(cluster, name).write_strong(packet)
         sums.update({field: told[field] for field in ("keys", "kept", "refused")})
     return sums
 

@@ -101,7 +101,7 @@ def test_a_new_cluster_with_another_secret_gets_users_tokens_and_settings(site, 
         assert (new.users, new.last.settings.get(EVENTS)) == (["prometheus", "shop"], "xE")
         assert new.step(new.nodes.server("n4").logins.log_in(b"shop", b"long password", "")).name == "shop"
         requests = (("PUT", "/v1/kv/0/k"), ("PUT", "/v1/kv/1/k"), ("POST", "/v1/restore/config"))
-        assert [new.status(token, *one) for one in requests] == [204, 403, 403]
+        assert [new.status(token, *request) for request in requests] == [204, 403, 403]
         (logged,) = [record.facts for record in caplog.records if "restore/config" in record.getMessage()]
         assert (logged["given"]["users_added"], "users" in logged["given"]) == (["prometheus", "shop"], False)
         # An older backup does not bring back a user that the newer one knows as removed.

@@ -47,7 +47,9 @@ def test_a_bucket_that_is_converted_between_two_checkpoints_is_whole() -> None:
                 # All five checkpoints of hints come first.
                 if method == "POST" and next(posts) == 10:
                     view = old.node("n1").members.view
-                    partition = next(one for one in range(16) if node not in view.preference(one, 3, 3))
+                    partition = next(
+                        number for number in range(16) if node not in view.preference(number, 3, 3)
+                    )
                     changes = json.dumps({"together": True, "partition": partition})
                     assert not isinstance(step(client("SADIK.BUCKET", "SET", changes)), Error)
 

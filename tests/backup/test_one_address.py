@@ -41,7 +41,7 @@ def test_backup_and_restore_need_only_a_load_balancer(tmp_path):
             assert (ran.code, json.loads(ran.out)["nodes"]) == (0, old.names)
             for name in old.names:
                 assert json.loads((tmp_path / "backup" / name / "BIRTH").read_text())["node_id"] == name
-                assert not any(one.holders for one in old.node(name).engine._log.segments.values())
+                assert not any(segment.holders for segment in old.node(name).engine._log.segments.values())
         with cluster(step, 4, 2) as new:
             assert balanced(step, new, "restore", backup)[::2] == (0, "")
             for bucket, wanted in properties.items():

@@ -19,7 +19,7 @@ from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
 from tests.backup.stories import restoring_at
-from tests.node.cluster import DIRECTORY, Cluster, NodeClient, cluster, run
+from tests.node.cluster import DIRECTORY, Cluster, NodeClient, run
 from tests.node.histories import ELEMENTS, KEYS, random_write
 
 EXACT = b"3"
@@ -27,17 +27,17 @@ BUCKETS = (b"0", b"1", b"2", EXACT)
 Answers = dict[bytes, list[bytes]]
 
 
-async def client_of(one: Cluster, name: str, bucket: bytes) -> NodeClient:
-    client = one.connect(name)
+async def client_of(cluster: Cluster, name: str, bucket: bytes) -> NodeClient:
+    client = cluster.connect(name)
     assert await client.call(b"SADIK.USE", bucket) == b"+OK\r\n"
     return client
 
 
-async def answers(one: Cluster, name: str) -> Answers:
+async def answers(cluster: Cluster, name: str) -> Answers:
     """All that a client reads of each bucket through one node."""
     found: Answers = {}
     for bucket in BUCKETS:
-        client = await client_of(one, name, bucket)
+        client = await client_of(cluster, name, bucket)
         questions = [
             [word, key]
             for key in KEYS
@@ -51,53 +51,53 @@ async def answers(one: Cluster, name: str) -> Answers:
     return found
 
 
-async def change(one: Cluster, rng: random.Random, there: list[str], count: int) -> None:
+async def change(cluster: Cluster, rng: random.Random, there: list[str], count: int) -> None:
     """Random changes in all buckets, through some nodes."""
     for _ in range(count):
-        client = await client_of(one, rng.choice(there), rng.choice(BUCKETS))
+        client = await client_of(cluster, rng.choice(there), rng.choice(BUCKETS))
         await client.call(*([b"FLUSHDB"] if rng.random() < 0.08 else random_write(rng)))
-        await one.pass_s(0.002)
+        await cluster.pass_s(0.002)
 
 
-async def change_exact(one: Cluster, rng: random.Random, there: list[str]) -> None:
+async def change_exact(cluster: Cluster, rng: random.Random, there: list[str]) -> None:
     """Random changes in the exact bucket, once the nodes that are there have elected its owners."""
-    await one.pass_s(4)
+    await cluster.pass_s(4)
     for _ in range(rng.randint(5, 20)):
-        client = await client_of(one, rng.choice(there), EXACT)
+        client = await client_of(cluster, rng.choice(there), EXACT)
         assert not (await client.call(*random_write(rng))).startswith(b"-UNAVAILABLE")
 
 
-async def fill(one: Cluster, rng: random.Random, is_first_behind: bool) -> str:
+async def fill(cluster: Cluster, rng: random.Random, is_first_behind: bool) -> str:
     """Random changes, some with a node cut off; returns a node that knows all."""
     for bucket in BUCKETS[1:-1]:
         properties = BucketProperties(n=rng.choice((2, 3, 4)), lww=rng.random() < 0.3)
-        await one.node("n1").bucket_changes.set_properties(bucket, properties)
-    await one.wait_until(one.is_settled, within_s=60)
+        await cluster.node("n1").bucket_changes.set_properties(bucket, properties)
+    await cluster.wait_until(cluster.is_settled, within_s=60)
     exact = BucketProperties(consistent=True, tags=rng.random() < 0.3)
-    await one.node("n1").bucket_changes.set_properties(EXACT, exact)
-    there = list(one.names)
-    await change_exact(one, rng, there)
+    await cluster.node("n1").bucket_changes.set_properties(EXACT, exact)
+    there = list(cluster.names)
+    await change_exact(cluster, rng, there)
     for _ in range(rng.randint(1, 4)):
-        if rng.random() < 0.5 and len(one.names) > 2:
-            await one.heal()
-            absent = rng.choice(one.names)
-            there = [name for name in one.names if name != absent]
-            await one.isolate(absent)
-        await change_exact(one, rng, there)
-        await change(one, rng, there, rng.randint(1, 12))
+        if rng.random() < 0.5 and len(cluster.names) > 2:
+            await cluster.heal()
+            absent = rng.choice(cluster.names)
+            there = [name for name in cluster.names if name != absent]
+            await cluster.isolate(absent)
+        await change_exact(cluster, rng, there)
+        await change(cluster, rng, there, rng.randint(1, 12))
     if is_first_behind:
-        await one.heal()
-        first, *there = one.names
-        client = await client_of(one, rng.choice(there), rng.choice(BUCKETS[:-1]))
+        await cluster.heal()
+        first, *there = cluster.names
+        client = await client_of(cluster, rng.choice(there), rng.choice(BUCKETS[:-1]))
         for number in range(8):
             assert await client.call(b"SET", b"flushed-%d" % number, b"v") == b"+OK\r\n"
-        await one.wait_until(one.no_hints, "all hints are delivered")
-        await one.isolate(first)
+        await cluster.wait_until(cluster.no_hints, "all hints are delivered")
+        await cluster.isolate(first)
         assert await client.call(b"FLUSHDB") == b"+OK\r\n"
-        await change_exact(one, rng, there)
-        await change(one, rng, there, 12)
+        await change_exact(cluster, rng, there)
+        await change(cluster, rng, there, 12)
     # Some keys have expired by then.
-    await one.pass_s(0.3)
+    await cluster.pass_s(0.3)
     return rng.choice(there)
 
 
@@ -124,15 +124,17 @@ def packets(
 async def story(seed: int) -> None:
     rng = random.Random(seed)
     is_first_behind = seed % 2 == 1
-    async with cluster(rng.choice((3, 4) if is_first_behind else (1, 3, 4)), engine="log", seed=seed) as one:
-        name = await fill(one, rng, is_first_behind)
-        before = await answers(one, name)
-        disks = [life.disk.fork() for life in one.lives.values()]
-        await one.heal()
+    async with Cluster(
+        rng.choice((3, 4) if is_first_behind else (1, 3, 4)), engine="log", seed=seed
+    ) as cluster:
+        name = await fill(cluster, rng, is_first_behind)
+        before = await answers(cluster, name)
+        disks = [life.disk.fork() for life in cluster.lives.values()]
+        await cluster.heal()
     for disk in disks:
         disk.kill()
     buckets, sent, exact = packets(disks, rng, has_hints=not is_first_behind)
-    async with cluster(rng.choice((1, 2, 3, 5)), partitions=rng.choice((4, 64)), seed=seed + 1) as other:
+    async with Cluster(rng.choice((1, 2, 3, 5)), partitions=rng.choice((4, 64)), seed=seed + 1) as other:
         for bucket in buckets.names():
             properties = buckets.get(bucket).properties
             await other.node("n1").bucket_changes.set_properties(bucket, properties)

@@ -51,25 +51,25 @@ def values_of(merged: Merged) -> dict[bytes, bytes]:
 def disks_with(**conditions: int) -> tuple[list[SimFiles], int]:
     """The disks of three replicas, of which the last lags; and the partition of their keys."""
 
-    async def story() -> tuple[list[SimFiles], int]:
-        async with exact_cluster(3, engine="log") as one:
-            await call(one, "n1", "MSET", *(word for pair in OLD.items() for word in pair))
-            await at_rest(one)
-            await one.isolate("n3")
-            await until_served(one, "n1", "DEL", "{t}gone")
-            await until_served(one, "n1", "MSET", *(word for pair in NEW.items() for word in pair))
-            partition = partition_of(one, b"{t}")
+    async def scenario() -> tuple[list[SimFiles], int]:
+        async with exact_cluster(3, engine="log") as cluster:
+            await call(cluster, "n1", "MSET", *(word for pair in OLD.items() for word in pair))
+            await at_rest(cluster)
+            await cluster.isolate("n3")
+            await until_served(cluster, "n1", "DEL", "{t}gone")
+            await until_served(cluster, "n1", "MSET", *(word for pair in NEW.items() for word in pair))
+            partition = partition_of(cluster, b"{t}")
             for name, condition in conditions.items():
-                bucket_at(one, name).hard_state.downgrade([partition], condition)
-                bucket_at(one, name).hard_state.save()
-            for name in one.names:
+                bucket_at(cluster, name).hard_state.downgrade([partition], condition)
+                bucket_at(cluster, name).hard_state.save()
+            for name in cluster.names:
                 # As in a backup, the manifest vouches for all records. So damage is no torn end of the log.
-                checkpoint = one.node(name).engine.checkpoint()
+                checkpoint = cluster.node(name).engine.checkpoint()
                 while not checkpoint.is_durable:
-                    one.node(name).engine.sync()
-            return [disk_of(one, name) for name in one.names], partition
+                    cluster.node(name).engine.sync()
+            return [disk_of(cluster, name) for name in cluster.names], partition
 
-    return run(story())
+    return run(scenario())
 
 
 def spoil(disk: SimFiles, text: bytes, before: int = 0, segment: int = 0) -> None:

@@ -300,7 +300,7 @@ def test_every_live_node_keeps_hints(sadik, scripted, other):
     assert (told[0], told[1][:8], told[2]) == ("n1:", "no hints", "n2:")
     assert rows("\n".join(told))[4][:2] == ["n3", "1,200"]
     nodes = json.loads(sadik("hints", "--all", "--json").out)["nodes"]
-    assert [(one["node"], len(one["owners"])) for one in nodes] == [("n1", 0), ("n2", 1)]
+    assert [(node["node"], len(node["owners"])) for node in nodes] == [("n1", 0), ("n2", 1)]
     members[1]["http"] = ""
     ran = sadik("hints", "--all")
     assert (ran.code, ran.out) == (1, "")
@@ -308,7 +308,7 @@ def test_every_live_node_keeps_hints(sadik, scripted, other):
 
 
 def test_one_node_does_not_answer_for_two_machines_with_the_default_address(sadik, scripted):
-    members = [{**one, "http": scripted.address} for one in MEMBERS["members"]]
+    members = [{**member, "http": scripted.address} for member in MEMBERS["members"]]
     scripted.on("GET", "/v1/members", {"members": members})
     scripted.on("GET", "/v1/hints", HINTS)
     ran = sadik("hints", "--all")

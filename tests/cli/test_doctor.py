@@ -18,7 +18,9 @@ def url_of(call) -> str:
 
 
 def verdicts(ran) -> dict[str, str]:
-    return {name: one["verdict"] for one in json.loads(ran.out)["findings"] for name in one["names"]}
+    return {
+        name: finding["verdict"] for finding in json.loads(ran.out)["findings"] for name in finding["names"]
+    }
 
 
 @pytest.mark.deep

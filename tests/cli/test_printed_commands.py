@@ -55,8 +55,8 @@ def messages():
             if isinstance(node, ast.JoinedStr | ast.Constant):
                 parts = node.values if isinstance(node, ast.JoinedStr) else [node]
                 texts = (
-                    str(one.value) if isinstance(one, ast.Constant) else f"{{{ast.unparse(one.value)}}}"
-                    for one in parts
+                    str(part.value) if isinstance(part, ast.Constant) else f"{{{ast.unparse(part.value)}}}"
+                    for part in parts
                 )
                 yield f"{path.name}:{node.lineno}", "".join(texts)
             elif not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)):
@@ -76,7 +76,9 @@ def test_every_command_in_a_message_can_get_options_and_quotes_its_names():
                 found.append(f"{place}: put `{match[0]}` between backticks")
             fields = re.findall(r"\{(.*?)\}", match[0])
             found += [
-                f"{place}: quote {one} with sadik.shell" for one in fields if not SAFE_FIELDS.fullmatch(one)
+                f"{place}: quote {field} with sadik.shell"
+                for field in fields
+                if not SAFE_FIELDS.fullmatch(field)
             ]
     assert not found, "\n".join(found)
 

@@ -45,7 +45,7 @@ def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Callable[[]
 def send(address: str, *commands: bytes) -> None:
     host, _, port = address.rpartition(":")
     with socket.create_connection((host, int(port)), 30) as client, client.makefile("rb") as replies:
-        client.sendall(b"".join(encode(*one.split()) for one in commands))
+        client.sendall(b"".join(encode(*command.split()) for command in commands))
         assert not any(read_reply(replies).startswith(b"-") for _ in commands)
 
 
@@ -60,7 +60,7 @@ def test_one_trace_has_the_requests_of_all_nodes_in_order(sadik, cluster, meanwh
     for path in (tmp_path / "one.csv", tmp_path / "other.csv.gz"):
         ran = sadik("record", str(path), "--node", cluster.nodes["n1"].http)
         assert (ran.code, "has 3 requests" in ran.out, "ended by a signal" in ran.out) == (0, True, True)
-        lines = {one.operation: one for one in read_trace(str(path), 10).lines}
+        lines = {line.operation: line for line in read_trace(str(path), 10).lines}
         assert [
             (one.client[:3], one.value_bytes, one.site) for one in map(lines.get, ("set", "get", "delete"))
         ] == [*(("n2:", 7, "east"), ("n1:", 7, "east"), ("n1:", 0, "east"))]
@@ -167,4 +167,4 @@ def test_wrong_usage_changes_no_file(sadik, tmp_path: Path, monkeypatch, words: 
     Path("there.csv").write_text("kept")
     ran = sadik("record", *words)
     assert (ran.code, text in ran.err) == (2, True), ran.err
-    assert [(one.name, one.read_text()) for one in tmp_path.iterdir()] == [("there.csv", "kept")]
+    assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("there.csv", "kept")]

@@ -90,7 +90,7 @@ async def _answer(nodes: Cluster, name: str, method: str, target: str, headers: 
     if target != "/v1/members":
         return HttpReply(answer.status, answer.headers, answer.body)
     # These nodes have no HTTP ports.
-    members = [{**one, "http": f"{one['node']}:80"} for one in answer.json()["members"]]
+    members = [{**member, "http": f"{member['node']}:80"} for member in answer.json()["members"]]
     return HttpReply(
         answer.status, answer.headers, json.dumps({**answer.json(), "members": members}).encode()
     )

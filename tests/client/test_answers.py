@@ -49,7 +49,7 @@ from tests.client.fake_nodes import KEY, FakeNode, client
 def test_errors_are_raised_as_what_they_are(reply, kind, maybe_applied):
     """By the code in front; none of these is worth a second try."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda _: f"-{reply}\r\n".encode()) as node, client(node) as session:
             with pytest.raises(kind) as caught:
                 await session.put(KEY, b"value")
@@ -58,7 +58,7 @@ def test_errors_are_raised_as_what_they_are(reply, kind, maybe_applied):
             assert str(caught.value) in reply
             assert len(node.commands) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -67,36 +67,36 @@ def test_errors_are_raised_as_what_they_are(reply, kind, maybe_applied):
 def test_answer_of_another_form_is_an_error(reply):
     """Not a value made up from what came."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda _: reply) as node, client(node) as session:
             with pytest.raises(ProtocolError):
                 await session.get(KEY)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_write_answered_by_a_number_may_have_been_applied():
     """Whatever that node did, nobody knows."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda _: b":1\r\n") as node, client(node) as session:
             with pytest.raises(ProtocolError, match="may have been applied"):
                 await session.put(KEY, b"x")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("reply", [b"-INTERNAL internal error; it may have been applied\r\n", b":1\r\n"])
 def test_many_writes_say_that_one_may_have_been_applied(reply):
     """Whatever the class of its error."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda _: reply) as node, client(node) as session:
             with pytest.raises(ManyFailed, match="may have been applied") as caught:
                 await session.put_many({"a": b"1", "b": b"2"})
             assert caught.value.maybe_applied is True
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_quota_says_when_to_come_back():

@@ -15,11 +15,11 @@ from tests.client.fake_nodes import KEY, FakeNode, client, nothing, running_in_t
 def test_client_is_told_how_to_begin():
     """Before it is open, and with addresses that are none."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         with pytest.raises(InvalidRequest, match="not open"):
             await Client(["127.0.0.1:1"]).get(KEY)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     for addresses in ([], ["nonsense"], "127.0.0.1:7379"):
         with pytest.raises(InvalidRequest):
             Client(addresses)
@@ -33,7 +33,7 @@ def test_client_is_told_how_to_begin():
 def test_second_of_two_openings_at_once_is_refused():
     """As one that comes later is: else the first one's connections and its task would stay for ever."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node:
             session = client(node)
             opened = await asyncio.gather(session.open(), session.open(), return_exceptions=True)
@@ -45,7 +45,7 @@ def test_second_of_two_openings_at_once_is_refused():
             await until(lambda: node.connections == 0)
             assert [type(one) for one in opened if isinstance(one, Exception)] == [InvalidRequest]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_client_belongs_to_one_event_loop():
@@ -91,10 +91,10 @@ def test_client_whose_event_loop_has_ended_says_so_and_opens_again():
             asyncio.run(session.put(KEY, b"1"))
         asyncio.run(session.close())
 
-        async def story() -> None:
+        async def scenario() -> None:
             async with session:
                 await session.put(KEY, b"2")
 
-        asyncio.run(story())
-        asyncio.run(story())
+        asyncio.run(scenario())
+        asyncio.run(scenario())
         assert [command[3] for command in node.commands] == [b"2", b"2"]

@@ -44,7 +44,7 @@ def partition(key: bytes, partitions: int) -> int:
 def test_requests_go_straight_to_a_primary():
     """Found through one seed, from then on nobody else is asked: no hop."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(4)]
         async with fakes(*nodes):
             rows = [[p % 4, (p + 1) % 4] for p in range(8)]
@@ -63,13 +63,13 @@ def test_requests_go_straight_to_a_primary():
                 assert all(number in rows[partition(key, 8)] for key in reads)
             assert sum(len(node.commands) for node in nodes) == 400
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_write_goes_to_the_node_that_answered_the_read():
     """Its name is in the context, wherever that came from (Dynamo 5)."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -80,13 +80,13 @@ def test_write_goes_to_the_node_that_answered_the_read():
                 await session.put(KEY, b"x", context=context_of(KEY, (1, 1), hint=12345))
             assert [len(node.commands) for node in nodes] == [2, 2, 1]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_reads_prefer_the_node_that_has_been_fastest():
     """Each primary is measured once, then the slow ones are left alone."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -99,25 +99,25 @@ def test_reads_prefer_the_node_that_has_been_fastest():
                 assert [len(node.commands) for node in nodes] == [0, 10, 0]
                 assert pools[1].latency_s < 0.3
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_slow_node_is_tried_again_after_a_while():
     """What was measured counts half after each refresh of the layout."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node, limits=Limits(refresh_interval_ms=1)) as session:
             (pool,) = session._cluster._pools.values()
             pool.latency_s = 1000.0
             await until(lambda: pool.latency_s < 500)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_node_that_others_call_down_is_asked_last():
     """Who told the layout sees it so; a client need not find out by waiting."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
         async with fakes(*nodes):
             lay_out(nodes, [[0, 1]], down=[0])
@@ -134,20 +134,20 @@ def test_node_that_others_call_down_is_asked_last():
                 await session.put(KEY, b"x")
                 assert [len(node.commands) for node in nodes] == [0, 2, 1]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_node_without_layouts_has_everything():
     """One node of a version before clusters."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node) as session:
             await session.put(KEY, b"x")
             assert session.statistics().layout_version == 0
             assert session.statistics().refreshes == 1
             assert node.commands
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # The layout.
@@ -156,7 +156,7 @@ def test_node_without_layouts_has_everything():
 def test_layout_is_asked_for_again_and_again():
     """From a random node; the oldest it can be is the interval (Dynamo 6.4)."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -164,13 +164,13 @@ def test_layout_is_asked_for_again_and_again():
                 await until(lambda: all(node.asked for node in nodes))
                 assert session.statistics().refreshes_failed == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_surprise_brings_the_new_layout_at_once():
     """A node that is gone: the next layout is not waited for."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
         async with fakes(*nodes):
             lay_out(nodes[:2], [[0]])
@@ -185,13 +185,13 @@ def test_surprise_brings_the_new_layout_at_once():
                 await session.put(KEY, b"x")
                 assert nodes[2].commands
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_older_layout_is_not_taken():
     """A node may lag behind the one that was asked before."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(2)]
         async with fakes(*nodes):
             lay_out(nodes, version=5)
@@ -201,7 +201,7 @@ def test_older_layout_is_not_taken():
                 await until(lambda: sum(node.asked for node in nodes) > before + 1)
                 assert session.statistics().layout_version == 5
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("is_strong", [False, True])
@@ -209,7 +209,7 @@ def test_older_layout_is_not_taken():
 def test_only_a_current_layout_changes_the_consistency_mode(version, is_strong):
     """A conversion keeps the layout's version, and a node with an older version may not know of it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode(nothing)
         async with fakes(node):
             lay_out([node], version=5, is_strong=is_strong)
@@ -219,13 +219,13 @@ def test_only_a_current_layout_changes_the_consistency_mode(version, is_strong):
                 await until(lambda: node.asked > before + 1)
                 assert session._cluster.is_strong == (is_strong if version == 4 else not is_strong)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_node_that_left_is_let_go():
     """Its connections end once nothing is under way on them."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(2)]
         async with fakes(*nodes):
             lay_out(nodes, [[1]])
@@ -237,13 +237,13 @@ def test_node_that_left_is_let_go():
                 await until(lambda: session.statistics().layout_version == 2 and nodes[1].connections == 0)
                 assert session.statistics().nodes == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_nonsense_for_a_layout_is_not_taken():
     """The other nodes are asked; a client that has one keeps it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(2)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -255,7 +255,7 @@ def test_nonsense_for_a_layout_is_not_taken():
                 assert session.statistics().layout_version == 1
                 await session.put(KEY, b"x")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Failures.
@@ -264,7 +264,7 @@ def test_nonsense_for_a_layout_is_not_taken():
 def test_client_that_finds_nobody_says_so():
     """Within its time-out, with a reason."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         gone = FakeNode()
         async with gone:
             pass
@@ -279,13 +279,13 @@ def test_client_that_finds_nobody_says_so():
                     pass
             await until(lambda: silent.connections == 0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_client_starts_while_its_cluster_starts():
     """A seed that is not up yet is asked again."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         late = FakeNode(nothing)
         async with late:
             pass
@@ -297,13 +297,13 @@ def test_client_starts_while_its_cluster_starts():
             await session.put(KEY, b"x")
             await session.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_read_survives_the_death_of_its_node():
     """The connection ends without an answer: another node is asked."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(lambda _: CUT), FakeNode(lambda _: CUT), FakeNode(nothing)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -312,13 +312,13 @@ def test_read_survives_the_death_of_its_node():
                     assert (await session.get(b"%d" % number)).value is None
                 assert session.statistics().retries > 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_silent_node_costs_a_read_one_time_out():
     """SIGSTOP: the connection stays and nothing comes. The next reads go elsewhere at once."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(lambda _: SILENCE), FakeNode(nothing)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -328,13 +328,13 @@ def test_silent_node_costs_a_read_one_time_out():
                     await session.get(b"%d" % number)
                 assert len(nodes[0].commands) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_slow_reply_that_keeps_coming_is_waited_for():
     """A big value takes longer than the patience with a silent node."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         reply = values(context_of(KEY, (1, 1)), b"x" * 100)
         node = FakeNode(lambda _: b"")
         async with node, client(node, limits=Limits(attempt_timeout_ms=500)) as session:
@@ -346,13 +346,13 @@ def test_slow_reply_that_keeps_coming_is_waited_for():
             assert (await reading).value == b"x" * 100
             assert node.keys == [KEY]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_write_that_was_sent_is_never_sent_again():
     """The node died with it: it may have been applied, and is reported so."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(lambda _: CUT), FakeNode(lambda _: CUT)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -366,13 +366,13 @@ def test_write_that_was_sent_is_never_sent_again():
                 assert sum(len(node.commands) for node in nodes) == 2
                 assert session.statistics().unknown == 2
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_write_without_an_answer_is_unknown_at_the_deadline():
     """A silent node may still do it, much later."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(lambda _: SILENCE), FakeNode(nothing)]
         async with fakes(*nodes):
             lay_out(nodes, [[0]])
@@ -384,19 +384,19 @@ def test_write_without_an_answer_is_unknown_at_the_deadline():
                 # Once a node is known to be silent, writes too go elsewhere, until it speaks again.
                 await session.put(b"next", b"x")
                 (pool,) = [
-                    one for one in session._cluster._pools.values() if one.address.port == nodes[0].port
+                    pool for pool in session._cluster._pools.values() if pool.address.port == nodes[0].port
                 ]
                 await until(lambda: asyncio.get_running_loop().time() > pool._backoff_until)
                 await session.put(b"later", b"x")
                 assert nodes[1].keys == [b"next", b"later"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_write_to_a_node_that_is_not_there_goes_to_the_next():
     """Nothing was sent, so nothing can have happened."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(2)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -407,14 +407,14 @@ def test_write_to_a_node_that_is_not_there_goes_to_the_next():
                 assert len(nodes[1].commands) == 20
                 assert session.statistics().unknown == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("refusal", [BUSY, REFUSED, LOADING])
 def test_write_that_was_refused_is_tried_again(refusal):
     """The node surely did nothing; the next one, or the same one later, may."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         answers = [refusal, refusal, refusal, NULL]
         nodes = [FakeNode(lambda _: answers.pop(0)) for _ in range(2)]
         async with fakes(*nodes):
@@ -424,14 +424,14 @@ def test_write_that_was_refused_is_tried_again(refusal):
                 assert [len(node.commands) for node in nodes] == [2, 2]
                 assert session.statistics().retries == 3
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(("refusal", "kind"), [(BUSY, Overloaded), (REFUSED, Unavailable)])
 def test_refusal_that_lasts_is_reported_as_one(refusal, kind):
     """At the deadline: refused, with the node's own reason."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda _: refusal) as node, client(node) as session:
             with pytest.raises(kind) as caught:
                 await session.put(KEY, b"x", timeout_ms=500)
@@ -440,13 +440,13 @@ def test_refusal_that_lasts_is_reported_as_one(refusal, kind):
             # With pauses in between: some ten in this time, not thousands.
             assert 2 <= len(node.commands) <= 20
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_read_that_one_disk_refuses_is_asked_of_the_others():
     """A rotten record is its node's alone; when all say so, it is the answer."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         corrupt = b"-CORRUPT the stored record of this key cannot be read\r\n"
         nodes = [FakeNode(lambda _: corrupt), FakeNode(lambda _: corrupt), FakeNode(nothing)]
         async with fakes(*nodes):
@@ -459,13 +459,13 @@ def test_read_that_one_disk_refuses_is_asked_of_the_others():
                     await session.get(KEY)
                 assert sum(len(node.commands) for node in nodes) == before + 3
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_one_dead_node_fails_none_of_many_reads():
     """Only its part of the batch is asked again."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
         async with fakes(*nodes):
             lay_out(nodes, [[p % 3, (p + 1) % 3] for p in range(8)])
@@ -475,13 +475,13 @@ def test_one_dead_node_fails_none_of_many_reads():
                 assert len(await session.get_many(keys)) == 300
                 assert len(await session.put_many(dict.fromkeys(keys, b"x"))) == 300
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_death_in_the_middle_of_many_writes_makes_some_unknown():
     """Those that were sent; the others are done, and none twice."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(), FakeNode(nothing)]
         nodes[0].script = lambda _: NULL if len(nodes[0].commands) <= 10 else CUT
         async with fakes(*nodes):
@@ -497,13 +497,13 @@ def test_death_in_the_middle_of_many_writes_makes_some_unknown():
                 taken = [key for node in nodes for key in node.keys]
                 assert len(taken) == len(set(taken))
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_node_that_starts_is_tried_again():
     """It knows no bucket but 0 yet; nothing was done."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node:
             node.use = LOADING
             opening = asyncio.create_task(Client([node.address], bucket="carts").open())
@@ -514,13 +514,13 @@ def test_node_that_starts_is_tried_again():
             with pytest.raises(InvalidRequest, match="no such name"):
                 await Client([node.address], bucket="carts").open()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_outage_is_logged_once(caplog):
     """Not ten times a second."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode(nothing)
         async with node:
             session = await client(node, limits=Limits(refresh_interval_ms=1, timeout_ms=5000)).open()
@@ -532,7 +532,7 @@ def test_outage_is_logged_once(caplog):
         await until(lambda: session.statistics().refreshes_failed > failed + 1)
         await session.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert [record.getMessage().split(":")[0] for record in caplog.records] == [
         "the layout cannot be refreshed"
     ] * 2
@@ -541,7 +541,7 @@ def test_outage_is_logged_once(caplog):
 def test_full_node_is_tried_again():
     """Its error comes in the place of the greeting, and passes."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node:
             node.hello = b"-ERR max number of clients reached\r\n"
             opening = asyncio.create_task(client(node).open())
@@ -550,14 +550,14 @@ def test_full_node_is_tried_again():
             session = await opening
             await session.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_outcomes_are_honest_whatever_happens(seed):
     """Done: applied once. Refused: never. Unknown: at most once. Reads come through all the same."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         chance = random.Random(seed)
         applied: list[bytes] = []
 
@@ -596,7 +596,7 @@ def test_outcomes_are_honest_whatever_happens(seed):
         assert {count[key] for key in unknown} == {0, 1}
         assert len(done) + len(refused) + len(unknown) == 200
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Limits and life.
@@ -605,7 +605,7 @@ def test_outcomes_are_honest_whatever_happens(seed):
 def test_closing_ends_calls_and_connections():
     """What was under way is unavailable, and unknown where it was a write that had left."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode(lambda _: SILENCE)
         async with node:
             session = await client(node).open()
@@ -624,4 +624,4 @@ def test_closing_ends_calls_and_connections():
                 with pytest.raises(InvalidRequest, match="open already"):
                     await session.open()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

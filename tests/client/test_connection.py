@@ -29,7 +29,7 @@ from tests.client.fake_nodes import (
 def test_secret_and_bucket_go_with_each_connection():
     """HELLO with the secret, then the bucket; bucket 0 is where connections begin."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node:
             async with Client([node.address], bucket="carts", secret="s3cret") as session:
                 await session.get(KEY)
@@ -41,14 +41,14 @@ def test_secret_and_bucket_go_with_each_connection():
                 [b"HELLO", b"3"],
             ]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("refusal", ["NOAUTH wants a password", "WRONGPASS invalid password"])
 def test_wrong_secret_is_the_callers_fault(refusal):
     """No second try can help."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode() as node:
             node.hello = f"-{refusal}\r\n".encode()
             with pytest.raises(InvalidRequest):
@@ -56,13 +56,13 @@ def test_wrong_secret_is_the_callers_fault(refusal):
                     pass
             assert node.connected == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_reply_beyond_the_limit_ends_the_connection():
     """Before memory is taken for it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node, limits = (
             FakeNode(lambda _: b"$1000000000\r\n"),
             Limits(reply_bytes_max=1 << 20, timeout_ms=1000),
@@ -71,13 +71,13 @@ def test_reply_beyond_the_limit_ends_the_connection():
             with pytest.raises(Unavailable, match="larger than the limit of 1048576 bytes"):
                 await session.get(KEY)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_nonsense_from_a_node_ends_the_connection_only():
     """A reply that is none, or that nothing was asked for; a write it was the answer to is unknown."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(lambda _: b"HTTP/1.1 400 Bad Request\r\n"), FakeNode(nothing)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -91,13 +91,13 @@ def test_nonsense_from_a_node_ends_the_connection_only():
                 await session.put(b"twice", b"x")
                 await until(lambda: nodes[1].connections == 0 or nodes[1].connected > 1)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_cancelled_call_leaves_the_connection_to_the_next():
     """``asyncio.timeout`` around a write: its late answer is not taken for that of the next call."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node) as session:
             await session.put(KEY, b"0")
             node.reads.clear()
@@ -113,13 +113,13 @@ def test_cancelled_call_leaves_the_connection_to_the_next():
             assert (await session.get("other")).value == b"of other"
             assert session.statistics().in_flight == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_secret_with_a_line_end_is_told_as_such():
     """``open("secret").read()`` has one, and the node's own file does not count it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode(nothing)
         node.hello = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
         async with node:
@@ -128,7 +128,7 @@ def test_secret_with_a_line_end_is_told_as_such():
             ):
                 await Client([node.address], secret="s3cret\n").open()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_name_server_that_takes_longer_than_a_connection_may(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,7 +143,7 @@ def test_name_server_that_takes_longer_than_a_connection_may(monkeypatch: pytest
 
     monkeypatch.setattr(names, "look_up", look_up)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node:
             there = f"db1.invalid:{node.port}"
             with pytest.raises(Unavailable, match=r"db1\.invalid.* the DNS server does not answer"):
@@ -158,4 +158,4 @@ def test_name_server_that_takes_longer_than_a_connection_may(monkeypatch: pytest
             await session.get(KEY)
             await session.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

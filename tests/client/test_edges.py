@@ -28,7 +28,7 @@ from tests.client.fake_nodes import (
 def test_closing_while_a_connection_opens_is_no_acknowledgement():
     """put_many to several nodes: what was never sent must not look written."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(2)]
         async with fakes(*nodes):
             lay_out(nodes, [[0], [1]], tell=nodes[:1])
@@ -42,13 +42,13 @@ def test_closing_while_a_connection_opens_is_no_acknowledgement():
             with pytest.raises(ManyFailed):
                 await writing
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_closing_while_a_connection_opens_is_unavailable():
     """And no cancellation of a task that nobody cancelled."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode(nothing)
         async with node:
             session = await client(node).open()
@@ -62,7 +62,7 @@ def test_closing_while_a_connection_opens_is_unavailable():
             with pytest.raises(Unavailable):
                 await writing
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 LIMITS = Limits(timeout_ms=3_000, attempt_timeout_ms=200, in_flight_max=100)
@@ -71,7 +71,7 @@ LIMITS = Limits(timeout_ms=3_000, attempt_timeout_ms=200, in_flight_max=100)
 def test_many_reads_survive_a_silent_node():
     """More of them than may be in flight to it: the other replica answers, as for few."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(lambda _: SILENCE), FakeNode(nothing)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -79,13 +79,13 @@ def test_many_reads_survive_a_silent_node():
                 keys = [b"%d" % number for number in range(101)]
                 assert len(await session.get_many(keys)) == 101
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_single_reads_survive_a_silent_node():
     """Those of many tasks that came in its first moment of silence."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(lambda _: SILENCE), FakeNode(nothing)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -95,13 +95,13 @@ def test_single_reads_survive_a_silent_node():
                 )
                 assert [str(one) for one in found if isinstance(one, Exception)] == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_write_has_the_time_that_its_caller_gives():
     """A big value on a slow line, a slow disk: the connection is not cut meanwhile."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode(nothing)
         limits = Limits(timeout_ms=500, refresh_interval_ms=10)
         async with node, client(node, limits=limits) as session:
@@ -114,13 +114,13 @@ def test_write_has_the_time_that_its_caller_gives():
             node.reads.set()
             await writing
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_stale_read_is_told_whoever_was_asked_last():
     """What the cluster shows comes with the error: a silent node does not take that away."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         old, new = context_of(KEY, (1, 5)), context_of(KEY, (1, 6))
         nodes = [FakeNode(lambda _: values(new, b"new")) for _ in range(2)]
         async with fakes(*nodes):
@@ -133,13 +133,13 @@ def test_stale_read_is_told_whoever_was_asked_last():
                     await session.get(KEY, timeout_ms=1000)
                 assert caught.value.reply.value == b"old"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_layout_of_another_cluster_is_not_taken():
     """Writes would be acknowledged, and be where nobody looks for them."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(nothing) for _ in range(3)]
         async with fakes(*nodes):
             lay_out(nodes)
@@ -158,4 +158,4 @@ def test_layout_of_another_cluster_is_not_taken():
                         await session.put(b"%d" % number, b"x")
                     assert len(stranger.commands) == 0, f"{len(stranger.commands)} of 20 writes are lost"
 
-    asyncio.run(story())
+    asyncio.run(scenario())

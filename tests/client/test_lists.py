@@ -43,7 +43,7 @@ def test_a_queue_gives_its_jobs_in_order_to_a_plain_loop(address):
 
 
 def test_a_worker_that_waits_holds_up_no_other_call_of_its_client(address):
-    async def story():
+    async def scenario():
         async with Client([address]) as client:
             jobs, seen = client.queue("jobs"), asyncio.Queue()
 
@@ -58,4 +58,4 @@ def test_a_worker_that_waits_holds_up_no_other_call_of_its_client(address):
             worker.cancel()
             await asyncio.wait([worker])
 
-    asyncio.run(story())
+    asyncio.run(scenario())

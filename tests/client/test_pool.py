@@ -14,20 +14,20 @@ from tests.client.fake_nodes import CUT, KEY, SILENCE, FakeNode, client, until
 def test_node_that_closes_every_connection_is_not_stormed():
     """Each try opens what it needs once, and the pauses between tries grow."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda _: CUT) as node:
             node.layout = CUT
             with pytest.raises(Unavailable, match="closed the connection"):
                 await client(node, limits=Limits(timeout_ms=1000)).open()
             assert 2 <= node.connected <= 20
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_connections_and_requests_in_flight_are_bounded():
     """Further requests wait their turn; those that wait too long were not sent."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode(lambda _: SILENCE)
         limits = Limits(connections_max=2, in_flight_max=5)
         async with node, client(node, limits=limits) as session:
@@ -39,13 +39,13 @@ def test_connections_and_requests_in_flight_are_bounded():
             assert node.connected <= 2
             assert session.statistics().in_flight == 5
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_requests_wait_for_a_node_that_does_not_read():
     """What a connection holds for it is bounded, whatever many callers want to send."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode()
         limits = Limits(connections_max=1, unsent_bytes_max=1 << 16)
         async with node, client(node, limits=limits) as session:
@@ -63,13 +63,13 @@ def test_requests_wait_for_a_node_that_does_not_read():
             await asyncio.gather(*tasks)
             assert len(node.commands) == 31
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_connection_that_stays_silent_is_cut():
     """Half-open: its node will never answer what is pending, which would fill the pipeline for ever."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = FakeNode(lambda _: SILENCE)
         limits = Limits(timeout_ms=500, refresh_interval_ms=10, attempt_timeout_ms=200)
         async with node, client(node, limits=limits) as session:
@@ -77,4 +77,4 @@ def test_connection_that_stays_silent_is_cut():
                 await session.put(KEY, b"x")
             await until(lambda: session.statistics().in_flight == 0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -53,7 +53,7 @@ def test_session_reads_its_writes_where_quorums_do_not(cluster):
             shown += 1
         return shown
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client(addresses(cluster), bucket="weak") as client:
             over = asyncio.Event()
             work = [
@@ -67,14 +67,14 @@ def test_session_reads_its_writes_where_quorums_do_not(cluster):
             # Where replicas lag behind for a moment, some reads are repeated: a few in a hundred here.
             assert min(shown) > 10, client.statistics()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     cluster.wait_ready()
 
 
 def test_session_is_told_of_a_flush_by_an_answer(cluster):
     """What it has seen is gone for good: no error after the call's whole time."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client(addresses(cluster), bucket="7") as client:
             await client.put("k", b"before")
             assert (await client.get("k")).value == b"before"
@@ -87,13 +87,13 @@ def test_session_is_told_of_a_flush_by_an_answer(cluster):
             assert (await client.get("k")).value == b"after"
             assert client.statistics().stale == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_stopped_node_holds_up_nobody_but_what_it_was_sent(cluster):
     """SIGSTOP: reads go elsewhere after one time-out; later writes do not wait for it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client(addresses(cluster), bucket="stopped") as client:
             keys = [f"k{number}" for number in range(100)]
             await client.put_many(dict.fromkeys(keys, b"before"))
@@ -109,7 +109,7 @@ def test_stopped_node_holds_up_nobody_but_what_it_was_sent(cluster):
             finally:
                 cluster[1].resume()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_no_increment_is_lost_or_counted_twice(cluster):
@@ -117,7 +117,7 @@ def test_no_increment_is_lost_or_counted_twice(cluster):
     increments, and at most those of unknown outcome more.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client(addresses(cluster), bucket="counted") as client:
             done, unknown = Counter[str](), Counter[str]()
             over = threading.Event()
@@ -141,7 +141,7 @@ def test_no_increment_is_lost_or_counted_twice(cluster):
                 assert done[key]
                 assert done[key] <= await client.counter(key).value() <= done[key] + unknown[key]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_idle_clients_stop_writing_to_a_frozen_node(cluster):

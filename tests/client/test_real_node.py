@@ -37,7 +37,7 @@ def address(node: ClusterNode) -> str:
 def test_life_of_a_key(node):
     """Nothing, a value, another, a delete; each answer's context covers the one before."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address(node)], bucket="life") as client:
             nothing = await client.get("key")
             assert (nothing.value, nothing.context) == (None, b"")
@@ -55,13 +55,13 @@ def test_life_of_a_key(node):
             deleted = await client.get("key")
             assert (deleted.value, deleted.context) == (None, third)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_concurrent_writers_leave_siblings(node):
     """And a session that has seen all of them replaces them."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address(node)], bucket="siblings") as client:
             writers = [client.session() for _ in range(5)]
             answers = [await writer.put("key", b"%d" % number) for number, writer in enumerate(writers)]
@@ -70,13 +70,13 @@ def test_concurrent_writers_leave_siblings(node):
             assert await client.put("key", b"merged") is not None
             assert (await writers[0].get("key")).values == [b"merged"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_keys_and_values_are_any_bytes(node):
     """Also those that the protocol itself is made of; and big ones."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address(node)], bucket=b"\x00\r\n\xff") as client:
             key, value = bytes(range(256)), b"$3\r\n\x00\xff\r\n" * 1000
             await client.put(key, value)
@@ -86,13 +86,13 @@ def test_keys_and_values_are_any_bytes(node):
             found = await client.get_many([b"k" * 65535, "empty"])
             assert [reply.value for reply in found.values()] == [big, b""]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_many_keys_in_a_pipeline(node):
     """Some thousands, written, read and replaced by one session, then by tasks side by side."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         # On a busy machine the node may be silent for a second, and the client would rightly try again.
         limits = Limits(attempt_timeout_ms=10_000, connect_timeout_ms=10_000)
         async with Client([address(node)], bucket="many", limits=limits) as client:
@@ -105,13 +105,13 @@ def test_many_keys_in_a_pipeline(node):
             assert {reply.value for reply in replies} == {b"again"}
             assert client.statistics().retries == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_refusals_are_raised_as_what_they_are(node):
     """By a real node's own texts."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address(node)], bucket="refusals") as client:
             context = await client.put("a", b"x")
             assert context is not None
@@ -125,11 +125,11 @@ def test_refusals_are_raised_as_what_they_are(node):
                 await client.get("a", r=2)
             assert (await client.get("a")).value == b"x"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_refused_values_are_freed_without_the_cycle_collector(node):
-    async def story(blocking: SyncClient) -> None:
+    async def scenario(blocking: SyncClient) -> None:
         async def put_blocking() -> None:
             blocking.put("a", PAYLOAD + b".", context=b"nonsense")
 
@@ -146,11 +146,11 @@ def test_refused_values_are_freed_without_the_cycle_collector(node):
             assert retained == [0] * len(calls)
 
     with SyncClient([address(node)], bucket="freed") as blocking:
-        asyncio.run(story(blocking))
+        asyncio.run(scenario(blocking))
 
 
 def test_values_for_an_unreachable_node_are_freed_without_the_cycle_collector(tmp_path):
-    async def story(node: ClusterNode) -> None:
+    async def scenario(node: ClusterNode) -> None:
         async with Client([address(node)]) as client:
             node.kill()
 
@@ -161,7 +161,7 @@ def test_values_for_an_unreachable_node_are_freed_without_the_cycle_collector(tm
 
     node = lone_node(tmp_path / "data", PEER)
     try:
-        asyncio.run(story(node))
+        asyncio.run(scenario(node))
     finally:
         node.kill()
 
@@ -169,7 +169,7 @@ def test_values_for_an_unreachable_node_are_freed_without_the_cycle_collector(tm
 def test_session_reads_on_after_a_restart(tmp_path):
     """Connections that ended are replaced; the contexts of before still hold, and nothing is stale."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = lone_node(tmp_path / "data", PEER)
         async with Client([address(node)], bucket="restart") as client:
             await client.put("key", b"before")
@@ -189,13 +189,13 @@ def test_session_reads_on_after_a_restart(tmp_path):
             finally:
                 node.kill()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_stopped_node_makes_a_write_unknown_and_a_read_unavailable(tmp_path):
     """SIGSTOP: nothing comes. What happened to the write shows when it goes on."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = lone_node(tmp_path / "data", PEER)
         try:
             limits = Limits(attempt_timeout_ms=100, connect_timeout_ms=100)
@@ -213,7 +213,7 @@ def test_stopped_node_makes_a_write_unknown_and_a_read_unavailable(tmp_path):
         finally:
             node.kill()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_secret_is_shown_to_the_node(tmp_path):

@@ -27,7 +27,7 @@ from tests.client.fake_nodes import (
 def test_read_gives_all_siblings_and_their_context():
     """Newest first; the newest is the value."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         context = context_of(KEY, (1, 5))
         async with FakeNode(lambda _: values(context, b"new", b"old", expires_at_ms=77)) as node:
             async with client(node) as reader:
@@ -36,26 +36,26 @@ def test_read_gives_all_siblings_and_their_context():
                 assert (reply.value, reply.values) == (b"new", [b"new", b"old"])
             assert node.commands == [[b"SADIK.GET", KEY, b"R", b"2", b"PR", b"1"]]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_key_without_a_value_has_none_and_its_context():
     """The context of a tombstone still comes; -1 is never."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda _: values(context_of(KEY, (1, 5)))) as node, client(node) as reader:
             reply = await reader.get(KEY)
             assert (reply.value, reply.siblings, reply.context) == (None, (), context_of(KEY, (1, 5)))
             node.script = lambda _: values(context_of(KEY, (1, 6)), b"x")
             assert (await reader.get(KEY)).siblings[0].expires_at_ms is None
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_write_hands_back_what_the_session_saw_last():
     """A read's context, then the write's own: each write replaces exactly what came before."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         read, written = context_of(KEY, (1, 5)), context_of(KEY, (1, 6))
 
         def script(command: list[bytes]) -> bytes:
@@ -73,13 +73,13 @@ def test_write_hands_back_what_the_session_saw_last():
                 [b"SADIK.PUT", b"other", b"", b"first"],
             ]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_context_given_is_the_context_sent():
     """Even the empty one, which replaces nothing."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         own = context_of(KEY, (9, 9))
         async with FakeNode(lambda _: bulk(context_of(KEY, (1, 5)))) as node, client(node) as writer:
             await writer.put(KEY, b"1")
@@ -89,13 +89,13 @@ def test_context_given_is_the_context_sent():
             await writer.put_many({KEY: b"4", b"other": b"5"}, contexts={KEY: own})
             assert [command[2] for command in node.commands] == [b"", own, b"", own, own, b""]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_write_that_left_siblings_keeps_the_context_of_the_read():
     """Null says that values are there which nobody here has seen: nothing may cover them."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         read = context_of(KEY, (1, 5))
         script = lambda command: values(read, b"seen") if command[0] == b"SADIK.GET" else NULL  # noqa: E731
         async with FakeNode(script) as node, client(node) as writer:
@@ -104,13 +104,13 @@ def test_write_that_left_siblings_keeps_the_context_of_the_read():
             assert await writer.put(KEY, b"2") is None
             assert [command[2] for command in node.commands[1:]] == [read, read]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_sessions_of_a_client_know_nothing_of_each_other():
     """Two users of one program: neither's write may cover what only the other has read."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         read = context_of(KEY, (1, 5))
         script = lambda command: values(read, b"seen") if command[0] == b"SADIK.GET" else NULL  # noqa: E731
         async with FakeNode(script) as node, client(node) as ann:
@@ -123,13 +123,13 @@ def test_sessions_of_a_client_know_nothing_of_each_other():
             assert [command[2] for command in node.commands[1:]] == [b"", read, b""]
             assert node.connected == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_stale_read_is_tried_elsewhere():
     """A replica behind what the session has written is not shown; another one has it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         old, new = context_of(KEY, (1, 5)), context_of(KEY, (1, 6))
         behind = FakeNode(lambda command: values(old, b"old") if command[0] == b"SADIK.GET" else bulk(new))
         current = FakeNode(lambda command: values(new, b"new"))
@@ -143,13 +143,13 @@ def test_stale_read_is_tried_elsewhere():
                 # Who has seen nothing misses nothing.
                 assert (await session.session().get(KEY)).value == b"old"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_read_that_stays_stale_says_so():
     """Never silently less than before. The reply is there for who wants it, and forgetting accepts it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         old, new = context_of(KEY, (1, 5)), context_of(KEY, (1, 5), (2, 1))
         nodes = [FakeNode(lambda _: values(new, b"new")) for _ in range(2)]
         async with fakes(*nodes):
@@ -168,13 +168,13 @@ def test_read_that_stays_stale_says_so():
                 session.forget(KEY)
                 assert (await session.get(KEY)).value == b"old"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_session_that_is_not_monotonic_shows_what_comes():
     """Some programs would rather see something old than an error. Each session decides for itself."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = [FakeNode(), FakeNode()]
 
         def show(timestamp: int) -> None:
@@ -193,26 +193,26 @@ def test_session_that_is_not_monotonic_shows_what_comes():
                 with pytest.raises(StaleRead):
                     await strict.get(KEY, timeout_ms=500)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_session_remembers_a_bounded_number_of_keys():
     """Of the key that was not used for the longest it hands nothing back any more."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda command: bulk(context_of(command[1], (1, 5)))) as node:
             async with client(node, limits=Limits(session_keys_max=2)) as session:
                 for key in (b"a", b"b", b"c", b"a", b"c"):
                     await session.put(key, b"x")
             assert [command[2] != b"" for command in node.commands] == [False, False, False, False, True]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_node_alone_cannot_be_stale():
     """It forgets what its former runs' contexts named, and there is nobody it could be behind."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda _: values(context_of(KEY, (1, 5)), b"old")) as node:
             lay_out([node])
             async with client(node) as session:
@@ -223,13 +223,13 @@ def test_node_alone_cannot_be_stale():
                 await session.put(KEY, b"x")
                 assert session._contexts.seen(KEY).entries == {3: 12}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_many_keys_go_in_pipelines_and_come_back_in_order():
     """Keys as they were given, each once; a thousand on a few connections."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         def script(command: list[bytes]) -> bytes:
             key = command[1]
             context = context_of(key, (1, 5))
@@ -247,13 +247,13 @@ def test_many_keys_go_in_pipelines_and_come_back_in_order():
             assert await session.get_many([]) == {}
             assert await session.put_many({}) == {}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_failures_of_many_are_told_by_key():
     """Nothing is overlooked: what was done, what was refused, and what nobody knows."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         def script(command: list[bytes]) -> bytes:
             if command[1] == b"limit":
                 return b"-LIMIT too many siblings\r\n"
@@ -274,13 +274,13 @@ def test_failures_of_many_are_told_by_key():
             assert caught.value.maybe_applied is False
             assert len([key for key in node.keys if key == b"unknown"]) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_read_beyond_a_limit_is_not_tried_elsewhere():
     """The limit is that of all nodes; the error says how long to wait."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         reply = b"-THROTTLED user 'ann' may make 5 requests per second; try again in 170 ms\r\n"
         async with FakeNode(lambda _: reply) as node, client(node) as session:
             for call in (session.get(KEY), session.counter(KEY).add()):
@@ -289,13 +289,13 @@ def test_a_read_beyond_a_limit_is_not_tried_elsewhere():
                 assert caught.value.retry_after_ms == 170
             assert len(node.commands) == 2
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_what_can_never_succeed_is_refused_before_it_is_sent():
     """Keys, values, options and contexts out of range."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node, limits=Limits(value_bytes_max=10)) as session:
             bad = [
                 lambda: session.get(b"x" * 65536),
@@ -315,13 +315,13 @@ def test_what_can_never_succeed_is_refused_before_it_is_sent():
             assert node.commands == []
             await session.put(KEY, b"x" * 10)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_cancelled_call_leaves_the_connection_in_order():
     """Its reply comes later, and is nobody else's."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         def reply(key: bytes) -> bytes:
             return values(context_of(key, (1, 1)), key)
 
@@ -336,7 +336,7 @@ def test_cancelled_call_leaves_the_connection_in_order():
             assert (await session.get(b"fast")).value == b"fast"
             assert session.statistics().in_flight == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_nothing_is_taken_for_a_value_or_a_list_that_is_none():
@@ -344,7 +344,7 @@ def test_nothing_is_taken_for_a_value_or_a_list_that_is_none():
     both are refused before anything is sent.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(nothing) as node, client(node) as writer:
             calls = (
                 lambda: writer.put(KEY, None),
@@ -363,13 +363,13 @@ def test_nothing_is_taken_for_a_value_or_a_list_that_is_none():
                     await call()
             assert node.commands == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_many_deletes_hand_back_what_was_seen_of_each():
     """As single ones do."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         own = context_of(b"b", (1, 7))
         script = lambda command: bulk(context_of(command[1], (1, 5)))  # noqa: E731
         async with FakeNode(script) as node, client(node) as writer:
@@ -381,4 +381,4 @@ def test_many_deletes_hand_back_what_was_seen_of_each():
                 [b"SADIK.DEL", b"b", own, b"W", b"2"],
             ]
 
-    asyncio.run(story())
+    asyncio.run(scenario())

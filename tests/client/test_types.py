@@ -25,7 +25,7 @@ def address() -> Iterator[str]:
 def test_counter_adds_up(address):
     """Whole numbers and fractions, from many tasks at once."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             counter = client.counter("counter")
             assert (await counter.value(), await counter.exists()) == (0, False)
@@ -48,13 +48,13 @@ def test_counter_adds_up(address):
             assert await counter.delete()
             assert await counter.float_value() == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_counter_goes_on_from_a_plain_value(address):
     """As with Redis; text is no number."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             await client.put_many({"plain": "41", "text": "many"})
             assert await client.counter("plain").add() == 42
@@ -65,13 +65,13 @@ def test_counter_goes_on_from_a_plain_value(address):
             with pytest.raises(InvalidRequest, match="not hold a number"):
                 await client.counter("text").float_value()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_set_of_members(address):
     """Adds, removes and questions, one and many."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             fruit = client.set("fruit")
             assert (await fruit.value(), await fruit.size(), await fruit.pop()) == (set(), 0, set())
@@ -90,13 +90,13 @@ def test_set_of_members(address):
             with pytest.raises(InvalidRequest, match="not list"):
                 await fruit.add(["apple"])  # type: ignore[arg-type]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_sets_are_combined(address):
     """With any number of others."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             for key, members in (("abc", "abc"), ("bcd", "bcd"), ("ce", "ce")):
                 await client.set(key).add(*members)
@@ -105,13 +105,13 @@ def test_sets_are_combined(address):
             assert await one.intersection("bcd", "ce") == {b"c"}
             assert await one.difference("bcd", "none") == {b"a"}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_collections_are_walked_in_pages(address):
     """All members and all fields, each at least once."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             names = {b"%d" % number for number in range(5000)}
             await client.set("large set").add(*names)
@@ -121,13 +121,13 @@ def test_collections_are_walked_in_pages(address):
             assert {item async for item in client.map("large map").items()} == {(n, b"v") for n in names}
             assert [member async for member in client.set("no set")] == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_map_of_fields(address):
     """Values, numbers in fields, one and many."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             ann = client.map("ann")
             assert (await ann.get("name"), await ann.value(), await ann.size()) == (None, {}, 0)
@@ -148,13 +148,13 @@ def test_map_of_fields(address):
             assert await ann.value() == {b"name": b"Ann", b"age": b"42.5", b"\xff": b"\x00"}
             assert (await ann.set_many({}), await ann.get_many([]), await ann.remove()) == (0, {}, 0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_sorted_set_has_an_order(address):
     """By score and then by member; slices are those of Python."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             board = client.sorted_set("board")
             assert (await board.value(), await board.rank("ann"), await board.score("ann")) == (
@@ -179,13 +179,13 @@ def test_sorted_set_has_an_order(address):
             assert await board.pop_lowest() == whole[:1]
             assert await board.pop_highest(2) == [(b"bob", 3.5), (b"cid", 3.0)]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_sorted_set_changes_on_a_condition(address):
     """A high score, a low one, members that are new or known; and removes of a range."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             board = client.sorted_set("conditions")
             await board.add({"a": 5, "b": 5})
@@ -201,13 +201,13 @@ def test_sorted_set_changes_on_a_condition(address):
             with pytest.raises(InvalidRequest, match="only must be one of"):
                 await board.add({"a": 1}, only="NX")  # type: ignore[arg-type]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_any_type_expires(address):
     """The whole key, and only if it is there."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             handles: list[types.Handle] = [
                 client.counter("e1"),
@@ -232,13 +232,13 @@ def test_any_type_expires(address):
                 assert await handle.delete()
                 assert not await handle.delete()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_another_type_is_refused(address):
     """By every kind of call; what is there stays."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client([address]) as client:
             await client.set("typed").add("a")
             for refused in (
@@ -252,13 +252,13 @@ def test_another_type_is_refused(address):
                     await refused()
             assert await client.set("typed").value() == {b"a"}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_change_that_was_not_answered_is_unknown_and_not_repeated():
     """An increment would count twice; a question may be asked again."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode(lambda command: CUT) as node, client(node) as asking:
             with pytest.raises(Unavailable, match="may have been applied") as caught:
                 await asking.counter("hits").add()
@@ -269,13 +269,13 @@ def test_change_that_was_not_answered_is_unknown_and_not_repeated():
             assert not caught.value.maybe_applied
             assert len(node.commands) > 2
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_answers_of_another_form_are_errors():
     """So is an element that no node would read; nothing is sent then."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with FakeNode() as node, client(node, limits=Limits(value_bytes_max=5)) as asking:
             with pytest.raises(ProtocolError, match="may have been applied"):
                 await asking.counter("hits").add()
@@ -288,4 +288,4 @@ def test_answers_of_another_form_are_errors():
                 await asking.map("m", timeout_ms=0).get("field")
             assert len(node.commands) == sent
 
-    asyncio.run(story())
+    asyncio.run(scenario())

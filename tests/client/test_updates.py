@@ -34,12 +34,12 @@ def run(story, *answers, is_strong=True):
 
 
 def test_update_begins_again_with_what_it_finds():
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         assert await opened.update(KEY, lambda old: (old or b"") + b"!", ttl_ms=9) == b"b!"
         assert nodes[1].commands == []
 
     answers = values(b""), CHANGED, values(OLD, b"a"), CHANGED, values(NEW, b"b"), bulk(NEW)
-    assert run(story, *answers)[1::2] == [
+    assert run(scenario, *answers)[1::2] == [
         [b"SADIK.PUT", KEY, b"", b"!", b"TTL_MS", b"9", b"ONLY", b"NEW"],
         [b"SADIK.PUT", KEY, OLD, b"a!", b"TTL_MS", b"9", b"ONLY", b"UNCHANGED"],
         [b"SADIK.PUT", KEY, NEW, b"b!", b"TTL_MS", b"9", b"ONLY", b"UNCHANGED"],
@@ -50,30 +50,30 @@ def test_none_deletes_and_a_missing_key_needs_no_delete():
     async def drop(old):
         await asyncio.sleep(0)
 
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         assert await opened.update(KEY, drop, ttl_ms=9) is None
         assert await opened.update(KEY, drop) is None
 
     read = [b"SADIK.GET", KEY]
-    commands = run(story, values(OLD, b"a"), bulk(NEW), values(b""))
+    commands = run(scenario, values(OLD, b"a"), bulk(NEW), values(b""))
     assert commands == [read, [b"SADIK.DEL", KEY, OLD, b"ONLY", b"UNCHANGED"], read]
 
 
 @pytest.mark.parametrize("answer", [CUT, b"-UNAVAILABLE no majority; may have been applied\r\n"])
 def test_unknown_outcome_ends_an_update(answer):
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         with pytest.raises(Unavailable) as raised:
             await opened.update(KEY, lambda old: "new")
         assert raised.value.maybe_applied
 
-    assert len(run(story, values(OLD, b"a"), answer)) == 2
+    assert len(run(scenario, values(OLD, b"a"), answer)) == 2
 
 
 def test_refused_write_is_sent_again_with_its_condition():
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         assert await opened.update(KEY, lambda old: "new") == b"new"
 
-    _, first, second = run(story, values(OLD, b"a"), b"-UNAVAILABLE nothing was done\r\n", bulk(NEW))
+    _, first, second = run(scenario, values(OLD, b"a"), b"-UNAVAILABLE nothing was done\r\n", bulk(NEW))
     assert first == second
 
 
@@ -84,20 +84,20 @@ def test_update_gives_up_in_time_with_a_known_outcome():
         loop.call_later(0.5, over.set_result, b"late")
         return await over
 
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         with pytest.raises(ConditionFailed, match=r"in each of \d+ round"):
             await opened.update(KEY, lambda old: "new", timeout_ms=500)
         with pytest.raises(Unavailable, match="nothing was done") as raised:
             await opened.update(KEY, slow, timeout_ms=450)
         assert not raised.value.maybe_applied
 
-    commands = run(story, lambda command: values(OLD, b"a") if command[0] == b"SADIK.GET" else CHANGED)
+    commands = run(scenario, lambda command: values(OLD, b"a") if command[0] == b"SADIK.GET" else CHANGED)
     assert 3 <= len(commands) < 40
     assert commands[-1][0] == b"SADIK.GET"
 
 
 def test_faulty_function_writes_nothing():
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         with pytest.raises(ZeroDivisionError):
             await opened.update(KEY, lambda old: 1 / 0)
         with pytest.raises(InvalidRequest, match="the result of an update's function"):
@@ -105,17 +105,17 @@ def test_faulty_function_writes_nothing():
         with pytest.raises(InvalidRequest, match="only must be"):
             await opened.put(KEY, b"v", only="NX")
 
-    assert run(story, values(OLD, b"a")) == [[b"SADIK.GET", KEY]] * 2
+    assert run(scenario, values(OLD, b"a")) == [[b"SADIK.GET", KEY]] * 2
 
 
 def test_only_unchanged_takes_the_context_of_the_session():
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         await opened.get(KEY)
         with pytest.raises(ConditionFailed):
             await opened.put(KEY, b"v", only="unchanged")
         await opened.delete(KEY, only="known")
 
-    assert run(story, values(OLD, b"a"), CHANGED, bulk(NEW))[1:] == [
+    assert run(scenario, values(OLD, b"a"), CHANGED, bulk(NEW))[1:] == [
         [b"SADIK.PUT", KEY, OLD, b"v", b"ONLY", b"UNCHANGED"],
         [b"SADIK.DEL", KEY, b"", b"ONLY", b"KNOWN"],
     ]
@@ -125,28 +125,28 @@ def test_only_unchanged_takes_the_context_of_the_session():
 def test_key_that_has_left_no_context_is_no_stale_read(knows):
     """The client may have opened before the bucket became exact."""
 
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         lay_out(nodes, is_strong=True)
         await opened.get(KEY)
         assert (await opened.get(KEY, timeout_ms=5000)).value is None
         assert (opened.statistics().stale == 0) == knows
 
-    run(story, values(OLD, b"a"), values(b""), is_strong=knows)
+    run(scenario, values(OLD, b"a"), values(b""), is_strong=knows)
 
 
 def test_fast_read_that_shows_less_is_repeated_as_an_exact_one():
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         assert (await opened.get(KEY, r=1)).value == b"b"
         assert (await opened.get(KEY, r=1)).value is None
 
     fast = [b"SADIK.GET", KEY, b"R", b"1"]
-    assert run(story, values(NEW, b"b"), values(OLD, b"a"), values(b"")) == [fast, fast, fast[:2]]
+    assert run(scenario, values(NEW, b"b"), values(OLD, b"a"), values(b"")) == [fast, fast, fast[:2]]
 
 
 def test_queue_reports_a_pop_of_unknown_outcome():
-    async def story(opened, nodes):
+    async def scenario(opened, nodes):
         with pytest.raises(Unavailable) as raised:
             await anext(aiter(opened.queue(KEY)))
         assert raised.value.maybe_applied
 
-    assert [command[0] for command in run(story, CUT)] == [b"BLPOP"]
+    assert [command[0] for command in run(scenario, CUT)] == [b"BLPOP"]

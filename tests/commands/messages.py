@@ -29,11 +29,11 @@ SETUP = """
 """Each case has its own keys, and is the first command after these writes. ``$new`` does not exist."""
 
 
-def counted(one: Cluster) -> Counter[int]:
+def counted(cluster: Cluster) -> Counter[int]:
     """Messages that all nodes send from now on, by kind."""
     found: Counter[int] = Counter()
-    for name in one.names:
-        peers = one.node(name).peers
+    for name in cluster.names:
+        peers = cluster.node(name).peers
         send = peers.send
 
         def note(node: NodeId, kind: int, *rest: object, send: object = send) -> bool:
@@ -44,9 +44,9 @@ def counted(one: Cluster) -> Counter[int]:
     return found
 
 
-async def served(one: Cluster) -> dict[str, NodeClient]:
+async def served(cluster: Cluster) -> dict[str, NodeClient]:
     """A client of each node, once all nodes serve commands."""
-    return {name: one.connect(name) for name in one.names}
+    return {name: cluster.connect(name) for name in cluster.names}
 
 
 def full_disk(*arguments: object) -> int:
@@ -66,9 +66,9 @@ def fill_disk_after_one_commit(node: FullNode) -> None:
     store.commit_batch = store_once
 
 
-def spoil(one: Cluster, name: str, digest: bytes) -> None:
+def spoil(cluster: Cluster, name: str, digest: bytes) -> None:
     """Neither batches nor transactions can read a record of a node, until it is written again."""
-    engine: Any = one.engines[name]
+    engine: Any = cluster.engines[name]
     get = engine.get
 
     def checked(wanted: bytes) -> Any:
@@ -99,13 +99,13 @@ class Forwarded:
         gate: While set, messages wait for it before they leave.
     """
 
-    def __init__(self, one: Cluster, name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         self.sent: list[Sent] = []
         self.instead: dict[str, Reply | Exception] = {}
         self.gate: asyncio.Event | None = None
         # The compiled forwarder takes no attributes, so this object stands in for it.
-        one.server(name)
-        node: Any = one.node(name)
+        cluster.server(name)
+        node: Any = cluster.node(name)
         self._forwarder, node.forwarder = node.forwarder, self
         self.forward_calls = partial(self._forward, self._forwarder.forward_calls)
 

@@ -106,7 +106,7 @@ def unwrapped(way: str, replies: list[Any], count: int) -> list[Any]:
     is_queued = way == "eval" or before == [OK, *[QUEUED] * count]
     if is_queued and isinstance(last, list) and len(last) == count:
         return last
-    return [Error(f"as a whole: {[one for one in replies if one not in (OK, QUEUED)]}")] * count
+    return [Error(f"as a whole: {[reply for reply in replies if reply not in (OK, QUEUED)]}")] * count
 
 
 def check_done_or_refused(replies: list[Any], total: str | None, count: int) -> None:
@@ -265,7 +265,7 @@ async def serving(count: int, bucket: str, seed: int = 1) -> AsyncIterator[Nodes
 async def done(caller: Caller, commands: Sequence[Words]) -> list[Any]:
     """The replies to some commands, of which none has failed."""
     replies = await caller.pipeline(commands)
-    assert [one for one in replies if isinstance(one, Error)] == []
+    assert [reply for reply in replies if isinstance(reply, Error)] == []
     return replies
 
 

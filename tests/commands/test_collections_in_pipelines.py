@@ -11,24 +11,24 @@ from sadik.comms.messages import Kind
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.commands.messages import counted, served
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 MEMBERS = [b"%03d" % number for number in range(120)]
 
 
-async def fill(one: Cluster) -> None:
-    client = one.connect("n1")
+async def fill(cluster: Cluster) -> None:
+    client = cluster.connect("n1")
     await client.call(b"SADD", b"s", *MEMBERS)
     await client.call(b"ZADD", b"z", *(word for name in MEMBERS for word in (name, name)))
 
 
 def test_commands_of_all_clients_share_their_questions() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            clients = [one.connect("n1") for _ in range(5)]
-            await one.connect("n1").call(b"ZADD", b"z", b"1", b"a", b"2", b"b")
-            await one.connect("n1").call(b"HSET", b"h", b"f", b"v")
-            found = counted(one)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            clients = [cluster.connect("n1") for _ in range(5)]
+            await cluster.connect("n1").call(b"ZADD", b"z", b"1", b"a", b"2", b"b")
+            await cluster.connect("n1").call(b"HSET", b"h", b"f", b"v")
+            found = counted(cluster)
             together = command(b"ZRANGE", b"z", b"0", b"0"), command(b"ZCARD", b"z"), command(b"HLEN", b"h")
             for client in clients:
                 client.send(b"".join(together) * 20)
@@ -36,13 +36,13 @@ def test_commands_of_all_clients_share_their_questions() -> None:
                 assert [decode(reply) for reply in await client.wait(60)] == [[b"a"], 2, 1] * 20
             assert found.total() < 20
 
-    run(story())
+    run(scenario())
 
 
 def test_reads_see_the_writes_before_them() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n2")
             for number in range(40):
                 client.send(
                     command(b"SADD", b"s", b"%d" % number) + command(b"SCARD", b"s") + command(b"DEL", b"t")
@@ -54,86 +54,86 @@ def test_reads_see_the_writes_before_them() -> None:
             assert replies[1::6] == list(range(1, 41))
             assert (replies[3::6], replies[5::6]) == ([[]] * 40, [1] * 40)
 
-    run(story())
+    run(scenario())
 
 
 def test_each_command_gets_its_own_error() -> None:
     """Of its arguments first, as alone; the others are answered."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
             client.send(command(b"SET", b"t", b"text") + command(b"ZADD", b"z", b"1", b"a"))
             client.send(command(b"ZRANGE", b"t", b"0", b"x") + command(b"ZRANGE", b"t", b"0", b"1"))
             client.send(command(b"ZRANGE", b"z", b"0", b"x") + command(b"ZRANGE", b"z", b"0", b"1"))
             found = [reply.split(b"\r\n")[0][:10] for reply in (await client.wait(6))[2:]]
             assert found == [b"-ERR value", b"-WRONGTYPE", b"-ERR value", b"*1"]
-            await one.isolate("n1", "n2", "n3")
-            client = one.connect("n1")
+            await cluster.isolate("n1", "n2", "n3")
+            client = cluster.connect("n1")
             client.send(command(b"ZCARD", b"z") * 3)
             assert {reply.split()[0] for reply in await client.wait(3)} == {b"-UNAVAILABLE"}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_long_replies_of_a_pipeline_are_whole_and_in_order(nodes: int) -> None:
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            client, value = one.connect("n1"), bytes(700_000)
-            await one.connect("n1").call(b"HSET", b"h", b"a", value, b"b", value, b"c", value)
-            await one.connect("n1").call(b"SADD", b"s", b"x")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            client, value = cluster.connect("n1"), bytes(700_000)
+            await cluster.connect("n1").call(b"HSET", b"h", b"a", value, b"b", value, b"c", value)
+            await cluster.connect("n1").call(b"SADD", b"s", b"x")
             client.send((command(b"HGETALL", b"h") + command(b"SMEMBERS", b"s") + command(b"HLEN", b"h")) * 3)
             everything = [word for name in (b"a", b"b", b"c") for word in (name, value)]
             for reply in (found := [decode(reply) for reply in await client.wait(9)])[::3]:
                 assert sorted(reply) == sorted(everything)
             assert (found[1::3], found[2::3]) == ([[b"x"]] * 3, [3] * 3)
 
-    run(story())
+    run(scenario())
 
 
 def test_others_have_their_turn_between_slow_commands() -> None:
     """And what they write shows."""
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            client, other = one.connect("n1"), one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            client, other = cluster.connect("n1"), cluster.connect("n1")
             await other.call(b"SADD", b"s", *(b"%05d" % number for number in range(20_000)))
             await other.call(b"SCARD", b"s")
             client.send(command(b"SMEMBERS", b"s") * 30)
-            await one.turns(3)
+            await cluster.turns(3)
             other.send(command(b"SADD", b"s", b"y"))
-            await one.wait_until(lambda: client.transport.received.count(b"*") == 30)
+            await cluster.wait_until(lambda: client.transport.received.count(b"*") == 30)
             found = [int(part.partition(b"\r")[0]) for part in client.transport.received.split(b"*")[1:]]
             assert found == sorted(found)
             assert set(found) == {20_000, 20_001}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_without_the_collection_has_another_one_read_it() -> None:
-    async def story() -> None:
-        async with cluster(5) as one:
-            holders = one.preference(b"z")[:3]
-            asked = next(name for name in one.names if name not in holders)
-            client = one.connect(asked)
-            await one.connect(asked).call(b"ZADD", b"z", b"1", b"a", b"2", b"b")
-            await served(one)
-            found = counted(one)
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            holders = cluster.preference(b"z")[:3]
+            asked = next(name for name in cluster.names if name not in holders)
+            client = cluster.connect(asked)
+            await cluster.connect(asked).call(b"ZADD", b"z", b"1", b"a", b"2", b"b")
+            await served(cluster)
+            found = counted(cluster)
             client.send(command(b"ZRANGE", b"z", b"0", b"-1") * 30)
             assert [decode(reply) for reply in await client.wait(30)] == [[b"a", b"b"]] * 30
             assert found[Kind.CALLS] == 1
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_no_two_clients_get_the_same_element(seed: int) -> None:
     """Of all nodes at a time; those for whom none is left are told so."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(seed)
-        async with cluster(3) as one:
+        async with Cluster(3) as one:
             await fill(one)
             clients = [one.connect(rng.choice(one.names)) for _ in range(8)]
             for key, pop in (b"s", b"SPOP"), (b"z", b"ZPOPMIN"):
@@ -150,16 +150,16 @@ def test_no_two_clients_get_the_same_element(seed: int) -> None:
                 left = await one.connect("n2").call(b"SCARD" if key == b"s" else b"ZCARD", key)
                 assert decode(left) == len(MEMBERS) - len(found)
 
-    run(story())
+    run(scenario())
 
 
 def test_replies_are_those_of_single_pops() -> None:
     """In both protocols, in order, and beside commands of other kinds."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await fill(one)
-            old, new = one.connect("n1"), one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await fill(cluster)
+            old, new = cluster.connect("n1"), cluster.connect("n1")
             await new.call(b"HELLO", b"3")
             for client in (old, new):
                 client.send(
@@ -175,32 +175,35 @@ def test_replies_are_those_of_single_pops() -> None:
             assert two[0] == b"*2\r\n$3\r\n%b\r\n$1\r\n%d\r\n" % (names[0], int(names[0]))
             assert three[0] == b"*2\r\n$3\r\n%b\r\n,%d\r\n" % (names[3], int(names[3]))
 
-    run(story())
+    run(scenario())
 
 
 def test_pops_of_a_turn_are_one_commit() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await fill(one)
-            clients, found = [one.connect(one.preference(b"s")[0]) for _ in range(5)], counted(one)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await fill(cluster)
+            clients, found = (
+                [cluster.connect(cluster.preference(b"s")[0]) for _ in range(5)],
+                counted(cluster),
+            )
             for client in clients:
                 client.send(command(b"SPOP", b"s") * 20)
             for client in clients:
                 assert None not in [decode(reply) for reply in await client.wait(20)]
             assert found[Kind.SETS] == 2
 
-    run(story())
+    run(scenario())
 
 
 def test_who_cannot_reach_enough_nodes_is_told_for_each() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await fill(one)
-            await one.isolate("n1", "n2", "n3")
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await fill(cluster)
+            await cluster.isolate("n1", "n2", "n3")
+            client = cluster.connect("n1")
             client.send(command(b"SPOP", b"s") * 3)
             assert {reply.split()[0] for reply in await client.wait(3)} == {b"-UNAVAILABLE"}
-            await one.heal()
-            assert decode(await one.connect("n1").call(b"SCARD", b"s")) == len(MEMBERS)
+            await cluster.heal()
+            assert decode(await cluster.connect("n1").call(b"SCARD", b"s")) == len(MEMBERS)
 
-    run(story())
+    run(scenario())

@@ -14,7 +14,7 @@ from sadik.config import RespConfig
 from tests.api.resp_harness import decode
 from tests.api.resp_node import World, command
 from tests.commands.handlers.lua.clients import Send, flat, limit_time, on_node, sender
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 pytest.importorskip("lupa.lua51")
 
@@ -30,7 +30,7 @@ REMOVE = "redis.call('zremrangebyscore', KEYS[1], 0, 500000)"
 
 
 def test_script_sees_a_collection_with_its_own_changes() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("SADD", "s", "a", "b", "c")
         script = """
             redis.call('sadd', KEYS[1], 'd')
@@ -47,13 +47,13 @@ def test_script_sees_a_collection_with_its_own_changes() -> None:
         assert await send("EVAL", script, 1, "s") == [b"new"]
         assert await send("SMEMBERS", "s") == [b"new"]
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_failed_script_leaves_a_collection_as_it_was() -> None:
     """Though it was shown with its changes."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("HSET", "h", "a", 1, "b", 2)
         change = "redis.call('hset', KEYS[1], 'a', 5, 'c', 6) redis.call('hdel', KEYS[1], 'b')"
         script = f"{change} error(table.concat(redis.call('hvals', KEYS[1]), '+'))"
@@ -64,13 +64,13 @@ def test_failed_script_leaves_a_collection_as_it_was() -> None:
         assert dict(zip(found[::2], found[1::2], strict=True)) == {b"a": b"1", b"b": b"2"}
         assert await send("HLEN", "h") == 2
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_scripts_take_what_they_have_chosen() -> None:
     """SPOP draws the same members in each run, until one run has all that it needs."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("SADD", "s", *range(20))
         script = """
             local taken = redis.call('spop', KEYS[1], 5)
@@ -79,13 +79,13 @@ def test_scripts_take_what_they_have_chosen() -> None:
             assert await send("EVAL", script, 1, "s") == [5, left, 0]
         assert await send("EXISTS", "s") == 0
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_limit_holds_for_clients_that_come_together() -> None:
     """Also for the first ones, which find no collection yet."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         script = b"""
             if redis.call('scard', KEYS[1]) < 5 then return redis.call('sadd', KEYS[1], ARGV[1]) end
             return 0"""
@@ -98,13 +98,13 @@ def test_limit_holds_for_clients_that_come_together() -> None:
             assert await send("SCARD", "s") == 5
             await send("DEL", "s")
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_sliding_log_of_requests() -> None:
     """What rate limiters do with a sorted set."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         script = """
             local now = tonumber(ARGV[1])
             redis.call('zremrangebyscore', KEYS[1], 0, now - 100)
@@ -116,11 +116,11 @@ def test_sliding_log_of_requests() -> None:
         assert taken == [1, 1, 1, 0, 1, 1, 1, 1]
         assert await send("ZRANGE", "z", 0, -1) == [b"500"]
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_script_renames_and_copies_a_collection() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("HSET", "h", "a", 1, "b", 2)
         script = """
             redis.call('rename', KEYS[1], KEYS[2])
@@ -131,7 +131,7 @@ def test_script_renames_and_copies_a_collection() -> None:
         assert sorted(await send("HKEYS", "new")) == [b"a", b"b", b"c"]
         assert await send("EXISTS", "h") == 0
 
-    on_node(story)
+    on_node(scenario)
 
 
 def random_command(draw: random.Random) -> list[str]:
@@ -171,9 +171,9 @@ def test_long_scripts_do_what_their_commands_do(
     monkeypatch.setattr(sorted_set_ranges, "PART_ELEMENTS", 2)
     draw = random.Random(seed)
 
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            plain, scripted = sender(one, "n1"), sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            plain, scripted = sender(cluster, "n1"), sender(cluster, "n1")
             await scripted("SELECT", 1)
             for _ in range(25):
                 commands = [random_command(draw) for _ in range(draw.randrange(1, 30))]
@@ -185,18 +185,18 @@ def test_long_scripts_do_what_their_commands_do(
                 expected = [await plain(*words) for words in commands]
                 assert list(map(str, found)) == list(map(str, expected)), commands
 
-    run(story())
+    run(scenario())
 
 
 def test_failed_command_gives_a_collection_back_to_its_script() -> None:
     """The command has emptied its destination before one of its records turns out to be too large."""
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            send = sender(cluster, "n1")
             await send("SADD", "s", "a", "b")
             await send("HSET", "source", "c", 1, "large", bytes(300_000))
-            one.node("n1").replication_of(b"0").set_bytes_max = 1 << 18
+            cluster.node("n1").replication_of(b"0").set_bytes_max = 1 << 18
             script = """
                 redis.call('sadd', 's', 'd')
                 redis.call('srem', 's', 'a')
@@ -209,7 +209,7 @@ def test_failed_command_gives_a_collection_back_to_its_script() -> None:
             assert (before, b"more than 262144 bytes" in refusal, members) == (2, True, [b"b", b"d"])
             assert sorted(await send("SMEMBERS", "s")) == [b"b", b"d"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -224,9 +224,9 @@ def test_failed_command_gives_a_collection_back_to_its_script() -> None:
 def test_command_costs_the_same_at_the_end_of_a_long_script(body: str) -> None:
     """The cost is the number of Python's calls. The key has an expiry, so each removal looks for members."""
 
-    async def story(count: int) -> int:
-        async with cluster(1) as one:
-            send = sender(one, "n1")
+    async def scenario(count: int) -> int:
+        async with Cluster(1) as cluster:
+            send = sender(cluster, "n1")
             await send("ZADD", "z", *flat((i, i) for i in range(1, count + 2)))
             await send("EXPIRE", "z", 100)
             await send("ZCARD", "z")
@@ -239,11 +239,11 @@ def test_command_costs_the_same_at_the_end_of_a_long_script(body: str) -> None:
                 sys.setprofile(None)
             return next(calls)
 
-    assert run(story(400)) < 4.4 * run(story(100))
+    assert run(scenario(400)) < 4.4 * run(scenario(100))
 
 
 def test_no_key_expires_in_the_middle_of_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("SET", "a", 1, "PX", 100)
         await send("SET", "b", 2, "PX", 100)
 
@@ -257,7 +257,7 @@ def test_no_key_expires_in_the_middle_of_a_run(monkeypatch: pytest.MonkeyPatch) 
         assert await send("EVAL", script, 0) == [b"1", b"2"]
         assert await send("GET", "b") is None
 
-    on_node(story)
+    on_node(scenario)
 
 
 # Large ranges, as rate limiters remove them.
@@ -274,17 +274,17 @@ async def fill(send: Send, past: int, *, mixed: bool) -> None:
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 @pytest.mark.parametrize("mixed", [False, True])
 def test_limiter_with_a_large_past_recovers(nodes: int, mixed: bool, counts: Counter[str]) -> None:
-    async def story() -> None:
-        async with cluster(nodes, limits={"clock_offset_max_ms": 200}) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(nodes, limits={"clock_offset_max_ms": 200}) as cluster:
+            send = sender(cluster, "n1")
             await fill(send, 3000, mixed=mixed)
-            await one.pass_s(2)
+            await cluster.pass_s(2)
             assert await send("EVAL", LIMITER, 1, "z", NOW, 5) == [1, 3000]
             assert counts["runs"] <= 5
             assert await send("ZCARD", "z") == 1 + mixed
             assert await send("EVAL", LIMITER, 1, "z", NOW + 1, 5) == [1, 0]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
@@ -292,44 +292,44 @@ def test_limiter_with_a_large_past_recovers(nodes: int, mixed: bool, counts: Cou
 def test_hundred_thousand_members_go(mixed: bool, counts: Counter[str]) -> None:
     """With the default limit of time."""
 
-    async def story() -> None:
-        async with cluster(1, engine="log") as one:
-            limit_time(one, RespConfig().script_max_ms)
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(1, engine="log") as cluster:
+            limit_time(cluster, RespConfig().script_max_ms)
+            send = sender(cluster, "n1")
             await fill(send, 100_000, mixed=mixed)
             assert await send("EVAL", LIMITER, 1, "z", NOW, 5) == [1, 100_000]
             assert counts["runs"] <= 5
             assert await send("ZCARD", "z") == 1 + mixed
 
-    run(story())
+    run(scenario())
 
 
 def test_limit_holds_for_clients_that_meet_a_large_past_together() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await fill(sender(one, "n1"), 3000, mixed=True)
-            clients = [one.connect(one.names[number % 3]) for number in range(20)]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await fill(sender(cluster, "n1"), 3000, mixed=True)
+            clients = [cluster.connect(cluster.names[number % 3]) for number in range(20)]
             for number, client in enumerate(clients):
                 client.send(command(b"EVAL", LIMITER.encode(), b"1", b"z", b"%d" % (NOW + number), b"5"))
             replies = [decode((await client.wait(1))[0]) for client in clients]
             assert [sum(column) for column in zip(*replies, strict=True)] == [4, 3000]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("mixed", [False, True])
 def test_failed_script_has_removed_nothing(mixed: bool) -> None:
-    async def story() -> None:
-        async with cluster(1, limits={"clock_offset_max_ms": 200}) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(1, limits={"clock_offset_max_ms": 200}) as cluster:
+            send = sender(cluster, "n1")
             await fill(send, 3000, mixed=mixed)
-            await one.pass_s(2)
+            await cluster.pass_s(2)
             reply = await send("EVAL", f"{REMOVE} redis.call('set', 'k', 1) error('no')", 1, "z")
             assert isinstance(reply, Exception)
             assert "removed" not in str(reply)
             assert (await send("ZCARD", "z"), await send("GET", "k")) == (3000 + mixed, None)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -340,12 +340,12 @@ def test_failed_script_has_removed_nothing(mixed: bool) -> None:
     ],
 )
 def test_range_is_removed_once_and_in_its_place(script: str) -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            send = sender(cluster, "n1")
             await fill(send, 3000, mixed=True)
             removed = await send("EVAL", script, 1, "z")
             assert removed == (1500 if "rank" in script else 3000)
             assert await send("ZCARD", "z") == 3001 - removed
 
-    run(story())
+    run(scenario())

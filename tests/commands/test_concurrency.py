@@ -83,23 +83,23 @@ async def drained(
 def test_read_and_delete_beside_a_pusher_takes_each_element_once(bucket: str, kind: str, way: str) -> None:
     add, read, numbers_in = DRAINS[kind]
 
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         for pusher, taker in [*zip(NAMES, NAMES[1:] + NAMES[:1], strict=True), ("n1", "n1")]:
             reads = await drained(nodes, f"{{t}}{pusher}{taker}", add, read, way, pusher, taker)
             taken = sorted(int(number) for reply in reads for number in numbers_in(reply))
             assert taken == list(range(PUSHES)), f"pushed at {pusher}, taken at {taker}"
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize("way", ["multi", "eval"])
 def test_read_and_delete_of_a_counter_loses_no_increment(bucket: str, way: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         for pusher in NAMES:
             reads = await drained(nodes, f"{{t}}{pusher}", "INCR $", "GET $", way, pusher, "n1")
             assert sum(int(reply or 0) for reply in reads) == PUSHES, f"incremented at {pusher}"
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize("way", ["multi", "eval"])
@@ -109,7 +109,7 @@ def test_nobody_sees_half_of_a_transaction(bucket: str, way: str) -> None:
     writes = [["INCR", keys[0]], ["RPUSH", keys[1], "x"], ["HINCRBY", keys[2], "f", 1]]
     reads = [["GET", keys[0]], ["LLEN", keys[1]], ["HGET", keys[2], "f"]]
 
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         async def repeat(name: str, commands: list[Any]) -> None:
             caller, rng = nodes.caller(name), random.Random(f"{name}{commands}")
             for _ in range(12):
@@ -121,7 +121,7 @@ def test_nobody_sees_half_of_a_transaction(bucket: str, way: str) -> None:
         await asyncio.gather(*(repeat(name, commands) for name in NAMES for commands in (writes, reads)))
         assert await nodes.caller("n1").run(way, reads, keys) == ["36", 36, "36"]
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize(
@@ -140,21 +140,21 @@ def test_nobody_sees_half_of_a_transaction(bucket: str, way: str) -> None:
     ],
 )
 def test_one_of_three_clients_is_told_that_it_has_removed(bucket: str, add: str, claim: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         callers = [nodes.caller(name) for name in NAMES]
         assert not errors_in(await callers[0].pipeline([words(add, "{t}", job) for job in range(12)]))
         for job in range(12):
             told = await asyncio.gather(*(caller(*words(claim, "{t}", job)) for caller in callers))
             assert Counter(told) == {1: 1, 0: 2}, f"job {job}"
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize("rounds", [2, pytest.param(20, marks=pytest.mark.deep)])
 def test_pipelines_of_whole_reads_from_many_connections_are_all_answered(bucket: str, rounds: int) -> None:
     """Each of 50 connections keeps 16 or more HGETALLs in flight, on 2,000 small hashes."""
 
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         hashes = [["HSET", f"h:{number}", "a", number, "b", number] for number in range(2000)]
         assert await nodes.caller("n2").pipeline(hashes) == [2] * 2000
 
@@ -164,11 +164,13 @@ def test_pipelines_of_whole_reads_from_many_connections_are_all_answered(bucket:
                 numbers = [str(rng.randrange(2000)) for _ in range(depth)]
                 replies = await caller.pipeline([["HGETALL", f"h:{number}"] for number in numbers])
                 assert not errors_in(replies)
-                assert [sorted(one) for one in replies] == [[one, one, "a", "b"] for one in numbers]
+                assert [sorted(reply) for reply in replies] == [
+                    [number, number, "a", "b"] for number in numbers
+                ]
 
         await asyncio.gather(*map(read, range(50)))
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize(
@@ -185,7 +187,7 @@ def test_pipelines_of_whole_reads_from_many_connections_are_all_answered(bucket:
 def test_no_command_meets_an_element_that_was_delivered(
     bucket: str, then: str, reply: Any, left: list[str]
 ) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         callers = [nodes.caller(name) for name in NAMES]
         for number in range(18):
             key, popper, other = f"{{t}}{number}", callers[number % 3], callers[number // 3 % 3]
@@ -194,7 +196,7 @@ def test_no_command_meets_an_element_that_was_delivered(
             assert await other(*words(then, key)) == reply, key
             assert await other("LRANGE", key, 0, -1) == left, key
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 async def waiting(nodes: Nodes, name: str, *command: str | int) -> Caller:
@@ -209,7 +211,7 @@ async def waiting(nodes: Nodes, name: str, *command: str | int) -> Caller:
 @pytest.mark.parametrize("way", ["multi", "eval"])
 @pytest.mark.parametrize("order", [1, -1], ids=["high first", "low first"])
 def test_a_waiting_client_is_served_from_its_first_key(bucket: str, way: str, order: int) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         for number in range(18):
             high, low = f"{{{number // 9}}}high{number}", f"{{{number // 9}}}low{number}"
             waiter = await waiting(nodes, NAMES[number % 3], "BLPOP", high, low, 0)
@@ -219,13 +221,13 @@ def test_a_waiting_client_is_served_from_its_first_key(bucket: str, way: str, or
             assert await waiter.take(within_s=1) == [[high, "a"]]
             assert await pusher("LPOP", low) == "b"
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize("kind", ["lists", "sorted sets"])
 @pytest.mark.parametrize("highs", [1, 2, 4])
 def test_workers_at_all_nodes_get_the_jobs_in_the_order_of_redis(bucket: str, kind: str, highs: int) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         for number in range(3):
             high, low = f"{{t}}high{number}", f"{{t}}low{number}"
             jobs = [(high, f"h{at}") for at in range(highs)] + [(low, f"l{at}") for at in range(5 - highs)]
@@ -239,11 +241,11 @@ def test_workers_at_all_nodes_get_the_jobs_in_the_order_of_redis(bucket: str, ki
                 [key, [job if kind == "lists" else [job, "1"]]] for key, job in jobs
             ]
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 def test_a_worker_leaves_its_first_key_to_an_older_one(bucket: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         for number in range(9):
             high, low = f"{{t}}high{number}", f"{{t}}low{number}"
             older = await waiting(nodes, NAMES[number % 3], "BLPOP", high, 0)
@@ -252,11 +254,11 @@ def test_a_worker_leaves_its_first_key_to_an_older_one(bucket: str) -> None:
             assert await older.take(within_s=0.2) == [[high, "h"]]
             assert await younger.take(within_s=0.2) == [[low, "l"]]
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 def test_a_worker_that_comes_beside_a_transaction_gets_its_first_job(bucket: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         for number in range(24):
             high, low, worker = f"{{t}}high{number}", f"{{t}}low{number}", nodes.caller(NAMES[number % 3])
             await worker.send(["BLPOP", high, low, 0])
@@ -265,14 +267,14 @@ def test_a_worker_that_comes_beside_a_transaction_gets_its_first_job(bucket: str
             await nodes.caller(NAMES[(number + 1) % 3]).run("multi", pushes)
             assert await worker.take(within_s=0.2) == [[high, "h"]]
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize("way", ["alone", "pipeline"])
 def test_a_waiting_client_comes_before_a_later_pop(bucket: str, way: str) -> None:
     """The pop is sent as soon as the push is answered, or right behind it."""
 
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         for number in range(18):
             key = f"{{t}}{number}"
             waiter = await waiting(nodes, NAMES[number % 3], "BLPOP", key, 0)
@@ -280,14 +282,14 @@ def test_a_waiting_client_comes_before_a_later_pop(bucket: str, way: str) -> Non
             assert await other.run(way, [["RPUSH", key, "a"], ["LPOP", key]]) == [1, None], key
             assert await waiter.take(within_s=1) == [[key, "a"]]
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize("way", ["multi", "eval"])
 def test_a_client_that_begins_to_wait_beside_a_push_gets_the_job_at_once(bucket: str, way: str) -> None:
     """The list was deleted before, so the push makes it anew."""
 
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         rng = random.Random(1)
         for number in range(27):
             waiter, pusher = nodes.caller(NAMES[number % 3]), nodes.caller(NAMES[number // 3 % 3])
@@ -299,11 +301,11 @@ def test_a_client_that_begins_to_wait_beside_a_push_gets_the_job_at_once(bucket:
             assert await waiter.take(within_s=0.5) == [["q", "job"]], number
             assert await waiter("LLEN", "q") == 0
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 def test_workers_at_all_nodes_get_each_job_once(bucket: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         async def work(name: str) -> list[int]:
             caller, jobs = nodes.caller(name), []
             while (reply := await caller("BRPOP", "q", 1)) is not None:
@@ -316,7 +318,7 @@ def test_workers_at_all_nodes_get_each_job_once(bucket: str) -> None:
             assert not errors_in(await nodes.caller(NAMES[first % 3]).pipeline(pushes))
         assert sorted(job for jobs in await workers for job in jobs) == list(range(120))
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 PROMOTE = """
@@ -349,7 +351,7 @@ return #due
 def test_a_script_moves_a_backlog_of_due_jobs(bucket: str, script: str, count: int) -> None:
     """The limit of a script is in real processor time, also where time is virtual."""
 
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         caller, jobs = nodes.caller("n1"), [str(job) for job in range(count)]
         for at in range(0, count, 500):
             assert await caller("ZADD", "{t}due", *(job for job in jobs[at : at + 500] for _ in "sm")) == 500
@@ -358,25 +360,25 @@ def test_a_script_moves_a_backlog_of_due_jobs(bucket: str, script: str, count: i
         assert await other("EXISTS", "{t}due") == 0
         assert await other("LRANGE", "{t}ready", 0, -1) == jobs
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.deep
 def test_a_script_that_never_ends_is_told_the_option_that_stops_it(bucket: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         caller = nodes.caller("n1")
         reply = await caller("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 1, "k")
         assert isinstance(reply, Error)
         assert "script-max-ms" in reply.text.replace("_", "-")
         assert await caller("EXISTS", "k") == 0
 
-    play(bucket, story)
+    play(bucket, scenario)
 
 
 @pytest.mark.parametrize("count", [6000, pytest.param(60_000, marks=pytest.mark.deep)])
 def test_a_huge_transaction_is_done_or_refused(bucket: str, count: int) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         replies = await nodes.caller("n1").pipeline([["MULTI"], *[["INCR", "n"]] * count, ["EXEC"]])
         check_done_or_refused(replies, await nodes.caller("n2")("GET", "n"), count)
 
-    play(bucket, story)
+    play(bucket, scenario)

@@ -96,15 +96,15 @@ async def outcomes(nodes: Nodes, before: str, one: str, other: str, read: str) -
     ],
 )
 def test_an_update_never_hides_a_set_that_it_has_missed(before, update, right):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         assert await outcomes(nodes, before, update, "SET $ new", "GET $") <= set(map(repr, right))
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("update", ["GETDEL $", "GETSET $ other"])
 def test_a_set_is_either_answered_or_kept(update):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         rng, callers = random.Random(1), [nodes.caller(name) for name in NAMES]
         for number in range(RACES):
             key, (first, second) = f"k{number}", rng.sample(callers, 2)
@@ -114,7 +114,7 @@ def test_a_set_is_either_answered_or_kept(update):
             )
             assert [old, await first("GET", key)].count("new") == 1
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_a_set_is_either_answered_or_kept(update):
 def test_a_chain_of_updates_never_hides_a_blind_write_that_all_have_missed(before, updates, write, delay_s):
     """Each update ranks just above the one before it, so every link of the chain must be backdated."""
 
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         key = nodes.keys_of(NAMES)[0].decode()
         near, far, field = nodes.caller("n1"), nodes.caller("n3"), "f" if write == "HSET" else ""
         for name in ("n1", "n2"):
@@ -154,7 +154,7 @@ def test_a_chain_of_updates_never_hides_a_blind_write_that_all_have_missed(befor
         assert "700" not in repr(replies)
         assert await send(near, f"{'HGET' if field else 'GET'} $ {field}", key) == ["7000"]
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.sampled
@@ -173,10 +173,10 @@ def test_a_chain_of_updates_never_hides_a_blind_write_that_all_have_missed(befor
     ],
 )
 def test_an_update_never_hides_an_hset_that_it_has_missed(before, update, right):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         assert await outcomes(nodes, before, update, "HSET $ f 100", "HGET $ f") <= set(map(repr, right))
 
-    play(story)
+    play(scenario)
 
 
 FIELDS = "abcdefgh"
@@ -204,7 +204,7 @@ def each(form: str, value: str, names: str) -> str:
     ],
 )
 def test_of_two_commands_on_the_same_names_one_wins_as_a_whole(before, command, item, read):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         # Each replica then coordinates, as in a split.
         reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", '{"updates": "anywhere"}')
         assert not isinstance(reply, Error), reply
@@ -213,13 +213,13 @@ def test_of_two_commands_on_the_same_names_one_wins_as_a_whole(before, command, 
         other = command.replace("...", each(item, "2", FIELDS[::-1])).replace("=", "2")
         assert await outcomes(nodes, before, one, other, read) == {repr(["1"] * 8), repr(["2"] * 8)}
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("before", ["SADD $ old; PEXPIRE $ 200", "INCR $; PEXPIRE $ 200"])
 @pytest.mark.parametrize("claim", ["SET $ mine NX", "SET $ mine NX GET"])
 def test_an_update_stays_above_what_has_expired(before, claim):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         caller = nodes.caller("n1")
         await send(caller, before, "k")
         await send(caller, "SADD $ newer" if "SADD" in before else "INCR $", "k")
@@ -227,12 +227,12 @@ def test_an_update_stays_above_what_has_expired(before, claim):
         await send(caller, claim, "k")
         assert await send(caller, "GETDEL $; SADD $ new; SMEMBERS $", "k") == ["mine", 1, ["new"]]
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("claim", ["SET $ mine NX", "SET $ mine NX GET"])
 def test_an_update_stays_above_an_expired_value_that_arrives_late(claim):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         caller = nodes.caller("n1")
         assert await caller("SET", "k", "theirs", "PX", 200) == OK
         await nodes.pass_s(0.05)
@@ -246,16 +246,16 @@ def test_an_update_stays_above_an_expired_value_that_arrives_late(claim):
             )
         assert await caller("GET", "k") == "mine"
 
-    play(story)
+    play(scenario)
 
 
 def test_a_value_with_a_short_life_leaves_nothing_in_the_end():
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         assert await nodes.caller("n1")("SET", "k", "v", "PX", 50) == OK
         await nodes.pass_s(15)
         assert [nodes.holds(name, b"k") for name in NAMES] == [b""] * 3
 
-    play(story)
+    play(scenario)
 
 
 async def histories(nodes: Nodes, before: str, one: str, other: str, read: str) -> set[str]:
@@ -289,12 +289,12 @@ async def histories(nodes: Nodes, before: str, one: str, other: str, read: str) 
     ],
 )
 def test_an_increment_is_wholly_before_or_after_a_blind_write(before, increment, early, late):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         write, read = ("HMSET $ f 100", "HGET $ f") if increment[0] == "H" else ("SET $ 100", "GET $")
         found = await histories(nodes, before, increment, write, read)
         assert found <= {f"{early} {OK} 100", f"{late} {OK} {late}"}
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -306,10 +306,10 @@ def test_an_increment_is_wholly_before_or_after_a_blind_write(before, increment,
     ],
 )
 def test_the_first_of_two_hsets_counts_a_new_field(before, right):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         assert await histories(nodes, before, "HSET $ f a", "HSET $ f b", "HGET $ f") <= right
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -331,7 +331,7 @@ def test_an_addition_counts_despite_an_update_at_another_coordinator(before, one
 
 @pytest.mark.parametrize("increment", ["INCRBY", "INCRBYFLOAT"])
 def test_an_increment_stays_above_an_expired_value_that_arrives_late(increment):
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         caller = nodes.caller("n1")
         assert await caller("SET", "k", 5, "EX", 13) == OK
         late = nodes.digest(b"k"), digest.address_name(BUCKET, b"k"), nodes.holds("n1", b"k")
@@ -343,4 +343,4 @@ def test_an_increment_stays_above_an_expired_value_that_arrives_late(increment):
             nodes.node(name).store.merge_items([late])
         assert await caller("GET", "k") == "1"
 
-    play(story)
+    play(scenario)

@@ -19,7 +19,7 @@ def test_exec_aborts_after_a_failed_watch_until_the_watches_are_cleared(bucket):
     watches = [["WATCH", *keys] for keys in (["k"], ["k", "l"], [bytes(65536)], range(1025))]
     sequels = [([], ABORTED), ([["UNWATCH"]], [OK]), ([["RESET"]], [OK]), ([["MULTI"], ["DISCARD"]], [OK])]
 
-    async def story():
+    async def scenario():
         async with serving(3, bucket) as nodes:
             await nodes.cut_off("n1")
             clients = []
@@ -34,7 +34,7 @@ def test_exec_aborts_after_a_failed_watch_until_the_watches_are_cleared(bucket):
                 assert await client("EXISTS", "k") == (expected != ABORTED)
                 assert (await client.pipeline(TRANSACTION))[-1] == [OK]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ def test_exec_aborts_after_a_failed_watch_until_the_watches_are_cleared(bucket):
     ],
 )
 def test_no_data_command_runs_with_the_wrong_bucket_or_quorums(failing, unrelated, remedy):
-    async def story():
+    async def scenario():
         async with serving(1, "plain") as nodes:
             client = nodes.caller("n1")
             await client(*failing)
@@ -56,7 +56,7 @@ def test_no_data_command_runs_with_the_wrong_bucket_or_quorums(failing, unrelate
             await client.pipeline([remedy, ["MULTI"], failing, ["SET", "k", "v"], ["EXEC"]])
             assert (await client.pipeline([remedy, ["GET", "k"]]))[-1] is None
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("login", [["AUTH"], ["HELLO", 2, "AUTH"]])
@@ -64,13 +64,13 @@ def test_a_login_that_was_not_checked_ends_the_previous_one(login):
     async def overloaded(*_):
         raise Overloaded("too many concurrent login attempts")
 
-    async def story():
+    async def scenario():
         async with serving(1, "plain") as nodes:
             nodes.server("n1").log_in = overloaded
             replies = await nodes.caller("n1").pipeline([[*login, "ann~shop", "secret"], ["SET", "k", "v"]])
             assert [reply.text.split()[0] for reply in replies] == ["BUSY", "NOAUTH"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("code", ["ERR", "NOAUTH", "NOPERM", "LOADING", "UNAVAILABLE", "LIMIT"])

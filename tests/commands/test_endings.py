@@ -69,7 +69,7 @@ def disagreement(demoted: dict[str, str]) -> Fault:
     ],
 )
 def test_each_key_expires_once_while_its_coordinator_changes(bucket: str, event: str, fault: Fault) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, bucket) as nodes:
             listener = await subscriber(nodes, "Exh")
             forms = [(form, key) for key in range(KEYS) for form in WRITES[event]]
@@ -82,12 +82,12 @@ def test_each_key_expires_once_while_its_coordinator_changes(bucket: str, event:
             await fault(nodes)
             assert Counter(await heard(listener, 7)) == {f"{event} {key}": 1 for key in range(KEYS)}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_each_evicted_key_is_announced_although_its_coordinator_steps_aside() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Ee"), nodes.caller("n1")
             await caller.pipeline([["SET", key, "v" * 900] for key in range(100)])
@@ -98,12 +98,12 @@ def test_each_evicted_key_is_announced_although_its_coordinator_steps_aside() ->
             assert len(gone) > 30
             assert Counter(events) == {f"evicted {key}": 1 for key in gone}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_a_replica_that_has_missed_a_delete_announces_no_expiry() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n1")
             route = nodes.node("n2").routing.route
@@ -117,13 +117,13 @@ def test_a_replica_that_has_missed_a_delete_announces_no_expiry() -> None:
             await disagreement({"n2": "n9"})(nodes)
             assert await heard(listener, 5) == []
 
-    run(story())
+    run(scenario())
 
 
 def test_a_coordinator_that_has_missed_a_renewal_causes_no_second_event() -> None:
     """The other replicas still have the renewal when it asks them, or have already removed it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n1")
             route = nodes.node("n2").routing.route
@@ -140,4 +140,4 @@ def test_a_coordinator_that_has_missed_a_renewal_causes_no_second_event() -> Non
             assert Counter(await heard(listener, 35)) == {f"expired {key}": 1 for key in keys}
             listen()
 
-    run(story())
+    run(scenario())

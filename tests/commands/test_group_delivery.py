@@ -99,7 +99,7 @@ class GroupStory:
 
 @pytest.mark.parametrize("bucket", ["plain", "exact", "anywhere"])
 def test_each_entry_goes_to_one_consumer(bucket):
-    async def story():
+    async def scenario():
         async with serving(3, bucket) as nodes:
             one = GroupStory(nodes, 1)
             if bucket == "anywhere":
@@ -110,11 +110,11 @@ def test_each_entry_goes_to_one_consumer(bucket):
             await one.drain()
             assert set(one.delivered.values()) == {1}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_group_gets_an_entry_whose_id_it_has_passed_in_a_split():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             one = GroupStory(nodes, 1)
             assert await one.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM") == OK
@@ -124,14 +124,16 @@ def test_a_group_gets_an_entry_whose_id_it_has_passed_in_a_split():
             await nodes.repair()
             await one.drain()
 
-    run(story())
+    run(scenario())
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(one, marks=pytest.mark.deep) for one in range(1, 6))])
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(number, marks=pytest.mark.deep) for number in range(1, 6))]
+)
 def test_records_may_arrive_in_any_order(seed):
     """Hints and exchange bring single records. Here an import brings those of another cluster."""
 
-    async def story():
+    async def scenario():
         async with serving(1, "plain", seed + 50) as nodes:
             other = GroupStory(nodes, seed)
             await other.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
@@ -147,11 +149,11 @@ def test_records_may_arrive_in_any_order(seed):
                 await one.work(1)
             await one.drain()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_pending_entry_that_has_not_arrived_is_delivered_later():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             call, name = nodes.caller("n1"), records.linked_name(1 << 64, b"tag!", 0)
             pending = records.PendingEntry(name, b"ann", 1, 1)
@@ -164,4 +166,4 @@ def test_a_pending_entry_that_has_not_arrived_is_delivered_later():
                 ("1-0", "2")
             ]
 
-    run(story())
+    run(scenario())

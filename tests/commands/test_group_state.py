@@ -14,7 +14,7 @@ from sadik.features.collections import stream_records as records
 from sadik.kernels import typed
 from tests.commands.messages import counted
 from tests.commands.nodes import OK, Caller, Error, serving
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 READ = "XREADGROUP", "GROUP", "g", "ann"
 NEW = "STREAMS", "s", ">"
@@ -38,7 +38,7 @@ def state_of(members):
 
 
 def test_idle_consumers_write_nothing_and_are_not_woken():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             call = nodes.caller("n1")
             await fill(call, 2, 2)
@@ -54,11 +54,11 @@ def test_idle_consumers_write_nothing_and_are_not_woken():
             ((*_, idle_ms, _, inactive_ms),) = await call("XINFO", "CONSUMERS", "s", "g")
             assert idle_ms < 100 < 6000 < inactive_ms
 
-    run(story())
+    run(scenario())
 
 
 def test_gaps_and_ended_series_go_once_all_replicas_have_all_writes():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await fill(nodes.caller("n1"), 6)
             await nodes.caller("n1")("XDEL", "s", 2, 4)
@@ -80,7 +80,7 @@ def test_gaps_and_ended_series_go_once_all_replicas_have_all_writes():
             assert (len(members), records.entries_added(members)) == (7, 9)
             assert len(records.merged_progress([members.get(records.GROUPS + b"g")]).reached) <= 2
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("way", ["alone", "multi"])
@@ -101,14 +101,14 @@ def test_long_commands_run_in_parts(monkeypatch, way, name):
         (["XGROUP", "DESTROY", "s", "g"], 1),
     ]
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             call = nodes.caller(name)
             await fill(call, 30)
             assert await call.run(way, [words for words, _ in steps]) == [reply for _, reply in steps]
             assert records.elements_under(await stream_of(nodes), records.group_prefix(b"g")) == []
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("left", [0, 20])
@@ -117,7 +117,7 @@ def test_a_trim_by_a_floor_spares_the_groups(monkeypatch, left):
         monkeypatch.setattr(module, "MANY", 4)
     monkeypatch.setattr(range_removal, "PART_ELEMENTS", 12)
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             call = nodes.caller("n1")
             await fill(call, 40, 2)
@@ -129,12 +129,12 @@ def test_a_trim_by_a_floor_spares_the_groups(monkeypatch, left):
             assert members.cleared_at
             assert (len(after.entries), after.entries_added, after.groups) == (left, 40, groups)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("way", ["rename", "conversion", "dump"])
 def test_groups_travel_with_their_stream(way):
-    async def story():
+    async def scenario():
         async with serving(5, "plain") as nodes:
             call = nodes.caller("n1")
             await fill(call, 5, 3)
@@ -153,7 +153,7 @@ def test_groups_travel_with_their_stream(way):
             assert await call("XINFO", "STREAM", "s", "FULL") == before
             assert [one for one, _ in (await call(*READ, *NEW))[0][1]] == ["4-0", "5-0"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("read", ["s", "new"])
@@ -163,7 +163,7 @@ def test_a_consumer_during_a_long_copy_makes_the_group_lose_nothing(monkeypatch,
         monkeypatch.setattr(f"sadik.commands.handlers.{module}.PART_ELEMENTS", 4)
     monkeypatch.setattr("sadik.commands.handlers.datatypes.whole_collections.WHOLE_ELEMENTS", 4)
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             call = nodes.caller("n1")
             await fill(call, 80)
@@ -176,11 +176,11 @@ def test_a_consumer_during_a_long_copy_makes_the_group_lose_nothing(monkeypatch,
             await call(*READ, "STREAMS", "new", ">")
             assert (await call("XPENDING", "new", "g"))[0] == 80
 
-    run(story())
+    run(scenario())
 
 
 def test_a_dump_keeps_late_entries_and_entries_with_one_id():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.cut_off("n3")
             await nodes.caller("n3").pipeline(
@@ -192,22 +192,24 @@ def test_a_dump_keeps_late_entries_and_entries_with_one_id():
             assert [one for one, _ in found.entries] == [(1, 0), (2, 0), (2, 1), (3, 0)]
             assert (1, 0) <= found.groups[0].last_id < (2, 0)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_stream_and_its_pending_entries_grow_beyond_the_cache():
-    async def story():
-        async with cluster(1, limits={"collections_bytes_max": 1 << 20}) as nodes:
+    async def scenario():
+        async with Cluster(1, limits={"collections_bytes_max": 1 << 20}) as nodes:
             call = Caller(nodes, "n1")
             await fill(call, 0)
-            replies = await call.pipeline([["XADD", "s", one + 1, "f", "v" * 700] for one in range(1100)])
+            replies = await call.pipeline(
+                [["XADD", "s", number + 1, "f", "v" * 700] for number in range(1100)]
+            )
             assert replies[-1] == "1100-0"
             first, *_, last = await call.pipeline([[*READ, "COUNT", 50, *NEW]] * 20)
             assert (len(first[0][1]), len(last[0][1])) == (50, 50)
             assert await call("XACK", "s", "g", *range(1, 101)) == 100
             assert len((await call(*READ, "COUNT", 50, *NEW))[0][1]) == 50
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(

@@ -84,13 +84,13 @@ def compare(redis, requests, count, bucket, protocol):
     opening = [encode_words(["HELLO", protocol]), [b"FLUSHALL"]]
     expected = redis.pipeline(opening + [encode_words(words) for words in requests])[2:]
 
-    async def story():
+    async def scenario():
         async with serving(count, bucket) as nodes:
             client = nodes.connect("n1")
             await client.call(*opening[0])
             return [await client.call(*encode_words(words)) for words in requests]
 
-    for at, (ours, theirs) in enumerate(zip(run(story()), expected, strict=True)):
+    for at, (ours, theirs) in enumerate(zip(run(scenario()), expected, strict=True)):
         before = "; ".join(" ".join(map(str, words)) for words in requests[max(0, at - 5) : at + 1])
         assert TIMES.sub(b"", ours).split() == TIMES.sub(b"", theirs).split(), f"{before!r}\n{theirs!r}"
 

@@ -52,7 +52,7 @@ async def say(caller: Caller, key: str, text: str) -> Any:
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_the_messages_of_transactions_have_the_order_of_their_commits(bucket: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         listeners = [await subscriber(nodes, name) for name in nodes.names]
         texts: dict[int, str] = {}
 
@@ -66,12 +66,12 @@ def test_the_messages_of_transactions_have_the_order_of_their_commits(bucket: st
         for listener in listeners:
             assert await heard(listener) == [texts[number + 1] for number in range(75)]
 
-    play(story, bucket)
+    play(scenario, bucket)
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_the_messages_of_a_pipeline_have_its_order(bucket: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         listeners = [await subscriber(nodes, name) for name in ("n2", "n3")]
         caller, requests = nodes.caller("n1"), list[list[Any]]()
         name = await caller("SCRIPT", "LOAD", SAY)
@@ -88,12 +88,12 @@ def test_the_messages_of_a_pipeline_have_its_order(bucket: str) -> None:
         for listener in listeners:
             assert await heard(listener) == [str(number) for number in range(60)]
 
-    play(story, bucket)
+    play(scenario, bucket)
 
 
 @pytest.mark.parametrize(("first", "second"), [("n2", "n1"), ("n1", "n2"), ("n2", "n3"), ("n2", "n4")])
 def test_no_message_overtakes_one_of_its_connection_on_a_slow_link(first: str, second: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         listener, caller = await subscriber(nodes, "n4"), nodes.caller("n1")
         keys = {name: key_at(nodes, name) for name in (first, second)}
         nodes.network.cut_one_way(first, "n4")
@@ -102,12 +102,12 @@ def test_no_message_overtakes_one_of_its_connection_on_a_slow_link(first: str, s
         nodes.network.heal()
         assert await heard(listener) == [first, second]
 
-    play(story, size=4)
+    play(scenario, size=4)
 
 
 @pytest.mark.parametrize("end", ["link", "passed over"])
 def test_a_message_does_not_wait_for_a_lost_node(end: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         listener, caller = await subscriber(nodes, "n3"), nodes.caller("n1")
         nodes.network.cut_one_way("n2", "n3")
         await caller("EVAL", SAY, 1, key_at(nodes, "n2"), "lost")
@@ -119,11 +119,11 @@ def test_a_message_does_not_wait_for_a_lost_node(end: str) -> None:
             health.demoted_nodes, health.check = frozenset({"n2"}), lambda: None
         assert await heard(listener, 0.1 if end != "link" else 2.5) == ["next"]
 
-    play(story)
+    play(scenario)
 
 
 def test_a_commit_that_waits_for_more_replicas_is_not_overtaken() -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         listener, key, other = await subscriber(nodes, "n1"), key_at(nodes, "n1"), nodes.caller("n1")
         slow, quick = nodes.caller("n1"), nodes.caller("n1")
         assert await slow("SADIK.QUORUM", "W", 3) == OK
@@ -136,12 +136,12 @@ def test_a_commit_that_waits_for_more_replicas_is_not_overtaken() -> None:
         nodes.network.heal()
         assert await heard(listener) == ["other", "1", "2"]
 
-    play(story)
+    play(scenario)
 
 
 def test_publish_in_a_transaction_answers_as_it_does_alone() -> None:
 
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         listener, key, long = await subscriber(nodes, "n1"), key_at(nodes, "n2"), "c" * 70_000
         for name, receivers in (("n1", 1), ("n2", 0), ("n3", 0)):
             commands = [["PUBLISH", "c", name], ["SET", key, 1], ["PUBLISH", long, 1], ["ECHO", "x"]]
@@ -153,12 +153,12 @@ def test_publish_in_a_transaction_answers_as_it_does_alone() -> None:
         assert (await caller.pipeline([["MULTI"], ["INCR", key], ["PUBLISH", "c", 1], ["EXEC"]]))[-1] is None
         assert await heard(listener) == []
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("way", ["SET", "MSET", "HTTP"])
 def test_the_last_event_of_a_key_fits_the_key(way: str) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         assert await nodes.caller("n1")("CONFIG", "SET", "notify-keyspace-events", "KA") == OK
         listener, writer, remover = await subscriber(nodes, "n3", "__key*"), *map(nodes.caller, ("n1", "n2"))
         key, http = key_at(nodes, "n2"), nodes.plain("n1")
@@ -175,12 +175,12 @@ def test_the_last_event_of_a_key_fits_the_key(way: str) -> None:
         nodes.network.heal()
         assert await heard(listener) == ["set", "del"]
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_the_events_of_concurrent_writes_fit_the_key(seed: int) -> None:
-    async def story(nodes: Nodes) -> None:
+    async def scenario(nodes: Nodes) -> None:
         assert await nodes.caller("n1")("CONFIG", "SET", "notify-keyspace-events", "KA") == OK
         listener, callers = await subscriber(nodes, "n3", "__key*"), [*map(nodes.caller, nodes.names)]
         nodes.jitter(seed)
@@ -191,7 +191,7 @@ def test_the_events_of_concurrent_writes_fit_the_key(seed: int) -> None:
             last = (await heard(listener, 0.005))[-1]
             assert last == ("set" if await setter("EXISTS", key) else "del"), key
 
-    play(story)
+    play(scenario)
 
 
 async def _after(nodes: Nodes, wait_s: float, caller: Caller, *words: Any) -> Any:

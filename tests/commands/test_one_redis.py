@@ -38,7 +38,7 @@ def updates_of(nodes):
 @pytest.mark.parametrize("declares", [True, False])
 @pytest.mark.parametrize(("count", "kind", "together"), CLUSTERS)
 def test_scripts_with_different_first_keys_never_take_the_same_id(count, kind, together, declares):
-    async def story():
+    async def scenario():
         async with one_redis(count, kind, together) as nodes:
 
             async def produce(number):
@@ -57,12 +57,12 @@ def test_scripts_with_different_first_keys_never_take_the_same_id(count, kind, t
             assert len(await nodes.caller("n1")("KEYS", "job:*")) == 60
             assert updates_of(nodes) == {None if together else "one"}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("count", "kind", "together"), CLUSTERS)
 def test_only_the_last_part_of_a_chord_sees_all_parts(count, kind, together):
-    async def story():
+    async def scenario():
         async with one_redis(count, kind, together) as nodes:
 
             async def finish(chord, part):
@@ -81,11 +81,11 @@ def test_only_the_last_part_of_a_chord_sees_all_parts(count, kind, together):
                     4,
                 ]
 
-    run(story())
+    run(scenario())
 
 
 def test_commands_on_one_partition_and_on_each_key_leave_the_updates_spread():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller.pipeline([["MSET", "a", 1, "b", 2], ["SUNIONSTORE", "c", "d"], ["DEL", "a", "b"]])
@@ -98,12 +98,12 @@ def test_commands_on_one_partition_and_on_each_key_leave_the_updates_spread():
             await nodes.pass_s(1)
             assert updates_of(nodes) == {"spread"}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_a_watch_outlasts_the_switch_to_one_coordinator(is_changed):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             watchers = {f"key:{number}": nodes.caller(nodes.names[number % 3]) for number in range(9)}
             other = nodes.caller("n2")
@@ -116,11 +116,11 @@ def test_a_watch_outlasts_the_switch_to_one_coordinator(is_changed):
                 assert replies == [OK, QUEUED, None if is_changed else [OK]], key
             assert updates_of(nodes) == {"one"}
 
-    run(story())
+    run(scenario())
 
 
 def test_the_switch_works_while_a_node_is_down_and_survives_restarts():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.kill("n3")
             assert await nodes.caller("n1")("EVAL", ADD_JOB, 2, "queue", "id", "id") == 1
@@ -135,7 +135,7 @@ def test_the_switch_works_while_a_node_is_down_and_survives_restarts():
                 assert max(ids) - min(ids) == 1
                 await nodes.rest()
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("count", "kind"), [(4, "plain"), (1, "exact")])
@@ -150,7 +150,7 @@ def test_the_switch_works_while_a_node_is_down_and_survives_restarts():
     ids=["declared", "undeclared", "lmove", "msetnx"],
 )
 def test_the_error_names_the_cure_and_the_cure_works(count, kind, words):
-    async def story():
+    async def scenario():
         async with serving(count, kind) as nodes:
             caller = nodes.caller("n1")
             await caller("SET", "kept", "v")
@@ -163,17 +163,17 @@ def test_the_error_names_the_cure_and_the_cure_works(count, kind, words):
             assert not isinstance(await caller(*words), Error)
             assert await caller("GET", "kept") == "v"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(("count", "kind", "together"), [*CLUSTERS, (3, "exact", False)])
 @pytest.mark.parametrize("name", ["RENAME", "RENAMENX", "SMOVE"])
 def test_two_moves_of_one_thing_have_one_winner_or_are_refused(count, kind, together, name):
-    async def story():
+    async def scenario():
         async with one_redis(count, kind, together) as nodes:
             first, second = nodes.caller("n1"), nodes.caller(nodes.names[-1])
-            assert len({nodes.node("n1").batches.view.partition_of(nodes.digest(one)) for one in KEYS}) == (
+            assert len({nodes.node("n1").batches.view.partition_of(nodes.digest(key)) for key in KEYS}) == (
                 1 if together else 3
             )
             for _ in range(5):
@@ -183,12 +183,14 @@ def test_two_moves_of_one_thing_have_one_winner_or_are_refused(count, kind, toge
                     first(name, "job", "ada", *rest), second(name, "job", "cy", *rest)
                 )
                 if kind == "exact" and not together:
-                    assert all(CURE in one.text and one.text.endswith("nothing was done") for one in replies)
+                    assert all(
+                        CURE in reply.text and reply.text.endswith("nothing was done") for reply in replies
+                    )
                 else:
                     assert sum(reply in (OK, 1) for reply in replies) == 1, replies
                 assert await first("EXISTS", "job", "ada", "cy") == 1
 
-    run(story())
+    run(scenario())
 
 
 PUSHES = {
@@ -205,10 +207,10 @@ PUSHES = {
 def test_a_rename_beside_a_client_that_adds_loses_and_repeats_nothing(kind, count, size):
     add, read = PUSHES[kind]
 
-    async def story():
+    async def scenario():
         async with one_redis(count, "plain", False) as nodes:
             caller, pusher, pushed = nodes.caller("n1"), nodes.caller("n2"), size
-            await caller.pipeline([add("events", one) for one in range(size)])
+            await caller.pipeline([add("events", number) for number in range(size)])
             renaming = asyncio.ensure_future(caller("RENAME", "events", "batch"))
             while not renaming.done():
                 assert not isinstance(await pusher(*add("events", pushed)), Error)
@@ -219,15 +221,15 @@ def test_a_rename_beside_a_client_that_adds_loses_and_repeats_nothing(kind, coun
             assert (numbers if kind in ("list", "stream") else sorted(numbers)) == list(range(pushed))
             assert len(await caller(*read("batch"))) >= size
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("size", [3, 1500])
 def test_a_rename_beside_increments_and_pops_counts_each_once(size):
-    async def story():
+    async def scenario():
         async with one_redis(5, "plain", False) as nodes:
             caller, other = nodes.caller("n1"), nodes.caller("n2")
-            await caller("HSET", "events", *(word for one in range(size) for word in (one, 0)))
+            await caller("HSET", "events", *(word for number in range(size) for word in (number, 0)))
             renaming, added = asyncio.ensure_future(caller("RENAME", "events", "batch")), 0
             while not renaming.done():
                 await other("HINCRBY", "events", 0, 1)
@@ -243,4 +245,4 @@ def test_a_rename_beside_increments_and_pops_counts_each_once(size):
             left = await caller("LRANGE", "batch", 0, -1)
             assert sorted(map(int, popped + left)) == list(range(size + 50))
 
-    run(story())
+    run(scenario())

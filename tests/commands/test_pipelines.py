@@ -10,15 +10,15 @@ import pytest
 from sadik.comms.messages import REPLY, Kind
 from tests.api.resp_node import OK, bulk, command
 from tests.commands.messages import counted, full_disk
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 @pytest.mark.parametrize("nodes", [3, 6])
 def test_a_pipeline_sends_one_message_to_each_node(nodes: int) -> None:
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            client = one.connect("n1")
-            found = counted(one)
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            client = cluster.connect("n1")
+            found = counted(cluster)
             client.send(b"".join(command(b"SETRANGE", b"k%d" % i, b"%d" % i, b"x") for i in range(60)))
             assert await client.wait(60) == [b":%d\r\n" % (1 + i) for i in range(60)]
             assert found[Kind.CALLS] == nodes - 1
@@ -26,46 +26,46 @@ def test_a_pipeline_sends_one_message_to_each_node(nodes: int) -> None:
             # Each node reads once for all of its commands, and writes once.
             assert found[Kind.READS] + found[Kind.SETS] <= nodes * 2 * 4
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("write", [b"SET", b"SADD", b"APPEND"])
 def test_writes_and_their_expiries_share_the_messages_of_a_pipeline(write):
-    async def story():
-        async with cluster(3) as one:
-            client = one.connect("n1")
-            found, keys = counted(one), [b"k%d" % i for i in range(30)]
+    async def scenario():
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
+            found, keys = counted(cluster), [b"k%d" % i for i in range(30)]
             client.send(b"".join(command(write, key, b"v") + command(b"EXPIRE", key, b"90") for key in keys))
             assert (await client.wait(60))[1::2] == [b":1\r\n"] * 30
             assert found[Kind.CALLS] == 2
             assert {await client.call(b"TTL", key) for key in keys} == {b":90\r\n"}
 
-    run(story())
+    run(scenario())
 
 
 def test_plain_commands_behind_another_command_go_back_to_a_batch():
-    async def story():
-        async with cluster(3) as one:
-            client = one.connect("n1")
-            batches = one.node("n1").instruments.forwarded_out
+    async def scenario():
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
+            batches = cluster.node("n1").instruments.forwarded_out
             client.send(command(b"PERSIST", b"k") + b"".join(command(b"INCR", b"k%d" % i) for i in range(99)))
             assert await client.wait(100) == [b":0\r\n"] + [b":1\r\n"] * 99
             assert batches.value > 50
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_commands_on_one_key_keep_their_order(seed: int) -> None:
     """Whatever else is in the pipelines of this client and of others."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(seed)
-        async with cluster(5) as one:
-            one.delay = lambda: rng.uniform(0.0001, 0.003)
+        async with Cluster(5) as cluster:
+            cluster.delay = lambda: rng.uniform(0.0001, 0.003)
 
             async def use(number: int) -> None:
-                client, values = one.connect(one.names[number % 5]), dict[bytes, bytes]()
+                client, values = cluster.connect(cluster.names[number % 5]), dict[bytes, bytes]()
                 expected, sent = [], []
                 for _ in range(120):
                     key = b"k%d-%d" % (number, rng.randrange(6))
@@ -93,7 +93,7 @@ def test_commands_on_one_key_keep_their_order(seed: int) -> None:
 
             await asyncio.gather(*(use(number) for number in range(8)))
 
-    run(story())
+    run(scenario())
 
 
 BOTH_WAYS = pytest.mark.parametrize("name", [b"APPEND", b"SETRANGE"])
@@ -109,30 +109,30 @@ def extension(name: bytes, key: bytes, length: int) -> bytes:
 def test_a_node_that_refuses_a_message_is_passed_over(name: bytes) -> None:
     """Its disk is full: it has done nothing, and another replica does the commands."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, keys = one.connect("n1"), one.keys_of(["n2"], 8)
-            engine = one.engines["n2"]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, keys = cluster.connect("n1"), cluster.keys_of(["n2"], 8)
+            engine = cluster.engines["n2"]
             engine.write_batch = full_disk  # type: ignore[method-assign]
             client.send(b"".join(extension(name, key, length) for key in keys for length in (0, 1)))
             assert await client.wait(16) == [b":1\r\n", b":2\r\n"] * 8
             del engine.write_batch
 
-    run(story())
+    run(scenario())
 
 
 @BOTH_WAYS
 def test_a_lost_message_may_have_been_applied(name: bytes) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, (near,), far = one.connect("n1"), one.keys_of(["n1"]), one.keys_of(["n2"], 3)
-            one.delay = lambda: 0.05
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, (near,), far = cluster.connect("n1"), cluster.keys_of(["n1"]), cluster.keys_of(["n2"], 3)
+            cluster.delay = lambda: 0.05
             client.send(b"".join(extension(name, key, 0) for key in (near, *far)))
-            await one.pass_s(0.06)
-            one.crash("n2")
-            one.delay = None
+            await cluster.pass_s(0.06)
+            cluster.crash("n2")
+            cluster.delay = None
             replies = await client.wait(4)
             assert replies[0] == b":1\r\n"
             assert all(b"may have been applied" in reply for reply in replies[1:]), replies
 
-    run(story())
+    run(scenario())

@@ -12,7 +12,7 @@ from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import words
 from tests.commands.messages import counted, full_disk, served, spoil
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 
 async def filled(client, key, *values):
@@ -30,43 +30,43 @@ async def elements(client, key):
 
 
 def test_pushes_to_several_lists_are_one_commit():
-    async def story():
-        async with cluster(3) as one:
-            client, keys = (await served(one))["n1"], one.keys_of(["n1"], 2)
+    async def scenario():
+        async with Cluster(3) as cluster:
+            client, keys = (await served(cluster))["n1"], cluster.keys_of(["n1"], 2)
             for key in keys:
                 await filled(client, key, b"a")
-            found = counted(one)
+            found = counted(cluster)
             client.send(
                 b"".join(command(b"LPUSH", key, value, b"x") for value in (b"b", b"c") for key in keys)
             )
             assert (await client.wait(8))[4:] == [encode(3, 2), encode(3, 2), encode(5, 2), encode(5, 2)]
             assert found[Kind.SETS] == 2
             for key in keys:
-                assert await elements(one.connect("n2"), key) == [b"x", b"c", b"x", b"b", b"a"]
+                assert await elements(cluster.connect("n2"), key) == [b"x", b"c", b"x", b"b", b"a"]
 
-    run(story())
+    run(scenario())
 
 
 def test_each_command_sees_the_removals_before_it():
-    async def story():
-        async with cluster(1) as one:
-            client = one.connect("n1")
+    async def scenario():
+        async with Cluster(1) as cluster:
+            client = cluster.connect("n1")
             await filled(client, b"l", b"a", b"b", b"c", b"d")
             client.send(pipeline("sadik.pop l left 3", "rpush l e", "sadik.pop l left 5"))
             assert [*map(decode, (await client.wait(5))[2:])] == [[b"a", b"b", b"c"], 2, [b"d", b"e", None]]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_pop_goes_on_behind_an_element_that_cannot_be_read():
-    async def story():
-        async with cluster(3) as one:
-            client, (key,) = (await served(one))["n1"], one.keys_of(["n1"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            client, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])
             await filled(client, key, b"a", b"b", b"c")
-            store = one.node("n1").store
-            ((position, _),) = store.observer.get(one.digest(key)).collection.entries(1, 2)
+            store = cluster.node("n1").store
+            ((position, _),) = store.observer.get(cluster.digest(key)).collection.entries(1, 2)
             named = HashedKey.of(store.buckets.get(BUCKET), key, bytes((typed.LIST,)) + position)
-            spoil(one, "n1", named.digest)
+            spoil(cluster, "n1", named.digest)
             client.send(command(b"LPOP", key) * 4)
             assert (await client.wait(6))[2:] == [
                 resp.bulk(b"a"),
@@ -75,70 +75,70 @@ def test_a_pop_goes_on_behind_an_element_that_cannot_be_read():
                 b"$-1\r\n",
             ]
 
-    run(story())
+    run(scenario())
 
 
 def test_another_node_pushes_if_the_disk_of_the_coordinator_is_full():
-    async def story():
-        async with cluster(3) as one:
-            clients, (key,) = await served(one), one.keys_of(["n1"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            clients, (key,) = await served(cluster), cluster.keys_of(["n1"])
             await filled(clients["n1"], key, b"a")
-            one.engines["n1"].write_batch = full_disk
+            cluster.engines["n1"].write_batch = full_disk
             clients["n1"].send(command(b"RPUSH", key, b"b") + command(b"RPUSH", key, b"c"))
             assert (await clients["n1"].wait(4))[2:] == [encode(2, 2), encode(3, 2)]
             assert await elements(clients["n2"], key) == [b"a", b"b", b"c"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_push_that_misses_its_quorum_says_so_and_is_not_repeated():
-    async def story():
-        async with cluster(3) as one:
-            client, (key,) = (await served(one))["n1"], one.keys_of(["n1"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            client, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])
             await filled(client, key, b"a")
-            one.engines["n2"].write_batch = one.engines["n3"].write_batch = full_disk
+            cluster.engines["n2"].write_batch = cluster.engines["n3"].write_batch = full_disk
             reply = await client.call(b"RPUSH", key, b"b")
             assert (reply[:12], reply[-23:]) == (b"-UNAVAILABLE", b"may have been applied\r\n")
-            del one.engines["n2"].write_batch, one.engines["n3"].write_batch
+            del cluster.engines["n2"].write_batch, cluster.engines["n3"].write_batch
             assert await elements(client, key) == [b"a", b"b"]
 
-    run(story())
+    run(scenario())
 
 
 def test_the_expiry_goes_with_the_last_element():
-    async def story():
-        async with cluster(1) as one:
-            client = one.connect("n1")
+    async def scenario():
+        async with Cluster(1) as cluster:
+            client = cluster.connect("n1")
             await filled(client, b"l", b"a")
             lines = ("expire l 100", "rpush l b", "ttl l", "lpop l", "lpop l", "rpush l c", "ttl l")
             replies = [decode(await client.call(*line.encode().split())) for line in lines]
             assert replies == [1, 2, 100, b"a", b"b", 1, -1]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_each_push_of_many_clients_gets_the_length_that_it_has_made(nodes):
-    async def story():
-        async with cluster(nodes) as one:
-            reader = (await served(one))["n1"]
-            clients = [one.connect(one.names[-1]) for _ in range(600)]
+    async def scenario():
+        async with Cluster(nodes) as cluster:
+            reader = (await served(cluster))["n1"]
+            clients = [cluster.connect(cluster.names[-1]) for _ in range(600)]
             for number, client in enumerate(clients):
                 client.send(command(b"RPUSH", b"l", b"%d" % number))
             lengths = [decode((await client.wait(1))[0]) for client in clients]
             values = decode(await reader.call(b"LRANGE", b"l", b"0", b"-1"))
             assert [values[length - 1] for length in lengths] == [b"%d" % number for number in range(600)]
 
-    run(story())
+    run(scenario())
 
 
 def test_pushes_of_several_clients_are_one_message_and_count_as_their_commands():
-    async def story():
-        async with cluster(3) as one:
-            first, (key,) = (await served(one))["n1"], one.keys_of(["n2"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            first, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n2"])
             for _ in range(2):
                 await first.call(b"LPUSH", key, b"v")
-            clients, found = [one.connect("n3") for _ in range(3)], counted(one)
+            clients, found = [cluster.connect("n3") for _ in range(3)], counted(cluster)
             for client in clients:
                 client.send(command(b"LPUSH", key, b"v") * 4)
             replies = [reply for client in clients for reply in await client.wait(4)]
@@ -146,13 +146,13 @@ def test_pushes_of_several_clients_are_one_message_and_count_as_their_commands()
             assert (found[Kind.CALLS], found[Kind.SETS]) == (1, 2)
             assert b"cmdstat_lpush:calls=12," in await clients[0].call(b"INFO", b"commandstats")
 
-    run(story())
+    run(scenario())
 
 
 def test_pops_beyond_the_end_get_the_null_of_their_protocol():
-    async def story():
-        async with cluster(1) as one:
-            old, new = one.connect("n1"), one.connect("n1")
+    async def scenario():
+        async with Cluster(1) as cluster:
+            old, new = cluster.connect("n1"), cluster.connect("n1")
             await new.call(b"HELLO", b"3")
             await old.call(b"RPUSH", b"l", b"a", b"$-1\r\n")
             old.send(command(b"LPOP", b"l") * 3)
@@ -160,71 +160,71 @@ def test_pops_beyond_the_end_get_the_null_of_their_protocol():
             assert (await old.wait(4))[1:] == [resp.bulk(b"a"), resp.bulk(b"$-1\r\n"), b"$-1\r\n"]
             assert (await new.wait(2))[1] == b"_\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_pops_that_do_not_fit_into_one_commit_run_afterwards(nodes):
-    async def story():
-        async with cluster(nodes) as one:
+    async def scenario():
+        async with Cluster(nodes) as cluster:
             values = [bytes([number]) * 400_000 for number in range(7)]
-            for client in (await served(one)).values():
+            for client in (await served(cluster)).values():
                 await client.call(b"RPUSH", b"l", *values)
                 client.send(command(b"LPOP", b"l") * 8)
                 assert (await client.wait(9))[1:] == [*map(resp.bulk, values), b"$-1\r\n"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_push_that_is_too_large_fails_alone_and_in_its_place():
-    async def story():
-        async with cluster(1, limits={"value_bytes_max": 1024}) as one:
-            client = one.connect("n1")
+    async def scenario():
+        async with Cluster(1, limits={"value_bytes_max": 1024}) as cluster:
+            client = cluster.connect("n1")
             client.send(pipeline("rpush l a", "rpush l b", f"rpush l {'c' * 1025}", "rpush l d", "rpop l"))
             assert [reply[:6] for reply in await client.wait(5)] == [
                 *(encode(1, 2), encode(2, 2), b"-LIMIT", encode(3, 2), resp.bulk(b"d")[:6])
             ]
 
-    run(story())
+    run(scenario())
 
 
 def test_each_command_gets_the_error_of_the_key():
-    async def story():
-        async with cluster(1) as one:
-            client = one.connect("n1")
+    async def scenario():
+        async with Cluster(1) as cluster:
+            client = cluster.connect("n1")
             await client.call(b"SET", b"k", b"v")
             client.send(command(b"RPOP", b"k") * 3)
             assert [reply[:10] for reply in (await client.wait(4))[1:]] == [b"-WRONGTYPE"] * 3
             assert b"errorstat_WRONGTYPE:count=3" in await client.call(b"INFO", b"errorstats")
 
-    run(story())
+    run(scenario())
 
 
 def test_commands_that_come_during_a_comparison_keep_their_order():
-    async def story():
-        async with cluster(3, peers={"takeover_ms": 10_000}) as one:
-            first, (key,) = (await served(one))["n1"], one.keys_of(["n1"])
+    async def scenario():
+        async with Cluster(3, peers={"takeover_ms": 10_000}) as cluster:
+            first, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])
             for _ in range(2):
                 await first.call(b"RPUSH", key, b"v")
-            one.delay = lambda: 0.2
-            clients = [one.connect("n1") for _ in range(10)]
+            cluster.delay = lambda: 0.2
+            clients = [cluster.connect("n1") for _ in range(10)]
             for client in clients:
                 client.send(command(b"RPUSH", key, b"v"))
-                await one.pass_s(0.02)
+                await cluster.pass_s(0.02)
             assert [(await client.wait(1))[0] for client in clients] == [b":%d\r\n" % i for i in range(3, 13)]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_list_that_cannot_be_read_fails_no_command_on_another_list():
-    async def story():
-        async with cluster(1) as one:
-            client, index = one.connect("n1"), one.node("n1").collections.cache
+    async def scenario():
+        async with Cluster(1) as cluster:
+            client, index = cluster.connect("n1"), cluster.node("n1").collections.cache
             await client.call(b"RPUSH", b"large", *[b"v"] * 1000)
             index.clear()
-            index._bytes_max, one.node("n1").store.memory.is_overfull = 50_000, True
+            index._bytes_max, cluster.node("n1").store.memory.is_overfull = 50_000, True
             client.send(command(b"LPOP", b"large") + command(b"LPOP", b"small"))
             large, small = (await client.wait(3))[1:]
             assert (large[:6], small) == (b"-LIMIT", b"$-1\r\n")
 
-    run(story())
+    run(scenario())

@@ -6,7 +6,7 @@ from sadik.comms.messages import Kind
 from tests.api.resp_node import OK, bulk, command
 from tests.api.typed_replies import words
 from tests.commands.messages import counted, full_disk, served
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 BLIND = ["SET K v EXAT 99999999999", "SADIK.PUT K '' v", "SADIK.DEL K ''"]
 LOOKING = [
@@ -18,105 +18,113 @@ LOOKING = [
 def test_commands_that_need_the_old_value_read_a_quorum_and_others_do_not() -> None:
     """A blind write must not fail, nor wait, for records that it does not look at."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, (key,) = (await served(one))["n1"], one.keys_of(["n1"])
-            found = counted(one)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])
+            found = counted(cluster)
             for line in BLIND + LOOKING:
                 found.clear()
                 reply = await client.call(*(key if word == b"K" else word for word in words(line)))
                 assert not reply.startswith(b"-"), line
                 assert bool(found[Kind.READS]) == (line in LOOKING), line
 
-    run(story())
+    run(scenario())
 
 
 def test_options_of_a_command_are_its_own() -> None:
     """They are checked before anything is read, and do not touch the commands beside it."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            first, second, (key,) = (await served(one))["n1"], one.connect("n1"), one.keys_of(["n1"])
-            await one.isolate("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            first, second, (key,) = (
+                (await served(cluster))["n1"],
+                cluster.connect("n1"),
+                cluster.keys_of(["n1"]),
+            )
+            await cluster.isolate("n3")
             first.send(command(b"SADIK.GET", key, b"R", b"3", b"TIMEOUT_MS", b"70"))
             second.send(command(b"GETEX", key))
             assert (await first.wait(1))[0].startswith(b"-UNAVAILABLE")
             assert await second.wait(1) == [bulk(None)]
-            found = counted(one)
+            found = counted(cluster)
             assert (await first.call(b"SADIK.GET", key, b"R", b"4")).startswith(b"-ERR r=4 is more than")
             assert (await first.call(b"SADIK.PUT", key, b"", b"v", b"R", b"1")).startswith(b"-ERR option r")
             assert (await first.call(b"SADIK.DEL", key, b"", b"W")).startswith(b"-ERR option 'W'")
             assert found[Kind.READS] + found[Kind.SETS] == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_read_that_misses_its_quorum_is_not_an_empty_key() -> None:
     """Nil would be a lie, and a write made from it would bury what was there."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = (await served(one))["n1"]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = (await served(cluster))["n1"]
             assert await client.call(b"SET", b"k", b"v") == OK
-            await one.isolate("n1")
+            await cluster.isolate("n1")
             for line in (b"STRLEN k", b"SETRANGE k 1 x", b"EXISTS k", b"GETRANGE none 0 1"):
                 reply = await client.call(*line.split())
                 assert reply.startswith(b"-UNAVAILABLE"), line
                 assert b"may have been applied" not in reply, line
-            await one.heal()
+            await cluster.heal()
             assert await client.call(b"GET", b"k") == bulk(b"v")
 
-    run(story())
+    run(scenario())
 
 
 def test_missed_write_quorum_is_the_writers_answer() -> None:
     """A reader beside it gets a value, with or without the write."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            writer, reader, (key,) = (await served(one))["n1"], one.connect("n1"), one.keys_of(["n1"])
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            writer, reader, (key,) = (
+                (await served(cluster))["n1"],
+                cluster.connect("n1"),
+                cluster.keys_of(["n1"]),
+            )
             assert await writer.call(b"SET", key, b"old") == OK
-            one.engines["n2"].write_batch = one.engines["n3"].write_batch = full_disk
+            cluster.engines["n2"].write_batch = cluster.engines["n3"].write_batch = full_disk
             writer.send(command(b"SETRANGE", key, b"3", b"er"))
             reader.send(command(b"GETEX", key))
             reply = (await writer.wait(2))[1]
             assert reply.startswith(b"-UNAVAILABLE")
             assert reply.endswith(b"may have been applied\r\n")
             assert (await reader.wait(1))[0] in (bulk(b"old"), bulk(b"older"))
-            del one.engines["n2"].write_batch, one.engines["n3"].write_batch
+            del cluster.engines["n2"].write_batch, cluster.engines["n3"].write_batch
 
-    run(story())
+    run(scenario())
 
 
 def test_write_that_the_disk_refuses_is_seen_by_nobody() -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            writer, reader = one.connect("n1"), one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            writer, reader = cluster.connect("n1"), cluster.connect("n1")
             assert await writer.call(b"SET", b"k", b"old") == OK
-            one.engines["n1"].write_batch = full_disk
+            cluster.engines["n1"].write_batch = full_disk
             writer.send(command(b"GETSET", b"k", b"new"))
             reader.send(command(b"GETEX", b"k"))
             assert (await writer.wait(2))[1] == b"-OOM the disk is full\r\n"
             assert await reader.wait(1) == [bulk(b"old")]
-            del one.engines["n1"].write_batch
+            del cluster.engines["n1"].write_batch
 
-    run(story())
+    run(scenario())
 
 
 def test_a_silent_replica_does_not_delay_a_collection_that_differs_at_the_other_one() -> None:
     """The first read waits until the silence is noticed. The second one does not wait at all."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, keys = (await served(one))["n1"], one.keys_of(["n1"], 2)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, keys = (await served(cluster))["n1"], cluster.keys_of(["n1"], 2)
             for key in keys:
                 assert await client.call(b"SADD", key, b"a") == b":1\r\n"
-            await one.wait_until(one.equal)
-            one.cut("n3")
+            await cluster.wait_until(cluster.equal)
+            cluster.cut("n3")
             for key, within_s in zip(keys, (0.15, 0.03), strict=True):
-                one.lose("n2", key)
-                began_s = one.loop.time()
+                cluster.lose("n2", key)
+                began_s = cluster.loop.time()
                 assert await client.call(b"SCARD", key) == b":1\r\n"
-                assert one.loop.time() - began_s < within_s
+                assert cluster.loop.time() - began_s < within_s
 
-    run(story())
+    run(scenario())

@@ -13,7 +13,7 @@ from sadik.ids import timestamp_at
 from sadik.kernels import typed
 from tests.api.resp_harness import decode
 from tests.api.resp_node import running
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_what_is_left_is_what_was_not_removed(seed: int) -> None:
     draw = random.Random(seed)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client, model = world.connect(), dict[bytes, int]()
             for _ in range(300):
@@ -55,7 +55,7 @@ def test_what_is_left_is_what_was_not_removed(seed: int) -> None:
                 assert dict(zip(found[::2], map(int, found[1::2]), strict=True)) == model
                 assert await client.call(b"EXISTS", b"z") == b":%d\r\n" % bool(model)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def add_words(count: int, first: int = 0) -> list[bytes]:
@@ -65,7 +65,7 @@ def add_words(count: int, first: int = 0) -> list[bytes]:
 def test_many_members_go_at_once() -> None:
     """The key keeps its expiry as long as a member is left, and another one begins without."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             for first in range(0, 20_000, 5000):
@@ -83,25 +83,25 @@ def test_many_members_go_at_once() -> None:
             assert await client.call(b"PTTL", b"z") == b":-1\r\n"
             assert await client.call(b"ZCARD", b"z") == b":1\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.usefixtures("small_parts")
 def test_stamp_that_ends_members_is_older_than_writes_under_way() -> None:
     """Another node may be writing a member that nobody else has seen: it must not end."""
 
-    async def story() -> None:
-        async with cluster(3, limits={"request_timeout_ms": 500, "clock_offset_max_ms": 200}) as one:
-            client, clock = one.connect("n1"), one.lives["n1"].clock
+    async def scenario() -> None:
+        async with Cluster(3, limits={"request_timeout_ms": 500, "clock_offset_max_ms": 200}) as cluster:
+            client, clock = cluster.connect("n1"), cluster.lives["n1"].clock
             await client.call(*add_words(9))
             first_ms = clock.wall_ms()
-            await one.pass_s(2)
+            await cluster.pass_s(2)
             await client.call(*add_words(9, 9))
             assert await client.call(b"ZREMRANGEBYSCORE", b"z", b"-inf", b"+inf") == b":18\r\n"
-            cleared_at = typed.look(one.holds("n1", b"z"), 0, clock.wall_ms()).cleared_at
+            cleared_at = typed.look(cluster.holds("n1", b"z"), 0, clock.wall_ms()).cleared_at
             assert 0 < cleared_at <= timestamp_at(first_ms + 1)
-            await one.settle()
-            for name in one.names:
-                assert await one.connect(name).call(b"EXISTS", b"z") == b":0\r\n"
+            await cluster.settle()
+            for name in cluster.names:
+                assert await cluster.connect(name).call(b"EXISTS", b"z") == b":0\r\n"
 
-    run(story())
+    run(scenario())

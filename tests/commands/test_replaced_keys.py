@@ -25,7 +25,7 @@ FORMS = {
 async def fill(caller: Caller, kind: str, key: str, count: int) -> None:
     for first in range(0, count, 1000):
         numbers = range(first, min(first + 1000, count))
-        words = [word for one in numbers for word in [one] * (2 if kind in ("zset", "hash") else 1)]
+        words = [word for number in numbers for word in [number] * (2 if kind in ("zset", "hash") else 1)]
         assert not isinstance(await caller(FORMS[kind][0], key, *words), Error)
 
 
@@ -59,7 +59,7 @@ async def sizes_during(nodes: Nodes, words: list[Any], read: list[str]) -> set[A
     ],
 )
 def test_readers_see_the_old_collection_or_the_new_one(bucket, kind, command):
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, bucket) as nodes:
             nodes.jitter(1)
             caller = nodes.caller("n1")
@@ -70,12 +70,12 @@ def test_readers_see_the_old_collection_or_the_new_one(bucket, kind, command):
                 words[3] = (await caller("DUMP", "{r}next")).encode("latin-1")
             assert await sizes_during(nodes, words, [FORMS[kind][1], "{r}"]) == {OLD, NEW}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("count", [3, 5])
 def test_a_rename_between_coordinators_shows_no_part_of_the_new_key(count):
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, "plain") as nodes:
             nodes.jitter(1)
             caller, first = nodes.caller("n1"), nodes.preference(b"ranking")[0]
@@ -89,13 +89,13 @@ def test_a_rename_between_coordinators_shows_no_part_of_the_new_key(count):
                 assert found == {before, size}
                 assert await caller("EXISTS", source) == 0
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_the_largest_collection_of_one_commit(bucket):
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, bucket) as nodes:
             nodes.jitter(1)
             caller = nodes.caller("n1")
@@ -103,4 +103,4 @@ def test_the_largest_collection_of_one_commit(bucket):
             await fill(caller, "zset", "{r}next", 100_000)
             assert await sizes_during(nodes, ["RENAME", "{r}next", "{r}"], ["ZCARD", "{r}"]) == {OLD, 100_000}
 
-    run(story())
+    run(scenario())

@@ -20,7 +20,7 @@ def take_rewrites(nodes: Nodes) -> list[str]:
 
 @pytest.mark.parametrize(("count", "bucket"), [(1, "plain"), (5, "plain"), (3, "exact")])
 def test_rewrites_of_large_values_are_reported(count: int, bucket: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             client, value = nodes.caller("n1"), b"x" * (REWRITE_BYTES - 1)
             writes = [
@@ -37,4 +37,4 @@ def test_rewrites_of_large_values_are_reported(count: int, bucket: str) -> None:
             await done(client, [["GETEX", "string"], ["GETEX", "string", "PERSIST"], ["EXPIRE", "string", 0]])
             assert not take_rewrites(nodes)
 
-    run(story())
+    run(scenario())

@@ -61,7 +61,7 @@ async def at_coordinator(nodes: Nodes) -> Caller:
 def test_round_trips(
     monkeypatch: pytest.MonkeyPatch, way: str, cases: str, most: int, bucket: str, count: int
 ) -> None:
-    async def story() -> dict[str, int | str]:
+    async def scenario() -> dict[str, int | str]:
         counts = {}
         async with serving(count, bucket) as nodes:
             slow_links(monkeypatch)
@@ -77,5 +77,5 @@ def test_round_trips(
             await nodes.pass_s(ROUND_TRIP_S)
         return counts
 
-    wrong = {case: trips for case, trips in run(story()).items() if trips not in range(1, most + 1)}
+    wrong = {case: trips for case, trips in run(scenario()).items() if trips not in range(1, most + 1)}
     assert not wrong, "".join(f"\n{case}: {trips}" for case, trips in wrong.items())

@@ -23,7 +23,7 @@ from tests.commands.messages import (
     fill_disk_after_one_commit,
     served,
 )
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 ONE = b":1\r\n"
 
@@ -39,19 +39,24 @@ class Scene(NamedTuple):
     third: bytes
 
 
-async def spread(one: Cluster, bucket: bytes = b"0") -> None:
+async def spread(cluster: Cluster, bucket: bytes = b"0") -> None:
     """Keep a coordinator for each partition, whatever transactions come."""
-    await one.node("n1").bucket_changes.set_properties(bucket, BucketProperties(updates="spread"))
-    await one.wait_until(lambda: len({one.node(name).buckets.digest() for name in one.names}) == 1)
+    await cluster.node("n1").bucket_changes.set_properties(bucket, BucketProperties(updates="spread"))
+    await cluster.wait_until(
+        lambda: len({cluster.node(name).buckets.digest() for name in cluster.names}) == 1
+    )
 
 
 def play(story: Callable[[Scene], Awaitable[None]], bucket: bytes = b"0") -> None:
     async def whole() -> None:
-        async with cluster(3, limits={"request_timeout_ms": 4321}) as one:
-            client, keys = (await served(one))["n1"], [b"k%d" % number for number in range(50)]
-            own = [next(key for key in keys if one.preference(key, bucket)[0] == name) for name in one.names]
-            await spread(one, bucket)
-            await story(Scene(one, client, Forwarded(one, "n1"), *own))
+        async with Cluster(3, limits={"request_timeout_ms": 4321}) as cluster:
+            client, keys = (await served(cluster))["n1"], [b"k%d" % number for number in range(50)]
+            own = [
+                next(key for key in keys if cluster.preference(key, bucket)[0] == name)
+                for name in cluster.names
+            ]
+            await spread(cluster, bucket)
+            await story(Scene(cluster, client, Forwarded(cluster, "n1"), *own))
 
     run(whole())
 
@@ -62,7 +67,7 @@ def play(story: Callable[[Scene], Awaitable[None]], bucket: bytes = b"0") -> Non
 def test_write_goes_whole_to_the_node_that_coordinates_its_key() -> None:
     """With its bucket and protocol. Reads stay."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         _, client, forwarded, near, far, _ = scene
         client.send(
             command(b"HELLO", b"3")
@@ -75,34 +80,34 @@ def test_write_goes_whole_to_the_node_that_coordinates_its_key() -> None:
         assert await client.call(b"MGET", far, near) == array([bulk(b"value"), bulk(b"x")])
         assert forwarded.sent == [("n2", b"5", 3, [b"GETSET", far, b"value"], 4321)]
 
-    play(story, b"5")
+    play(scenario, b"5")
 
 
 def test_timeout_of_a_command_is_that_of_its_way() -> None:
     """A client that asked for 50 ms is told after 50 ms."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            client, forwarded = (await served(one))["n1"], Forwarded(one, "n1")
-            key = next(key for i in range(99) if "n1" not in one.preference(key := b"k%d" % i)[:3])
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            client, forwarded = (await served(cluster))["n1"], Forwarded(cluster, "n1")
+            key = next(key for i in range(99) if "n1" not in cluster.preference(key := b"k%d" % i)[:3])
             words = [b"SADIK.PUT", key, b"", b"v", b"TIMEOUT_MS", b"50", b"TTL_MS", b"9"]
             # A connection with client-side caching runs such a put in its handler.
             await client.call(b"HELLO", b"3")
             await client.call(b"CLIENT", b"TRACKING", b"ON")
             assert (await client.call(*words)).startswith(b"$")
             assert [(sent.words, sent.timeout_ms) for sent in forwarded.sent] == [(words, 50)]
-            one.cut("n1")
-            began_s = one.loop.time()
-            assert b"may have been applied" in await one.connect("n1").call(*words)
-            assert one.loop.time() - began_s < 0.11
+            cluster.cut("n1")
+            began_s = cluster.loop.time()
+            assert b"may have been applied" in await cluster.connect("n1").call(*words)
+            assert cluster.loop.time() - began_s < 0.11
 
-    run(story())
+    run(scenario())
 
 
 def test_client_waits_for_the_other_node_and_nobody_else_does() -> None:
     """Its later replies come behind the reply, whatever they are."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         one, client, forwarded, near, far, third = scene
         forwarded.gate = asyncio.Event()
         client.send(command(b"GETDEL", far) + command(b"ECHO", b"x") + command(b"SET", near, b"1"))
@@ -112,7 +117,7 @@ def test_client_waits_for_the_other_node_and_nobody_else_does() -> None:
         forwarded.gate.set()
         assert await client.wait(3) == [NIL, bulk(b"x"), OK]
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -133,18 +138,18 @@ def test_client_waits_for_the_other_node_and_nobody_else_does() -> None:
 def test_failure_on_the_way_says_what_may_have_happened(failure: Exception, reply: bytes) -> None:
     """Clients try again only what surely did not happen; the connection goes on."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         scene.forwarded.instead["n2"] = failure
         assert await scene.client.call(b"SETRANGE", scene.far, b"0", b"v") == reply
         assert await scene.client.call(b"SETRANGE", scene.near, b"0", b"v") == ONE
 
-    play(story)
+    play(scenario)
 
 
 def test_forwarded_command_goes_further_only_as_an_update_to_its_coordinator() -> None:
     """An update at another node would break the order of its key."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         one, client, forwarded, _, far, third = scene
 
         async def run_command(bucket: bytes, protocol: int, words: list[bytes]) -> bytes:
@@ -163,7 +168,7 @@ def test_forwarded_command_goes_further_only_as_an_update_to_its_coordinator() -
         assert await client.call(b"SELECT", b"3") == OK
         assert await client.call(b"MGET", far, third) == array([bulk(b"1"), bulk(b"2")])
 
-    play(story, b"3")
+    play(scenario, b"3")
 
 
 # Several keys.
@@ -179,7 +184,7 @@ async def in_exec(client: Client, *words: bytes) -> bytes:
 def test_write_of_several_keys_is_split_by_coordinator() -> None:
     """Each node gets its keys in their order, repetitions included."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         _, client, forwarded, near, far, third = scene
         words = [b"MSET", near, b"1", far, b"2", third, b"3", far, b"5", near, b"6"]
         assert await in_exec(client, *words) == OK
@@ -191,13 +196,13 @@ def test_write_of_several_keys_is_split_by_coordinator() -> None:
             ("n3", [b"UNLINK", third]),
         ]
 
-    play(story)
+    play(scenario)
 
 
 def test_one_failed_part_is_the_error_of_the_whole() -> None:
     """And since other parts were done, or may have been, that is what it says."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         _, client, forwarded, near, far, third = scene
         refused = Unavailable("no link; nothing was done")
         unknown = Unavailable("the link broke", maybe_applied=True)
@@ -212,13 +217,13 @@ def test_one_failed_part_is_the_error_of_the_whole() -> None:
         forwarded.instead = {"n2": refused, "n3": refused}
         assert await in_exec(client, b"DEL", far, third) == b"-UNAVAILABLE no link; nothing was done\r\n"
 
-    play(story)
+    play(scenario)
 
 
 def test_command_whose_keys_are_on_several_nodes_counts_once() -> None:
     """Its parts are no commands of a client."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         one, client, _, near, far, _ = scene
         await client.call(b"MSET", near, b"v", far, b"v")
         assert await in_exec(client, b"DEL", near, far) == b":2\r\n"
@@ -228,13 +233,13 @@ def test_command_whose_keys_are_on_several_nodes_counts_once() -> None:
             0,
         ]
 
-    play(story)
+    play(scenario)
 
 
 def test_malformed_write_of_several_keys_reaches_nobody() -> None:
     """Half of it would otherwise be done."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         _, client, forwarded, near, far, _ = scene
         reply = await client.call(b"MSET", near, b"1", far)
         assert reply == b"-ERR wrong number of arguments for 'mset' command\r\n"
@@ -242,14 +247,14 @@ def test_malformed_write_of_several_keys_reaches_nobody() -> None:
         assert forwarded.sent == []
         assert await client.call(b"GET", near) == NIL
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("line", ["COPY SOURCE DESTINATION REPLACE", "BITOP OR DESTINATION SOURCE"])
 def test_command_runs_where_its_destination_is_written(line: str) -> None:
     """Its sources are read from there, whoever coordinates them."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         _, client, forwarded, near, far, third = scene
         await client.call(b"SET", third, b"v")
         for source, destination in (third, near), (near, far):
@@ -258,11 +263,11 @@ def test_command_runs_where_its_destination_is_written(line: str) -> None:
             assert await client.call(b"GET", destination) == bulk(b"v")
         assert [(sent.node, sent.words) for sent in forwarded.sent] == [("n2", words)]
 
-    play(story)
+    play(scenario)
 
 
 def test_rename_that_fails_in_between_leaves_both_keys_and_says_so() -> None:
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         one, client, forwarded, near, far, third = scene
         await client.call(b"SET", far, b"v")
         forwarded.instead = dict.fromkeys(("n2", "n3"), Unavailable("it is away"))
@@ -274,7 +279,7 @@ def test_rename_that_fails_in_between_leaves_both_keys_and_says_so() -> None:
         assert await client.call(b"RENAME", near, third) == b"-UNAVAILABLE it is away\r\n"
         assert await client.call(b"GET", near) == bulk(b"v")
 
-    play(story)
+    play(scenario)
 
 
 # EXEC.
@@ -283,7 +288,7 @@ def test_rename_that_fails_in_between_leaves_both_keys_and_says_so() -> None:
 def test_exec_runs_in_order_across_nodes() -> None:
     """A forwarded command runs before later ones of the EXEC, and after earlier ones."""
 
-    async def story(scene: Scene) -> None:
+    async def scenario(scene: Scene) -> None:
         one, client, forwarded, near, far, _ = scene
         forwarded.gate = asyncio.Event()
         client.send(
@@ -306,7 +311,7 @@ def test_exec_runs_in_order_across_nodes() -> None:
         replies = [OK, none, b":2\r\n", OK, OK, OK, none, refusal, bulk(b"12")]
         assert (await client.wait(11))[-1] == array(replies)
 
-    play(story)
+    play(scenario)
 
 
 async def executed(client, *commands):
@@ -320,45 +325,45 @@ async def executed(client, *commands):
 def test_a_write_and_its_expiry_are_one_message_and_one_commit(first, nodes):
     """So no key stays without its expiry if the asked node dies between the two commands."""
 
-    async def story():
-        async with cluster(nodes) as one:
-            client, (key,) = one.connect("n1"), one.keys_of(["n2"])
-            found = counted(one)
+    async def scenario():
+        async with Cluster(nodes) as cluster:
+            client, (key,) = cluster.connect("n1"), cluster.keys_of(["n2"])
+            found = counted(cluster)
             words = [key if word == "K" else word.encode() for word in first.split()]
             reply = await executed(client, words, [b"EXPIRE", key, b"100"], [b"TTL", key])
             assert reply.endswith(b":1\r\n:100\r\n")
             assert (found[Kind.CALLS], found[Kind.SETS]) == (1, 2)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_begins_when_the_write_of_another_coordinator_has_ended():
-    async def story():
-        async with cluster(3) as one:
-            (slow,), (quick,) = one.keys_of(["n2"]), one.keys_of(["n3"])
-            await served(one)
-            await spread(one)
-            found = counted(one)
-            one.delay = lambda: 0.02
-            client = one.connect("n1")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            (slow,), (quick,) = cluster.keys_of(["n2"]), cluster.keys_of(["n3"])
+            await served(cluster)
+            await spread(cluster)
+            found = counted(cluster)
+            cluster.delay = lambda: 0.02
+            client = cluster.connect("n1")
             commands = [b"MULTI"], [b"INCR", slow], [b"INCR", quick], [b"EXEC"]
             client.send(b"".join(command(*words) for words in commands))
-            await one.wait_until(lambda: found[Kind.CALLS] == 2)
-            assert one.holds("n1", slow)
-            assert not one.holds("n3", quick)
+            await cluster.wait_until(lambda: found[Kind.CALLS] == 2)
+            assert cluster.holds("n1", slow)
+            assert not cluster.holds("n3", quick)
             assert (await client.wait(4))[-1] == array([b":1\r\n"] * 2)
 
-    run(story())
+    run(scenario())
 
 
 def test_replies_that_are_too_long_for_one_message_all_come():
-    async def story():
-        async with cluster(3) as one:
-            client, (key,) = one.connect("n1"), one.keys_of(["n2"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            client, (key,) = cluster.connect("n1"), cluster.keys_of(["n2"])
             value = b"v" * 600_000
             assert await client.call(b"SET", key, value) == OK
             commands = [[b"APPEND", key, b"1"], *[[b"GET", key]] * 4, [b"APPEND", key, b"2"]]
             replies = [b":600001\r\n", *[bulk(value + b"1")] * 4, b":600002\r\n"]
             assert await executed(client, *commands) == array(replies)
 
-    run(story())
+    run(scenario())

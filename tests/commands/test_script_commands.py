@@ -12,7 +12,7 @@ pytest.importorskip("lupa.lua51")
 
 
 def test_refused_commands() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for command in (
             "multi",
             "subscribe', 'c",
@@ -34,11 +34,11 @@ def test_refused_commands() -> None:
             "ERR Error compiling script (new function): "
         )
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_scripts_are_known_by_their_digest() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         name = await send("SCRIPT", "LOAD", "return ARGV[1]")
         assert name == interpreter.sha1(b"return ARGV[1]")
         assert await send("EVALSHA", name.upper(), 0, "a") == b"a"
@@ -52,4 +52,4 @@ def test_scripts_are_known_by_their_digest() -> None:
         await send("EVAL", "return ARGV[1]", 0)
         assert await send("EVALSHA", name, 0, "a") == b"a"
 
-    on_node(story)
+    on_node(scenario)

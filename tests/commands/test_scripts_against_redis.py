@@ -530,7 +530,7 @@ def compare(port: int, protocol: int, scripts: list[str], reduced: Callable[[byt
     redis("HELLO", str(protocol))
     differing: list[str] = []
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             await client.call(b"HELLO", b"%d" % protocol)
@@ -545,6 +545,6 @@ def compare(port: int, protocol: int, scripts: list[str], reduced: Callable[[byt
                 if reduced(found) != reduced(expected):
                     differing.append(f"{script}\n    Sadik {found!r}\n    Redis {expected!r}")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     redis.close()
     assert not differing, "\n".join(differing)

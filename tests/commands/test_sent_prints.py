@@ -52,7 +52,7 @@ def test_forwarding_takes_the_place_of_the_question(
 ) -> None:
     """A command takes as many round trips at any replica as at its coordinator."""
 
-    async def story() -> list[int | str]:
+    async def scenario() -> list[int | str]:
         counts = []
         async with serving(3, "plain") as nodes:
             slow_links(monkeypatch)
@@ -66,7 +66,7 @@ def test_forwarding_takes_the_place_of_the_question(
             await nodes.pass_s(ROUND_TRIP_S)
         return counts
 
-    assert run(story()) == [count] * 3
+    assert run(scenario()) == [count] * 3
 
 
 @pytest.mark.sampled
@@ -82,7 +82,7 @@ def test_forwarding_takes_the_place_of_the_question(
 def test_a_forwarded_command_sees_a_write_that_one_replica_has_missed(
     count: int, behind: int, sender: int, old: list[str], new: list[str], words: list[str], reply: object
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, "plain") as nodes:
             order = nodes.preference(b"k")
             await write_everywhere(nodes, old)
@@ -91,14 +91,14 @@ def test_a_forwarded_command_sees_a_write_that_one_replica_has_missed(
             await nodes.heal_behind(order[behind])
             assert await nodes.caller(order[sender])(*words) == reply
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("old", "new", "words", "reply"), CASES)
 def test_two_equal_copies_are_no_quorum_of_three(
     old: list[str], new: list[str], words: list[str], reply: object
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             first, second, third = nodes.preference(b"k")
             await write_everywhere(nodes, old)
@@ -112,13 +112,13 @@ def test_two_equal_copies_are_no_quorum_of_three(
             assert await reader("SADIK.QUORUM", "R", 3) == OK
             assert await reader(*words) == reply
 
-    run(story())
+    run(scenario())
 
 
 def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
     """A forwarded command is late. It runs beside a command that began after an acknowledged write."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             first, second, third = nodes.preference(b"k")
             await write_everywhere(nodes, ["SET", "k", "old"])
@@ -145,4 +145,4 @@ def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
             assert await later.take() == ["new"]
             assert await early.take() == [0]
 
-    run(story())
+    run(scenario())

@@ -59,7 +59,7 @@ def test_a_wrong_reply_is_reported_by_every_play() -> None:
 def test_a_node_that_has_missed_writes_stays_behind(words: tuple[str, ...]) -> None:
     """Otherwise the transcripts with this fault would test healthy nodes."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.cut_off("n1")
             assert not isinstance(await nodes.caller("n2")(*words), Error)
@@ -67,4 +67,4 @@ def test_a_node_that_has_missed_writes_stays_behind(words: tuple[str, ...]) -> N
             await nodes.pass_s(5)
             assert nodes.local_replica("n2").keys() - nodes.local_replica("n1").keys()
 
-    run(story())
+    run(scenario())

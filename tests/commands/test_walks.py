@@ -32,7 +32,9 @@ def redis_8(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Redis]:
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("seed", [0, *(pytest.param(one, marks=pytest.mark.deep) for one in range(1, 8))])
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(number, marks=pytest.mark.deep) for number in range(1, 8))]
+)
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize(
@@ -52,8 +54,8 @@ def test_walk_with_fields_that_expire(redis_8: Redis, count: int, behind: str, b
     rng = random.Random(f"{count}/{bucket}/{way}")
     parts = planned(redis_8, rng, ["fields"], "{f}", way, 30)
 
-    async def story() -> str:
+    async def scenario() -> str:
         async with serving(count, bucket) as nodes:
             return await first_difference(nodes, parts, way, rng, behind)
 
-    assert not (found := run(story())), found
+    assert not (found := run(scenario())), found

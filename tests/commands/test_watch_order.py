@@ -24,10 +24,10 @@ from tests.node.cluster import run
     ],
 )
 def test_exec_sees_the_watches_before_it(bucket, text, runs):
-    async def story():
+    async def scenario():
         async with serving(3, bucket) as nodes:
             commands = [words.split() for words in f"{text};MULTI;SET {{t}}x 1;EXEC".split(";")]
             for name in nodes.names:
                 assert isinstance((await done(nodes.caller(name), commands))[-1], list) == runs, name
 
-    run(story())
+    run(scenario())

@@ -171,7 +171,9 @@ class Play:
                 self._missing = ""
             case "kill":
                 await nodes.kill(self._names[fault.operand])
-                for client in [one for one in self._callers if one.partition(".")[0] == fault.operand]:
+                for client in [
+                    caller for caller in self._callers if caller.partition(".")[0] == fault.operand
+                ]:
                     self._callers.pop(client).close()
             case "start":
                 await nodes.restart(self._names[fault.operand])

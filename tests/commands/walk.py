@@ -268,7 +268,9 @@ def planned(redis: Redis, rng: random.Random, types: list[str], prefix: str, way
         # Redis 7.0 refuses these in a script. Sadik runs them there as in a transaction.
         its_way = "multi" if way == "eval" and any(words[0] in MAY_WAIT for words in commands) else way
         replies = redis.pipeline([encode_words(words) for words in wrapped(its_way, commands, keys)])
-        return Block(commands, keys, unwrapped(its_way, [parse(one)[0] for one in replies], len(commands)))
+        return Block(
+            commands, keys, unwrapped(its_way, [parse(reply)[0] for reply in replies], len(commands))
+        )
 
     def blocks() -> list[Block]:
         return [asked(walk.block()) for _ in range(length)]
@@ -339,7 +341,7 @@ def differences(redis: Redis, count: int, state: str, bucket: str, way: str, see
         prefix = f"{{{seed}.{number}}}" if has_tag else f"{number}:"
         walks.append(planned(redis, rng, types[2 * number : 2 * number + 2], prefix, way, length))
 
-    async def story() -> list[str]:
+    async def scenario() -> list[str]:
         found = []
         async with serving(count, bucket, seed + 1) as nodes:
             if seed % 2:
@@ -349,4 +351,4 @@ def differences(redis: Redis, count: int, state: str, bucket: str, way: str, see
                 found.append(await first_difference(nodes, parts, way, rng, behind))
         return [one for one in found if one]
 
-    return run(story())
+    return run(scenario())

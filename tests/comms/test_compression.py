@@ -29,7 +29,7 @@ def test_text_leaves_smaller_and_arrives_as_it_was() -> None:
     packed = Compression().pack(data, LIMIT)
     assert len(packed) < len(data) / 5
     assert [(one.kind, one.request, one.payload) for one in read(packed)] == [
-        (Kind.SETS, 7, one) for one in payloads
+        (Kind.SETS, 7, payload) for payload in payloads
     ]
 
 

@@ -42,7 +42,7 @@ def test_all_nodes_are_asked_at_once_and_this_one_is_among_them() -> None:
             raise InvalidRequest(f"{sender} sends a negative number")
         return Number(2 * request.value)
 
-    async def story() -> None:
+    async def scenario() -> None:
         two, loop = await linked(), asyncio.get_running_loop()
         own, _ = (
             Endpoint(one, Kind.COUNT, Number, Number, double, timeout_ms=2000) for one in (two.a, two.b)
@@ -58,11 +58,11 @@ def test_all_nodes_are_asked_at_once_and_this_one_is_among_them() -> None:
             all_replies(outcomes, lambda node, error: Unavailable(f"{node}: {error}"))
         await stop(two)
 
-    run(story())
+    run(scenario())
 
 
 def test_messages_are_plain_messagepack_and_none_has_no_bytes() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         two, got = await linked(), []
         Endpoint(two.b, Kind.COUNT, Number, NoneType, lambda sender, one: got.append(one), timeout_ms=100)
         assert await two.a.call(B, Kind.COUNT, b"\x91\x07", timeout_ms=100) == b""
@@ -77,7 +77,7 @@ def test_messages_are_plain_messagepack_and_none_has_no_bytes() -> None:
         assert got[1:] == [b""]
         await stop(two)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_messages_are_plain_messagepack_and_none_has_no_bytes() -> None:
     [(20, 1, 100), (525, 0, 100), (525, 1, 1100), (525, 3, 3100)],
 )
 def test_only_a_slow_link_adds_to_the_limit(round_trip_ms: int, round_trips: int, limit_ms: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         two, loop = await linked(round_trip_ms), asyncio.get_running_loop()
         two.b.serve_later(Kind.COUNT, lambda sender, payload, answer: None)
         own = Endpoint(
@@ -97,4 +97,4 @@ def test_only_a_slow_link_adds_to_the_limit(round_trip_ms: int, round_trips: int
         assert 1000 * (loop.time() - begun_s) == pytest.approx(limit_ms, abs=10)
         await stop(two)
 
-    run(story())
+    run(scenario())

@@ -60,7 +60,7 @@ PACKETS = {
 def test_what_is_not_a_greeting_ends_the_connection(case: str) -> None:
     """At once: the port is looked at by scanners, browsers and misdirected clients."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
         stranger.writer.write(PACKETS[case])
         assert await stranger.ended()
@@ -68,7 +68,7 @@ def test_what_is_not_a_greeting_ends_the_connection(case: str) -> None:
         assert a.recorder.events == a.recorder.frames == []
         await stranger.close()
 
-    run(story)
+    run(scenario)
 
 
 @given(packets=st.lists(st.binary(min_size=1, max_size=80), min_size=1, max_size=5))
@@ -76,7 +76,7 @@ def test_what_is_not_a_greeting_ends_the_connection(case: str) -> None:
 def test_no_bytes_harm_the_listener(packets: list[bytes]) -> None:
     """Whatever a stranger sends, the next node is welcome."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         for packet in packets:
             stranger = await Stranger.connect(a.address)
             stranger.writer.write(packet)
@@ -84,11 +84,11 @@ def test_no_bytes_harm_the_listener(packets: list[bytes]) -> None:
         friend = await Stranger.linked(a.address, identity("b"))
         await friend.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_stranger_learns_a_nonce_and_nothing_else() -> None:
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
         challenge = await stranger.read()
         assert challenge.kind == Kind.CHALLENGE
@@ -100,7 +100,7 @@ def test_stranger_learns_a_nonce_and_nothing_else() -> None:
         assert await stranger.ended()
         await stranger.close()
 
-    run(story)
+    run(scenario)
 
 
 class Dialler:
@@ -134,7 +134,7 @@ async def is_reset(stranger: Stranger) -> bool:
 def test_who_is_refused_and_stays_holds_no_more_connections_than_strangers_may() -> None:
     """Nobody needs to know the secret for it: the oldest of them makes room."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         strangers: list[Stranger] = []
         for _ in range(links.HANDSHAKES_MAX + 5):
             stranger = await Stranger.connect(a.address)
@@ -145,13 +145,13 @@ def test_who_is_refused_and_stays_holds_no_more_connections_than_strangers_may()
         for stranger in strangers:
             await stranger.close()
 
-    run(story, ClusterConfig(peer_timeout_ms=3_600_000))
+    run(scenario, ClusterConfig(peer_timeout_ms=3_600_000))
 
 
 def test_greeting_of_another_connection_opens_none() -> None:
     """Whoever has recorded a handshake cannot play it again: every challenge is new."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         first = await Stranger.connect(a.address)
         recorded = Dialler(first, await first.read()).frame(SECRET)
         second = await Stranger.connect(a.address)
@@ -163,24 +163,24 @@ def test_greeting_of_another_connection_opens_none() -> None:
         await first.close()
         await second.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_lane_that_does_not_exist_is_refused() -> None:
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
         answer = await Dialler(stranger, await stranger.read()).hello(SECRET, lane=7)
         assert answer.kind == Kind.REFUSE
         assert b"unknown lane: 7" in answer.payload
         await stranger.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_frames_behind_a_hello_without_an_answer_end_the_connection() -> None:
     """Nothing is taken from who is not let in yet."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
         hello = Dialler(stranger, await stranger.read()).frame(SECRET)
         stranger.writer.write(hello + frames.encode(Kind.SETS, 1, (b"x",)))
@@ -188,25 +188,25 @@ def test_frames_behind_a_hello_without_an_answer_end_the_connection() -> None:
         assert a.recorder.events == a.recorder.frames == []
         await stranger.close()
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("sends", [b"", b"\x10\0\0\0\x01"], ids=["nothing", "half a header"])
 def test_stranger_that_takes_too_long_is_closed(sends: bytes) -> None:
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
         stranger.writer.write(sends)
         assert await stranger.ended()
         assert a.transport.port_statistics().timed_out == 1
         await stranger.close()
 
-    run(story, QUICK)
+    run(scenario, QUICK)
 
 
 def test_slow_bytes_do_not_extend_the_handshake() -> None:
     """One byte now and then would keep a connection for ever."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         stranger = await Stranger.connect(a.address)
         hello = Dialler(stranger, await stranger.read()).frame(SECRET)
         for byte in hello[:-1]:
@@ -218,13 +218,13 @@ def test_slow_bytes_do_not_extend_the_handshake() -> None:
         assert a.transport.port_statistics().timed_out == 1
         await stranger.close()
 
-    run(story, QUICK)
+    run(scenario, QUICK)
 
 
 def test_flood_of_strangers_is_bounded_and_lets_nodes_in() -> None:
     """The oldest makes room: a node's own handshake takes a round trip, a flood's connections wait."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         strangers = [await Stranger.connect(a.address) for _ in range(links.HANDSHAKES_MAX + 40)]
         friend = await Stranger.linked(a.address, identity("b"))
         await world.until(lambda: a.transport.port_statistics().accepted == links.HANDSHAKES_MAX + 41)
@@ -234,7 +234,7 @@ def test_flood_of_strangers_is_bounded_and_lets_nodes_in() -> None:
         for stranger in [*strangers, friend]:
             await stranger.close()
 
-    run(story)
+    run(scenario)
 
 
 BROKEN = {
@@ -249,7 +249,7 @@ BROKEN = {
 def test_link_ends_at_the_first_byte_that_is_not_the_protocol(case: str) -> None:
     """Behind it nothing can be trusted to be a frame; the frames before it were whole."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
         peer.send(Kind.SETS, b"before")
         await world.until(lambda: a.texts() == [b"before"])
@@ -259,13 +259,13 @@ def test_link_ends_at_the_first_byte_that_is_not_the_protocol(case: str) -> None
         assert a.texts() == [b"before"]
         await peer.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_memory_for_a_frame_is_taken_as_it_comes() -> None:
     """A header that claims the longest payload costs twenty-five bytes."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
         peer.writer.write(PAYLOAD_BYTES_MAX.to_bytes(4, "little") + VERSION + bytes(17))
         link = a.transport._up[DATA][NodeId("b")]
@@ -273,26 +273,26 @@ def test_memory_for_a_frame_is_taken_as_it_comes() -> None:
         assert link.stream.held_bytes < 100
         await peer.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_peer_that_falls_silent_is_given_up() -> None:
     """Its process is stopped, its sockets are open: heartbeats tell."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
         await world.until(lambda: a.recorder.downs())
         assert a.recorder.downs() == ["silent"]
         assert not a.transport.is_up(NodeId("b"))
         await peer.close()
 
-    run(story, QUICK)
+    run(scenario, QUICK)
 
 
 def test_peer_that_sends_and_does_not_read_is_given_up() -> None:
     """Its queue here would stay full for ever, and it would look alive."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
         # StreamReader stops reading the socket once its own buffer is full.
         text = b"x" * 500_000
@@ -310,13 +310,13 @@ def test_peer_that_sends_and_does_not_read_is_given_up() -> None:
         )
         await peer.close()
 
-    run(story, QUICK)
+    run(scenario, QUICK)
 
 
 def test_answers_nobody_reads_are_not_piled_up() -> None:
     """A flood of PINGs behind a full queue gets no PONGs."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
         while a.transport.queued_bytes(NodeId("b"), DATA) < 1 << 20:
             a.transport.outbox.send(NodeId("b"), Kind.SETS, 1, (b"x" * 500_000,))
@@ -330,11 +330,11 @@ def test_answers_nobody_reads_are_not_piled_up() -> None:
         assert a.transport.queued_bytes(NodeId("b"), DATA) < queued + 5000
         await peer.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_pings_are_answered_and_answers_nobody_asked_for_ignored() -> None:
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
         measured = a.transport.statistics()[0].round_trip_ns
         peer.send(Kind.PONG)
@@ -348,13 +348,13 @@ def test_pings_are_answered_and_answers_nobody_asked_for_ignored() -> None:
         assert a.transport.statistics()[0].round_trip_ns == measured
         await peer.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_sockets_of_links_are_not_left_to_the_kernels_patience() -> None:
     """Half-open connections take a quarter of an hour by default."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         b = await world.node("b")
         a.knows(b)
         await world.until(lambda: a.transport.is_up(b.name) and b.transport.is_up(a.name))
@@ -363,7 +363,7 @@ def test_sockets_of_links_are_not_left_to_the_kernels_patience() -> None:
             assert stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 5000
             assert stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY) == 1
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -381,7 +381,7 @@ def test_dialling_node_says_what_it_found_instead_of_a_node(
 ) -> None:
     """An address of something else, or of a node of another version, is the operator's to correct."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         calls: list[asyncio.StreamWriter] = []
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -397,7 +397,7 @@ def test_dialling_node_says_what_it_found_instead_of_a_node(
         await server.wait_closed()
         assert a.recorder.events == []
 
-    run(story)
+    run(scenario)
     assert any(reason in record.getMessage() for record in caplog.records), caplog.text
 
 
@@ -407,7 +407,7 @@ def test_nodes_of_which_one_speaks_tls_say_so_on_both_sides(
 ) -> None:
     """Whoever dials: the operator has forgotten one of them, and may look at either log."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         b = await world.node("b", config=QUICK)
         secured = a if encrypted == "a" else b
         secured.transport._certificates = certificates_of_this_machine()
@@ -416,13 +416,13 @@ def test_nodes_of_which_one_speaks_tls_say_so_on_both_sides(
         await world.until(lambda: "does not speak TLS" in caplog.text)
         assert a.transport.statistics() == b.transport.statistics() == []
 
-    run(story, QUICK)
+    run(scenario, QUICK)
 
 
 def test_node_whose_certificate_is_not_of_our_ca_is_not_let_in(caplog: pytest.LogCaptureFixture) -> None:
     """Although it knows the secret; both sides look."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         b = await world.node("b")
         a.transport._certificates = certificates_of_this_machine()
         b.transport._certificates = certificates_of_this_machine.__wrapped__()
@@ -430,7 +430,7 @@ def test_node_whose_certificate_is_not_of_our_ca_is_not_let_in(caplog: pytest.Lo
         await world.until(lambda: "its certificate is refused: self-signed certificate in" in caplog.text)
         assert a.transport.statistics() == b.transport.statistics() == []
 
-    run(story)
+    run(scenario)
 
 
 CHALLENGE_1 = bytes.fromhex("130000000101000000000000000000007612f23f91c410" + 16 * "aa")
@@ -442,7 +442,7 @@ def test_node_of_another_version_is_refused_by_a_line_that_says_what_to_do(
 ) -> None:
     """Whichever side has dialled: an upgrade node by node would else look like a network that is broken."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         old = await Stranger.connect(a.address)
         old.writer.write(CHALLENGE_1)
         assert await old.ended()
@@ -460,7 +460,7 @@ def test_node_of_another_version_is_refused_by_a_line_that_says_what_to_do(
         await server.wait_closed()
         assert a.recorder.events == []
 
-    run(story)
+    run(scenario)
     told = "speaks version 1 of the internode protocol, but this node speaks version 3: stop all nodes"
     lines = [record.getMessage() for record in caplog.records if told in record.getMessage()]
     assert any(line.startswith("node b at") for line in lines), lines
@@ -471,8 +471,8 @@ def test_node_of_another_version_is_refused_by_a_line_that_says_what_to_do(
 def test_host_name_that_is_none_is_an_attempt_that_failed(caplog: pytest.LogCaptureFixture) -> None:
     """Addresses come from other nodes' records."""
 
-    async def story(world: World, a: Node) -> None:
+    async def scenario(world: World, a: Node) -> None:
         a.transport.connect(NodeId("b"), links.Address("x" * 100, 1))
         await world.until(lambda: "node b at" in caplog.text)
 
-    run(story)
+    run(scenario)

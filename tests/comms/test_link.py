@@ -27,7 +27,7 @@ HEARTBEAT_MS = ClusterConfig().heartbeat_interval_ms
 def test_silent_link_is_given_up_after_the_timeout_and_not_before() -> None:
     """A network that drops packets tells nobody: this is what failure detection rests on."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         world.network.cut(a.name, b.name)
         await pass_ms(TIMEOUT_MS - HEARTBEAT_MS - 2 * TICK_MS)
@@ -36,13 +36,13 @@ def test_silent_link_is_given_up_after_the_timeout_and_not_before() -> None:
         assert not a.transport.is_up(b.name)
         assert a.recorder.downs() == b.recorder.downs() == ["silent"]
 
-    run(story)
+    run(scenario)
 
 
 def test_link_that_is_heard_of_in_time_goes_on() -> None:
     """A short disturbance costs nobody a request."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         world.network.cut(a.name, b.name)
         a.send(b, b"text")
@@ -53,13 +53,13 @@ def test_link_that_is_heard_of_in_time_goes_on() -> None:
         assert b.texts() == [b"text"]
         assert (a.recorder.downs(), b.recorder.downs()) == ([], [])
 
-    run(story)
+    run(scenario)
 
 
 def test_one_way_silence_ends_the_link_on_both_sides() -> None:
     """A hears B, B does not hear A: a link that works one way serves no request."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         world.network.cut_one_way(a.name, b.name)
         await pass_ms(2 * TIMEOUT_MS)
@@ -68,13 +68,13 @@ def test_one_way_silence_ends_the_link_on_both_sides() -> None:
         world.network.heal()
         await world.until(lambda: a.transport.is_up(b.name) and b.transport.is_up(a.name))
 
-    run(story)
+    run(scenario)
 
 
 def test_peer_that_takes_nothing_is_given_up() -> None:
     """It may go on sending signs of life: what counts is whether it can be reached."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         # Seen from a: b's bytes come, its own do not leave.
         world.network.cut_one_way(a.name, b.name)
@@ -83,13 +83,13 @@ def test_peer_that_takes_nothing_is_given_up() -> None:
         await pass_ms(TIMEOUT_MS + HEARTBEAT_MS + 4 * TICK_MS)
         assert a.recorder.downs() == ["it has stopped reading from the connection"]
 
-    run(story)
+    run(scenario)
 
 
 def test_one_sign_of_life_a_heartbeat_is_asked_for_and_answered() -> None:
     """The answer is the other side's sign of life: two frames keep an idle link, not four."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         await pass_ms(2 * TIMEOUT_MS)
         before = [node.transport.statistics()[DATA].frames_out for node in (a, b)]
@@ -104,13 +104,13 @@ def test_one_sign_of_life_a_heartbeat_is_asked_for_and_answered() -> None:
             sent = node.transport.statistics()[DATA].frames_out - was
             assert 15 <= sent <= 21
 
-    run(story)
+    run(scenario)
 
 
 def test_frames_are_signs_of_life_themselves() -> None:
     """A busy link carries a PING now and then, so that its round trip stays known, and no more of them."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         before = a.transport.statistics()[DATA].frames_out
         texts = 20 * HEARTBEAT_MS // TICK_MS
@@ -121,13 +121,13 @@ def test_frames_are_signs_of_life_themselves() -> None:
         signs = a.transport.statistics()[DATA].frames_out - before - texts
         assert 2 * (20 // HEARTBEATS_PER_PING) <= signs <= 2 * (20 // HEARTBEATS_PER_PING + 2)
 
-    run(story)
+    run(scenario)
 
 
 def test_one_sided_stream_keeps_its_link() -> None:
     """The side that only receives asks for no answer and gets none; it is heard all the same."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         for lane in LANES:
             for _ in range(5 * TIMEOUT_MS // TICK_MS):
@@ -136,7 +136,7 @@ def test_one_sided_stream_keeps_its_link() -> None:
         assert a.recorder.events == [("up", "b")]
         assert b.recorder.events == [("up", "a")]
 
-    run(story)
+    run(scenario)
 
 
 def bulk_frames(*nodes: Node) -> list[int]:
@@ -144,7 +144,7 @@ def bulk_frames(*nodes: Node) -> list[int]:
 
 
 def test_bulk_link_that_nobody_uses_is_quiet_and_stays() -> None:
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
         before = bulk_frames(a, b)
         await pass_ms(20 * TIMEOUT_MS)
@@ -156,14 +156,14 @@ def test_bulk_link_that_nobody_uses_is_quiet_and_stays() -> None:
         assert one_link(a, b, BULK)
         assert [link.reconnects for link in a.transport.statistics()] == [0, 0]
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("answers", [True, False])
 def test_use_of_a_resting_link_shows_whether_it_works(answers: bool) -> None:
     """Silence counts from the first frame: neither is the rest held against it, nor is it found out late."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
         if not answers:
             hold_back(a, b, BULK)
@@ -173,13 +173,13 @@ def test_use_of_a_resting_link_shows_whether_it_works(answers: bool) -> None:
         await pass_ms(HEARTBEAT_MS + TICK_MS)
         assert (("bulk down", b.name, "silent") in a.recorder.events) is not answers
 
-    run(story)
+    run(scenario)
 
 
 def test_rest_is_not_held_against_a_queue_that_waits() -> None:
     """What cannot be sent at once after a rest has as long as anything else."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
         world.network.cut(a.name, b.name)
         text = bytes(2 * WINDOW_BYTES)
@@ -190,13 +190,13 @@ def test_rest_is_not_held_against_a_queue_that_waits() -> None:
         assert b.texts(BULK) == [text]
         assert a.recorder.events == [("up", b.name)]
 
-    run(story)
+    run(scenario)
 
 
 def test_own_pause_is_not_the_others_silence() -> None:
     """After a stopped process or a long write, all links would look silent at once, and all be closed."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         # Twice, as what came since the last tick would count as heard now.
         for node in (a, b, a, b):
@@ -207,14 +207,14 @@ def test_own_pause_is_not_the_others_silence() -> None:
         await pass_ms(2 * TIMEOUT_MS)
         assert a.transport.is_up(b.name)
 
-    run(story)
+    run(scenario)
 
 
 def test_a_pause_does_not_excuse_what_begins_after_it() -> None:
     """Found by the simulator (deletes/1000058, M2): a link that came up as the process went on, before its
     first tick, had the whole pause credited, and its silence was noticed so much later."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         a.transport.tick()
         a.transport._ticked_ns -= 120_000_000_000
@@ -222,4 +222,4 @@ def test_a_pause_does_not_excuse_what_begins_after_it() -> None:
         await pass_ms(TIMEOUT_MS + 2 * TICK_MS)
         assert a.recorder.downs() == ["silent"]
 
-    run(story)
+    run(scenario)

@@ -32,7 +32,7 @@ STEP_MS = 0.1
 def test_cut_between_two_leaves_the_third_linked_with_both() -> None:
     """Partial splits are common and must not spread."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b, c = await pair(world, "a", "b", "c")
         world.network.cut(a.name, b.name)
         await pass_ms(3 * TIMEOUT_MS)
@@ -43,13 +43,13 @@ def test_cut_between_two_leaves_the_third_linked_with_both() -> None:
         world.network.heal()
         await world.until(lambda: one_link(a, b, DATA) and one_link(a, b, BULK))
 
-    run(story)
+    run(scenario)
 
 
 def test_resting_link_goes_with_the_silent_data_link() -> None:
     """Its sender learns at once that the node cannot be reached, as if there had been signs of life."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
         world.network.cut(a.name, b.name)
         await world.until(lambda: not a.transport.is_up(b.name))
@@ -57,24 +57,24 @@ def test_resting_link_goes_with_the_silent_data_link() -> None:
         world.network.heal()
         await world.until(lambda: one_link(a, b, DATA) and one_link(a, b, BULK))
 
-    run(story)
+    run(scenario)
 
 
 def test_resting_link_the_other_side_has_lost_makes_room() -> None:
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
         hold_back(a, b, BULK)
         b.transport._close(b.transport._up[BULK][a.name], "lost")
         await world.until(lambda: one_link(a, b, BULK))
         assert a.recorder.events[1:] == [("bulk down", b.name, "replaced by a newer link")]
 
-    run(story)
+    run(scenario)
 
 
 def test_new_data_link_tries_the_resting_one() -> None:
     """Only one side may know where the other one is: here b, which has lost its bulk link, waits for a."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await resting(world)
         hold_back(a, b, BULK)
         for lane in LANES:
@@ -86,13 +86,13 @@ def test_new_data_link_tries_the_resting_one() -> None:
         await pass_ms(2 * TIMEOUT_MS)
         assert one_link(a, b, BULK)
 
-    run(story)
+    run(scenario)
 
 
 def test_lost_link_is_dialled_again_with_growing_pauses() -> None:
     """At once, as most losses are short; then seldom, as a machine that is gone needs no help."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         await pass_ms(2000)
         stopping = asyncio.create_task(b.transport.stop())
@@ -113,31 +113,31 @@ def test_lost_link_is_dialled_again_with_growing_pauses() -> None:
         assert len(dials) <= 60
         await stopping
 
-    run(story)
+    run(scenario)
 
 
 def test_link_that_never_lasts_is_dialled_seldom() -> None:
     """The other side lets us in and throws us out: that is no success to begin anew from."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await world.node("a"), await world.node("b")
         b.recorder.on_link_up = lambda who: b.transport.forget(who.node)
         a.knows(b)
         await pass_ms(20_000)
         assert 10 <= b.transport.port_statistics().welcomed <= 60
 
-    run(story)
+    run(scenario)
 
 
 def test_attempts_that_fail_alike_are_not_logged_each(caplog: pytest.LogCaptureFixture) -> None:
     """A node that is down for a night must not fill the others' disks."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a = await world.node("a")
         a.transport.connect(identity("b").node, Address("127.0.0.1", 1))
         await pass_ms(600_000)
 
-    run(story)
+    run(scenario)
     lines = [record for record in caplog.records if record.levelname == "WARNING"]
     assert 2 <= len(lines) <= 2 + 600 // links.ATTEMPTS_PER_LOG_LINE
     assert "node b at 127.0.0.1:1, attempt " in lines[0].getMessage()
@@ -147,7 +147,7 @@ def test_attempts_that_fail_alike_are_not_logged_each(caplog: pytest.LogCaptureF
 def test_node_that_starts_a_little_later_is_no_news(caplog: pytest.LogCaptureFixture) -> None:
     """Nodes of a new cluster start one after another: only one that stays away is told."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a = await world.node("a")
         a.transport.connect(identity("b").node, Address("127.0.0.1", 1))
         await pass_ms(links.AWAY_MS - 500)
@@ -155,13 +155,13 @@ def test_node_that_starts_a_little_later_is_no_news(caplog: pytest.LogCaptureFix
         await pass_ms(links.PAUSES.longest_ms + 1000)
         assert "cannot be reached" in caplog.text
 
-    run(story)
+    run(scenario)
 
 
 def test_link_the_other_side_has_lost_already_makes_room() -> None:
     """The greater id lost it and dials; here it only went quiet. Waiting for the timeout would cost time."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         world.network.cut(a.name, b.name)
         b.transport._timeout_ns //= 2
@@ -174,13 +174,13 @@ def test_link_the_other_side_has_lost_already_makes_room() -> None:
         await world.until(lambda: one_link(a, b, DATA))
         assert a.recorder.downs() == ["replaced by a newer link"]
 
-    run(story)
+    run(scenario)
 
 
 def test_link_of_an_earlier_run_is_closed_on_every_lane() -> None:
     """Its frames and its peer's memory of requests are gone; only the kernel has not said so yet."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         b.transport._server.close()
         again = await world.node(identity("b", actor=99), listen=b.address)
@@ -190,13 +190,13 @@ def test_link_of_an_earlier_run_is_closed_on_every_lane() -> None:
         await world.until(lambda: one_link(a, again, BULK))
         assert {link.identity.actor for lane in LANES for link in a.transport._up[lane].values()} == {99}
 
-    run(story)
+    run(scenario)
 
 
 def test_introduction_may_be_taken_over_while_it_succeeds() -> None:
     """Who hears that the old link is down may connect at once, in the middle of the new one's coming up."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await world.node("a"), await world.node("b")
         b.transport.introduce(a.address)
         await world.until(lambda: one_link(a, b, DATA))
@@ -210,13 +210,13 @@ def test_introduction_may_be_taken_over_while_it_succeeds() -> None:
         assert one_link(a, again, DATA)
         assert one_link(a, again, BULK)
 
-    run(story)
+    run(scenario)
 
 
 def test_down_is_told_before_up_when_a_forgotten_node_comes_back_at_once() -> None:
     """Else the last word about a node that is up would be that it is down."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         a.transport.forget(b.name)
         # The goodbye is held back, the new handshake is not.
@@ -233,13 +233,13 @@ def test_down_is_told_before_up_when_a_forgotten_node_comes_back_at_once() -> No
         assert [event[0] for event in a.recorder.events if event[0] != "bulk down"] == ["up", "down", "up"]
         assert a.transport.is_up(b.name)
 
-    run(story)
+    run(scenario)
 
 
 def test_what_does_not_get_sent_at_the_stop_is_given_up() -> None:
     """A node that stops does not wait for ever for a peer that is not there."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         world.network.cut(a.name, b.name)
         a.send(b, b"text")
@@ -251,14 +251,14 @@ def test_what_does_not_get_sent_at_the_stop_is_given_up() -> None:
         assert a.recorder.downs() == ["this node is stopping"]
         await stopping
 
-    run(story)
+    run(scenario)
 
 
 def test_nodes_linked_at_once_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a secret, anyone may come under ever new names."""
     monkeypatch.setattr(links, "NODES_MAX", 3)
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a = await world.node("a")
         others = [await world.node(f"n{number}") for number in range(5)]
         for other in others:
@@ -266,13 +266,13 @@ def test_nodes_linked_at_once_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
         await pass_ms(5000)
         assert sum(a.transport.is_up(other.name) for other in others) == 3
 
-    run(story)
+    run(scenario)
 
 
 def test_counters_of_names_that_came_and_went_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "NODES_MAX", 3)
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a = await world.node("a")
         for number in range(40):
             other = await world.node(f"n{number}")
@@ -282,13 +282,13 @@ def test_counters_of_names_that_came_and_went_are_bounded(monkeypatch: pytest.Mo
             await pass_ms(100)
         assert len(a.transport.statistics()) <= 2 * 3 * len(LANES)
 
-    run(story)
+    run(scenario)
 
 
 def test_broken_link_is_made_again_by_the_smaller_id() -> None:
     """The other side waits its grace time: else both would dial at the same moment, each time."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await pair(world)
         await pass_ms(2000)
         before = [node.transport.port_statistics().accepted for node in (a, b)]
@@ -300,13 +300,13 @@ def test_broken_link_is_made_again_by_the_smaller_id() -> None:
         assert one_link(a, b, DATA)
         assert [node.transport.port_statistics().accepted for node in (a, b)] == [before[0], before[1] + 2]
 
-    run(story)
+    run(scenario)
 
 
 def test_of_two_attempts_at_once_the_smaller_ids_is_the_link() -> None:
     """Both have greeted before either is answered; without another attempt one of them holds."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         a, b = await world.node("a"), await world.node("b")
         b.knows(a)
         for dial in b.transport._dials.values():
@@ -318,7 +318,7 @@ def test_of_two_attempts_at_once_the_smaller_ids_is_the_link() -> None:
         assert one_link(a, b, BULK)
         assert all(a.transport._up[lane][b.name].dialled_by_us for lane in LANES)
 
-    run(story)
+    run(scenario)
 
 
 def delays(choices: list[int]) -> Callable[[], float]:
@@ -334,7 +334,7 @@ def test_one_of_two_attempts_at_once_is_given_up_before_it_is_a_link(
 ) -> None:
     """Two links that replace each other would cost the requests on the first one."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         world.network.delay = delays(choices)
         nodes = [await world.node("a"), await world.node("b")]
         for node, other in (nodes, nodes[::-1]) if first else (nodes[::-1], nodes):
@@ -350,7 +350,7 @@ def test_one_of_two_attempts_at_once_is_given_up_before_it_is_a_link(
         assert one_link(a, b, BULK)
         assert [node.recorder.events for node in nodes] == [[("up", "b")], [("up", "a")]]
 
-    run(story)
+    run(scenario)
 
 
 @given(
@@ -365,7 +365,7 @@ def test_crossing_attempts_end_in_the_same_link_on_both_sides(
 ) -> None:
     """Whatever overtakes what: both hold the ends of one connection, and it stays."""
 
-    async def story(world: SimulatedWorld) -> None:
+    async def scenario(world: SimulatedWorld) -> None:
         world.network.delay = delays(choices)
         a, b = await world.node("a"), await world.node("b")
         for node, other, introduces, knows in (
@@ -389,7 +389,7 @@ def test_crossing_attempts_end_in_the_same_link_on_both_sides(
             ups = [event[0] for event in node.recorder.events if event[0] != "bulk down"]
             assert ups == ["up", "down"] * (len(ups) // 2) + ["up"]
 
-    run(story)
+    run(scenario)
 
 
 @given(

@@ -45,7 +45,7 @@ def run(story: Callable[[PeerPair], Awaitable[None]], **options: int) -> None:
 def test_frames_of_a_turn_are_one_batch_per_kind_in_order() -> None:
     """Per frame Python costs as much as all the rest: the batch is the unit of work."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         calls: list[tuple[int, list[tuple[NodeId, Frame]]]] = []
         for kind in (Kind.READS | REPLY, Kind.READS, Kind.SETS, Kind.SETS | REPLY):
             two.b.on_batch(kind, lambda batch, kind=kind: calls.append((kind, batch)))
@@ -61,13 +61,13 @@ def test_frames_of_a_turn_are_one_batch_per_kind_in_order() -> None:
                 (A, kind, text) for text in expected
             ]
 
-    run(story)
+    run(scenario)
 
 
 def test_requests_of_a_turn_leave_with_the_replies_of_that_turn() -> None:
     """Clients and nodes are both heard in one turn: another node hears of both by one frame."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         heard: list[int] = []
         two.b.on_batch(Kind.READS, lambda batch: two.b.send(A, Kind.READS | REPLY, 1, (b"",)) and None)
         for kind in (Kind.READS | REPLY, Kind.SETS):
@@ -83,11 +83,11 @@ def test_requests_of_a_turn_leave_with_the_replies_of_that_turn() -> None:
         assert heard == [Kind.SETS, Kind.READS | REPLY]
         assert two.transports[1].statistics()[DATA].frames_out == sent + 1
 
-    run(story)
+    run(scenario)
 
 
 def test_handler_that_fails_does_not_keep_other_kinds_from_theirs(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         calls: list[int] = []
 
         def fail(batch: list[tuple[NodeId, Frame]]) -> None:
@@ -102,13 +102,13 @@ def test_handler_that_fails_does_not_keep_other_kinds_from_theirs(caplog: pytest
             await until(lambda: len(calls) > before)  # noqa: B023
         assert sum(calls) == 50
 
-    run(story)
+    run(scenario)
     lines = [record for record in caplog.records if "failed" in record.getMessage()]
     assert len(lines) == 50
 
 
 def test_call_gets_what_the_handler_gives() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         async def later(node: NodeId, payload: bytes) -> bytes:
             await asyncio.sleep(0)
             return b"later %s %s" % (node.encode(), payload)
@@ -125,7 +125,7 @@ def test_call_gets_what_the_handler_gives() -> None:
         assert two.b.statistics().served == 22
         assert two.a.statistics().failed == two.a.statistics().waiting == two.b.statistics().serving == 0
 
-    run(story)
+    run(scenario)
 
 
 ERRORS = [
@@ -145,7 +145,7 @@ ERRORS = [
 def test_error_of_the_other_node_is_raised_as_it_was_there(error: SadikError, is_async: bool) -> None:
     """Whose fault it is and whether it may have happened must survive the way."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         async def fail_later(node: NodeId, payload: bytes) -> bytes:
             raise error
 
@@ -160,14 +160,14 @@ def test_error_of_the_other_node_is_raised_as_it_was_there(error: SadikError, is
         assert vars(caught.value) == vars(error)
         assert two.a.statistics().failed == 1
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("is_async", [False, True])
 def test_bug_in_a_handler_is_an_internal_error_without_its_insides(
     is_async: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         async def fail_later(node: NodeId, payload: bytes) -> bytes:
             raise KeyError("an inner thing")
 
@@ -179,23 +179,23 @@ def test_bug_in_a_handler_is_an_internal_error_without_its_insides(
             await two.a.call(B, Kind.WRITE, b"", timeout_ms=1000)
         assert "inner" not in str(caught.value)
 
-    run(story)
+    run(scenario)
     assert "an inner thing" in caplog.text
 
 
 def test_kind_nobody_serves_is_an_error_at_once() -> None:
     """A newer node asks what this one does not know: waiting would help nobody."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         with pytest.raises(InvalidRequest, match="no request of kind 36"):
             await two.a.call(B, Kind.EXPLAIN, b"", timeout_ms=60_000)
         assert two.b.statistics().unasked == 1
 
-    run(story)
+    run(scenario)
 
 
 def test_call_that_was_not_sent_was_surely_not_carried_out() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         with pytest.raises(Unavailable, match="node c cannot be reached") as caught:
             await two.a.call(NodeId("c"), Kind.COUNT, b"", timeout_ms=1000)
         assert not caught.value.maybe_applied
@@ -203,11 +203,11 @@ def test_call_that_was_not_sent_was_surely_not_carried_out() -> None:
             await two.a.call(B, Kind.COUNT, bytes(PAYLOAD_BYTES_MAX + 1), timeout_ms=1000)
         assert not caught.value.maybe_applied
 
-    run(story)
+    run(scenario)
 
 
 def test_call_without_an_answer_in_time_may_have_been_carried_out() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         asked: list[bytes] = []
         release = asyncio.get_running_loop().create_future()
 
@@ -225,11 +225,11 @@ def test_call_without_an_answer_in_time_may_have_been_carried_out() -> None:
         await until(lambda: two.a.statistics().unasked == 1)
         assert two.a.statistics().waiting == 0
 
-    run(story)
+    run(scenario)
 
 
 def test_each_call_ends_at_its_own_time() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         loop, ended = asyncio.get_running_loop(), []
         begun_s = loop.time()
         two.b.serve_later(Kind.WRITE, lambda node, payload, answer: None)
@@ -244,7 +244,7 @@ def test_each_call_ends_at_its_own_time() -> None:
         assert sorted(ended) == [(5, True, True), (40, True, True), (80, True, True)]
         assert (two.a.statistics().waiting, two.a.statistics().failed) == (1, 3)
 
-    run(story)
+    run(scenario)
 
 
 def test_call_is_answered_once_by_a_handler_that_answers_and_then_fails() -> None:
@@ -252,29 +252,29 @@ def test_call_is_answered_once_by_a_handler_that_answers_and_then_fails() -> Non
         answer(b"first")
         raise Unavailable("second")
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         two.b.serve_later(Kind.WRITE, handler)
         for _ in range(2):
             assert await two.a.call(B, Kind.WRITE, b"", timeout_ms=5000) == b"first"
         assert (two.a.statistics().unasked, two.b.statistics().serving) == (0, 0)
 
-    run(story)
+    run(scenario)
 
 
 def test_callback_that_fails_does_not_keep_other_calls_from_their_replies() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         two.b.serve(Kind.WRITE, lambda node, payload: payload)
         two.a.ask(B, Kind.WRITE, b"one", 5000, lambda reply: 1 / 0)
         assert await two.a.call(B, Kind.WRITE, b"two", timeout_ms=5000) == b"two"
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("lane", LANES)
 def test_call_ends_when_its_link_breaks(lane: int) -> None:
     """Not only after its timeout, and as unknown: the request may have arrived."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         asked: list[bytes] = []
 
         async def never(node: NodeId, payload: bytes) -> bytes:
@@ -292,11 +292,11 @@ def test_call_ends_when_its_link_breaks(lane: int) -> None:
         # The other side learns that it has worked in vain, and ends with its node.
         assert two.b.statistics().serving == 1
 
-    run(story)
+    run(scenario)
 
 
 def test_cancelled_call_leaves_nothing_behind() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         call = asyncio.ensure_future(two.a.call(B, Kind.WRITE, b"", timeout_ms=60_000))
         await asyncio.sleep(0)
         call.cancel()
@@ -304,13 +304,13 @@ def test_cancelled_call_leaves_nothing_behind() -> None:
             await call
         assert two.a.statistics().waiting == 0
 
-    run(story)
+    run(scenario)
 
 
 def test_calls_served_at_once_are_bounded() -> None:
     """Beyond it callers hear so, rather than wait in a queue without end."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         release = asyncio.get_running_loop().create_future()
 
         async def slow(node: NodeId, payload: bytes) -> bytes:
@@ -328,11 +328,11 @@ def test_calls_served_at_once_are_bounded() -> None:
         assert two.b.statistics().overloaded == 2
         assert await two.a.call(B, Kind.COUNT, b"", timeout_ms=1000) == b"done"
 
-    run(story, calls_max=3)
+    run(scenario, calls_max=3)
 
 
 def test_calls_waited_for_at_once_are_bounded() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         async def never(node: NodeId, payload: bytes) -> bytes:
             await asyncio.get_running_loop().create_future()
             return b""
@@ -347,11 +347,11 @@ def test_calls_waited_for_at_once_are_bounded() -> None:
             call.cancel()
         await asyncio.gather(*calls, return_exceptions=True)
 
-    run(story, calls_max=3)
+    run(scenario, calls_max=3)
 
 
 def test_stop_ends_what_waits_and_what_is_answered() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         began: list[str] = []
         ended: list[str] = []
 
@@ -376,11 +376,11 @@ def test_stop_ends_what_waits_and_what_is_answered() -> None:
             await two.a.call(B, Kind.COUNT, b"", timeout_ms=60_000)
         assert not caught.value.maybe_applied
 
-    run(story)
+    run(scenario)
 
 
 def test_call_that_was_not_begun_when_the_node_stopped_is_none() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         async def slow(node: NodeId, payload: bytes) -> bytes:
             raise AssertionError
 
@@ -392,13 +392,13 @@ def test_call_that_was_not_begun_when_the_node_stopped_is_none() -> None:
         with pytest.raises(Unavailable, match="broke"):
             await call
 
-    run(story)
+    run(scenario)
 
 
 def test_reply_of_a_node_that_was_not_asked_counts_for_nothing() -> None:
     """Request ids can be guessed."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         third = two._transport("c")
         peers = Peers(third)
         two.transports[0].connect(NodeId("c"), await third.start())
@@ -413,13 +413,13 @@ def test_reply_of_a_node_that_was_not_asked_counts_for_nothing() -> None:
         assert await call == b"true"
         await third.stop()
 
-    run(story)
+    run(scenario)
 
 
 def test_request_ids_are_unique_and_not_those_of_an_earlier_run() -> None:
     """A reply to the node's last run, on a link of this one, must find nobody who waits for it."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         ids = [two.a.next_request() for _ in range(1000)]
         assert len({*ids}) == 1000
         again = Peers(two._transport("a", actor=2**64 - 2))
@@ -427,13 +427,13 @@ def test_request_ids_are_unique_and_not_those_of_an_earlier_run() -> None:
         assert not {*ids} & {*more}
         assert all(0 < request < 2**64 for request in more)
 
-    run(story)
+    run(scenario)
 
 
 def test_frames_come_before_the_news_that_their_link_broke() -> None:
     """A reply that arrived in time counts."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         order: list[str] = []
         two.a.on_batch(Kind.SETS | REPLY, lambda batch: order.append("frames"))
         two.a.watch(lambda who: None, lambda node, reason: order.append("down"))
@@ -443,11 +443,11 @@ def test_frames_come_before_the_news_that_their_link_broke() -> None:
         assert two.events[0] == ("up", B)
         assert two.events[1] == ("down", B, "gone")
 
-    run(story)
+    run(scenario)
 
 
 def test_admission_is_asked_of_whoever_is_set() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         two.transports[0].forget(B)
         await until(lambda: len(two.events) == 2)
         two.b.admission = lambda who: f"{who.node} may not"
@@ -455,11 +455,11 @@ def test_admission_is_asked_of_whoever_is_set() -> None:
         await until(lambda: two.transports[1].port_statistics().refused >= 2)
         assert not two.a.is_up(B)
 
-    run(story)
+    run(scenario)
 
 
 def test_kind_has_one_handler() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         two.a.on_batch(Kind.SETS, lambda batch: None)
         two.a.serve(Kind.COUNT, lambda node, payload: b"")
         for kind in (Kind.SETS, Kind.COUNT):
@@ -468,11 +468,11 @@ def test_kind_has_one_handler() -> None:
             with pytest.raises(ValueError, match="already has a handler"):
                 two.a.on_batch(kind, lambda batch: None)
 
-    run(story)
+    run(scenario)
 
 
 def test_error_that_is_none_is_the_peers_fault() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         two.b.on_batch(
             Kind.COUNT,
             lambda batch: [two.b.send(node, Kind.ERROR, frame.request, (b"\xc1",)) for node, frame in batch],
@@ -480,13 +480,13 @@ def test_error_that_is_none_is_the_peers_fault() -> None:
         with pytest.raises(ProtocolError, match="node b sent a malformed error reply"):
             await two.a.call(B, Kind.COUNT, b"", timeout_ms=1000)
 
-    run(story)
+    run(scenario)
 
 
 def test_long_message_of_an_error_is_cut() -> None:
     """An answer of ours must not be longer than what the other side takes."""
 
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         def fail(node: NodeId, payload: bytes) -> bytes:
             raise InvalidRequest("x" * 100_000)
 
@@ -495,11 +495,11 @@ def test_long_message_of_an_error_is_cut() -> None:
             await two.a.call(B, Kind.COUNT, b"", timeout_ms=1000)
         assert len(str(caught.value)) == 1000
 
-    run(story)
+    run(scenario)
 
 
 def test_lazy_views_are_coalesced_and_keep_their_place_among_messages() -> None:
-    async def story(two: PeerPair) -> None:
+    async def scenario(two: PeerPair) -> None:
         seen, (sender, receiver) = [], two.transports
 
         def on_view(node, payload):
@@ -515,4 +515,4 @@ def test_lazy_views_are_coalesced_and_keep_their_place_among_messages() -> None:
         await until(lambda: b"after" in seen)
         assert seen == [b"before", b"view", b"after"]
 
-    run(story)
+    run(scenario)

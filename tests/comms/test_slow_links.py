@@ -20,7 +20,7 @@ ROUND_TRIP_S = 1.5
 def test_a_handshake_may_take_several_slow_round_trips(
     monkeypatch: pytest.MonkeyPatch, has_tls: bool
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         world = SimulatedWorld()
         a, b = [await world.node(name) for name in "ab"]
         world.network.delay = lambda: ROUND_TRIP_S / 2
@@ -41,11 +41,11 @@ def test_a_handshake_may_take_several_slow_round_trips(
         world.network.delay = None
         await world.close()
 
-    run(story())
+    run(scenario())
 
 
 def test_an_idle_link_measures_a_round_trip_that_is_longer_than_a_heartbeat() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         world = SimulatedWorld()
         nodes = await pair(world)
         world.network.delay = lambda: ROUND_TRIP_S / 2
@@ -57,4 +57,4 @@ def test_an_idle_link_measures_a_round_trip_that_is_longer_than_a_heartbeat() ->
         world.network.delay = None
         await world.close()
 
-    run(story())
+    run(scenario())

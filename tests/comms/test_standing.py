@@ -62,7 +62,7 @@ def tell(story):
 
 
 def test_a_node_gets_the_latest_request_once_and_again_on_each_link():
-    async def story(two):
+    async def scenario(two):
         assert two.standing.is_announced
         two.want(1, 2, 3, 3)
         await two.standing.until_announced()
@@ -75,11 +75,11 @@ def test_a_node_gets_the_latest_request_once_and_again_on_each_link():
         await two.relink()
         await stays(lambda: two.got == [1, 3, 3, 0])
 
-    tell(story)
+    tell(scenario)
 
 
 def test_a_failed_call_is_repeated_after_a_pause():
-    async def story(two):
+    async def scenario(two):
         two.errors += [Overloaded("busy")] * 2
         two.want(1)
         await until(lambda: two.outcomes)
@@ -88,11 +88,11 @@ def test_a_failed_call_is_repeated_after_a_pause():
         await two.standing.until_announced()
         assert two.outcomes == [(B, 1, Overloaded), (B, 1, Overloaded), (B, 1, NoneType)]
 
-    tell(story)
+    tell(scenario)
 
 
 def test_the_wait_for_a_node_that_fails_ends_after_the_time_of_one_call():
-    async def story(two):
+    async def scenario(two):
         two.errors += [Overloaded("busy")] * 100
         two.want(1)
         began_s = asyncio.get_running_loop().time()
@@ -102,11 +102,11 @@ def test_the_wait_for_a_node_that_fails_ends_after_the_time_of_one_call():
         calls = len(two.got) + 1
         await stays(lambda: len(two.got) <= calls)
 
-    tell(story)
+    tell(scenario)
 
 
 def test_an_earlier_version_is_asked_once_on_each_link():
-    async def story(two):
+    async def scenario(two):
         two.errors.append(InvalidRequest("there is no such request here"))
         two.want(1)
         await two.standing.until_announced()
@@ -116,11 +116,11 @@ def test_an_earlier_version_is_asked_once_on_each_link():
         await two.standing.until_announced()
         assert two.got == [1, 2]
 
-    tell(story)
+    tell(scenario)
 
 
 def test_a_node_that_has_forgotten_gets_the_same_request_again():
-    async def story(two):
+    async def scenario(two):
         two.want(1)
         await two.standing.until_announced()
         two.standing.reset(B)
@@ -129,4 +129,4 @@ def test_a_node_that_has_forgotten_gets_the_same_request_again():
         await two.standing.until_announced()
         assert two.got == [1, 1]
 
-    tell(story)
+    tell(scenario)

@@ -20,7 +20,7 @@ from tests.comms.worlds import Stranger, World
 def test_stop_does_not_wait_for_ever_for_who_reads_nothing() -> None:
     """A peer that has stood still must not keep a node from its end."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         world = World()
         world.config = ClusterConfig(heartbeat_interval_ms=20, peer_timeout_ms=300)
         node = await world.node("one")
@@ -31,7 +31,7 @@ def test_stop_does_not_wait_for_ever_for_who_reads_nothing() -> None:
             assert await stranger.ended()
             await stranger.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_address_that_is_none_fails_like_one_where_nobody_is() -> None:
@@ -39,7 +39,7 @@ def test_address_that_is_none_fails_like_one_where_nobody_is() -> None:
     be asked for anywhere.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         world = World()
         node, other = await world.node("one"), await world.node("other")
         with socket.socket() as taken:
@@ -52,7 +52,7 @@ def test_address_that_is_none_fails_like_one_where_nobody_is() -> None:
         await world.until(lambda: node.transport.is_up(other.name, DATA))
         await world.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_node_is_linked_by_name_whatever_other_names_do(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -67,7 +67,7 @@ def test_node_is_linked_by_name_whatever_other_names_do(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(names, "look_up", look_up)
 
-    async def story() -> None:
+    async def scenario() -> None:
         world = World()
         world.config = ClusterConfig(heartbeat_interval_ms=20, peer_timeout_ms=100)
         node, other = await world.node("one"), await world.node("other")
@@ -80,5 +80,5 @@ def test_node_is_linked_by_name_whatever_other_names_do(monkeypatch: pytest.Monk
         await world.until(lambda: node.transport.is_up(other.name, DATA))
         await world.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     end.set()

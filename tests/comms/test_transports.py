@@ -58,11 +58,13 @@ def test_addresses_differ_by_scheme_and_path():
     addresses = [peer(text) for text in texts]
     assert list(map(str, addresses)) == texts
     assert len(set(addresses)) == len(texts)
-    for one in addresses:
+    for address in addresses:
         assert (
-            sum(one == other for other in addresses) == 1 == len(texts) - sum(one != it for it in addresses)
+            sum(address == other for other in addresses)
+            == 1
+            == len(texts) - sum(address != it for it in addresses)
         )
-        assert pickle.loads(pickle.dumps(one)) == copy.deepcopy(one) == one
+        assert pickle.loads(pickle.dumps(address)) == copy.deepcopy(address) == address
     assert str(peer("x://h:0").with_port(5)) == "x://h:5"
 
 
@@ -131,7 +133,7 @@ def test_entry_point_that_is_no_transport_is_refused(tmp_path, name):
 
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_nodes_on_different_transports_reach_each_other(sockets, has_tls):
-    async def story(world):
+    async def scenario(world):
         places = {"a": "127.0.0.1:0", "b": f"unix://{sockets}/b", "c": "other://127.0.0.1:0"}
         a, b, c = [await world.node(name, listen=peer(text)) for name, text in places.items()]
         for one, other in ((a, b), (b, c), (c, a)):
@@ -140,12 +142,12 @@ def test_nodes_on_different_transports_reach_each_other(sockets, has_tls):
             one.send(other, one.name.encode())
         await world.until(lambda: [a.texts(), b.texts(), c.texts()] == [[b"c"], [b"a"], [b"b"]])
 
-    tell(story, certificates_of_this_machine() if has_tls else None)
+    tell(scenario, certificates_of_this_machine() if has_tls else None)
 
 
 @pytest.mark.parametrize(("lacks", "reason"), [("tls", "it speaks TLS"), ("secret", "has a secret")])
 def test_node_without_tls_or_the_secret_stays_out_on_another_transport(sockets, caplog, lacks, reason):
-    async def story(world):
+    async def scenario(world):
         guarded = await world.node("b", listen=peer(f"unix://{sockets}/b"))
         if lacks == "tls":
             world.certificates = None
@@ -154,7 +156,7 @@ def test_node_without_tls_or_the_secret_stays_out_on_another_transport(sockets, 
         await world.until(lambda: reason in caplog.text)
         assert guarded.recorder.events == stranger.recorder.events == []
 
-    tell(story, certificates_of_this_machine())
+    tell(scenario, certificates_of_this_machine())
 
 
 @pytest.mark.parametrize(
@@ -165,7 +167,7 @@ def test_address_whose_transport_is_missing_or_fails_is_dialled_again(
 ):
     monkeypatch.setattr(links, "AWAY_MS", 0)
 
-    async def story(world):
+    async def scenario(world):
         node = await world.node("a")
         node.transport.connect("b", peer(f"{scheme}://127.0.0.1:1"))
         dial = node.transport._dials["b", 0]
@@ -173,12 +175,12 @@ def test_address_whose_transport_is_missing_or_fails_is_dialled_again(
         assert reason in caplog.text
 
     with installed(tmp_path, {"sadik.transports": {"buggy": "tests.comms.test_transports:Buggy"}}):
-        tell(story)
+        tell(scenario)
 
 
 def test_error_of_a_listener_names_the_address(sockets):
-    async def story(world):
+    async def scenario(world):
         with pytest.raises(OSError, match=f"cannot listen on unix://{sockets}/none/a: No such file"):
             await world.node("a", listen=peer(f"unix://{sockets}/none/a"))
 
-    tell(story)
+    tell(scenario)

@@ -11,14 +11,14 @@ from sadik.env.awaiting import result_of
 
 
 def test_the_result_may_come_at_once_or_later() -> None:
-    async def story() -> list[int]:
+    async def scenario() -> list[int]:
         loop = asyncio.get_running_loop()
         return [
             await result_of(lambda done: done(1)),
             await result_of(lambda done: loop.call_soon(done, 2) and None),
         ]
 
-    assert asyncio.run(story()) == [1, 2]
+    assert asyncio.run(scenario()) == [1, 2]
 
 
 def test_an_error_is_raised() -> None:
@@ -29,7 +29,7 @@ def test_an_error_is_raised() -> None:
 def test_a_result_for_a_cancelled_task_is_dropped() -> None:
     """Whoever calls back knows nothing of the task."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         callbacks: list[Callable[[object], None]] = []
         task = asyncio.get_running_loop().create_task(result_of(callbacks.append))
         await asyncio.sleep(0)
@@ -38,4 +38,4 @@ def test_a_result_for_a_cancelled_task_is_dropped() -> None:
         callbacks[0](1)
         assert task.cancelled()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -77,7 +77,7 @@ def run(story: Callable[[int], Awaitable[None]], ips: Sequence[str] = ("127.0.0.
 def test_slow_name_delays_no_other_and_is_asked_for_once() -> None:
     """Whoever gives up leaves the look-up to those who come later."""
 
-    async def story(port: int) -> None:
+    async def scenario(port: int) -> None:
         server = NameServer(slow=["127.0.0.1"], quick=["127.0.0.1"])
         server.slow = {"slow", "dead"}
         names, found = HostNames(server), []
@@ -100,13 +100,13 @@ def test_slow_name_delays_no_other_and_is_asked_for_once() -> None:
         assert len(found) == 4
         assert server.asked == ["slow", "dead", "quick"]
 
-    run(story)
+    run(scenario)
 
 
 def test_last_known_address_serves_until_there_is_a_newer_one() -> None:
     """Also when the name server answers that there is none: a node that starts may be missing there."""
 
-    async def story(port: int) -> None:
+    async def scenario(port: int) -> None:
         server = NameServer(host=["127.0.0.2"])
         names, found = HostNames(server), []
 
@@ -125,13 +125,13 @@ def test_last_known_address_serves_until_there_is_a_newer_one() -> None:
         del server.hosts["host"]
         assert await visit() == "127.0.0.3"
 
-    run(story, ["127.0.0.2", "127.0.0.3"])
+    run(scenario, ["127.0.0.2", "127.0.0.3"])
 
 
 def test_address_that_loses_every_packet_delays_little() -> None:
     """The system would try it for two minutes, and the next ones afterwards."""
 
-    async def story(port: int) -> None:
+    async def scenario(port: int) -> None:
         names, found = HostNames(NameServer(host=["127.0.0.2", "127.0.0.3", "127.0.0.4"])), []
         # 127.0.0.3 refuses.
         with swallower(port, "127.0.0.2"):
@@ -139,11 +139,11 @@ def test_address_that_loses_every_packet_delays_little() -> None:
                 await names.connect(lambda: Visit(found), Address("host", port))
         assert found == ["127.0.0.4"]
 
-    run(story, ["127.0.0.4"])
+    run(scenario, ["127.0.0.4"])
 
 
 def test_what_cannot_be_reached_is_an_error_with_its_reason() -> None:
-    async def story(port: int) -> None:
+    async def scenario(port: int) -> None:
         names = HostNames(NameServer(host=["127.0.0.2", "127.0.0.3"]))
         with pytest.raises(ConnectionRefusedError):
             await names.connect(asyncio.Protocol, Address("host", port))
@@ -151,7 +151,7 @@ def test_what_cannot_be_reached_is_an_error_with_its_reason() -> None:
             # Refused before a name server is asked.
             await HostNames().connect(asyncio.Protocol, Address("x" * 64 + ".invalid", port))
 
-    run(story)
+    run(scenario)
 
 
 def test_error_of_uvloop_is_one_of_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -160,12 +160,12 @@ def test_error_of_uvloop_is_one_of_the_connection(monkeypatch: pytest.MonkeyPatc
     async def fail(*_: object, **__: object) -> None:
         raise RuntimeError("the handle is closed")
 
-    async def story(port: int) -> None:
+    async def scenario(port: int) -> None:
         with pytest.raises(OSError, match="the handle is closed"):
             await HostNames(NameServer(host=["127.0.0.1"])).connect(asyncio.Protocol, Address("host", port))
 
     monkeypatch.setattr("sadik.env.names.start_connection", fail)
-    run(story)
+    run(scenario)
 
 
 def test_process_ends_though_a_look_up_goes_on() -> None:

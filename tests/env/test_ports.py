@@ -28,14 +28,14 @@ def reached(port: int) -> list[str]:
 
 
 def run(address: Address, *, ipv6_only: bool = False) -> list[str]:
-    async def story() -> list[str]:
+    async def scenario() -> list[str]:
         server = await open_port(asyncio.Protocol, address, ipv6_only=ipv6_only)
         try:
             return reached(server.sockets[0].getsockname()[1])
         finally:
             server.close()
 
-    return asyncio.run(story())
+    return asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(

@@ -100,7 +100,7 @@ def run(request: pytest.FixtureRequest) -> Iterator[Callable[[Callable[[], Await
 def test_talk_of_any_length_in_both_directions(run) -> None:
     """Also what was said before the handshake was done."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         above = Above()
         async with listening(above) as port:
             reader, writer = await dial(port)
@@ -114,7 +114,7 @@ def test_talk_of_any_length_in_both_directions(run) -> None:
                 assert await reader.readexactly(length) == text
             await hang_up(writer)
 
-    run(story)
+    run(scenario)
 
 
 def test_words_before_the_handshake_wait_for_it(run) -> None:
@@ -129,7 +129,7 @@ def test_words_before_the_handshake_wait_for_it(run) -> None:
             assert self.transport.is_closing()
             assert self.transport.get_write_buffer_size() == 11
 
-    async def story() -> None:
+    async def scenario() -> None:
         above = Full()
         async with listening(above) as port:
             reader, writer = await dial(port)
@@ -137,13 +137,13 @@ def test_words_before_the_handshake_wait_for_it(run) -> None:
             await hang_up(writer)
             await until(lambda: above.lost == [None])
 
-    run(story)
+    run(scenario)
 
 
 def test_either_direction_ends_alone(run) -> None:
     """An error is read only if the rest of the request is still taken."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         above, dialling = Above(), Above(stays=True)
         async with listening(above) as port:
             context = certificates_of_this_machine().contexts.dialling
@@ -164,11 +164,11 @@ def test_either_direction_ends_alone(run) -> None:
             dialling.transport.close()
             await until(lambda: above.ended and above.lost == [None] == dialling.lost)
 
-    run(story)
+    run(scenario)
 
 
 def test_reader_that_is_slow_holds_up_the_writer(run) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         above = Above()
         async with listening(above) as port:
             reader, writer = await dial(port)
@@ -181,14 +181,14 @@ def test_reader_that_is_slow_holds_up_the_writer(run) -> None:
             await until(lambda: above.pauses == ["pause", "resume"])
             await hang_up(writer)
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("words", [b"*1\r\n$4\r\nPING\r\n", b"GET / HTTP/1.1\r\n\r\n", b""])
 def test_client_without_tls_is_told(run, words: bytes) -> None:
     """In its own protocol; one that waits for us to begin, after a while."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         above = Above()
         async with listening(above, handshake_s=0.05 if not words else 60) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -201,11 +201,11 @@ def test_client_without_tls_is_told(run, words: bytes) -> None:
             assert [str(error) for error in above.lost] == ["it does not speak TLS"]
             assert above.heard == b""
 
-    run(story)
+    run(scenario)
 
 
 def test_server_without_tls_is_noticed(run) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             writer.write(b"220 mail.example ESMTP\r\n")
             await reader.read()
@@ -222,13 +222,13 @@ def test_server_without_tls_is_noticed(run) -> None:
         assert str(above.lost[0]) == "it does not speak TLS"
         server.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_each_side_tells_why_it_refuses_the_other(run) -> None:
     """By the alert, which reaches the other side although that has sent on."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         above = Above()
         strict = certificates_of_this_machine("require").contexts
         ours = certificates_of_this_machine().contexts
@@ -252,11 +252,11 @@ def test_each_side_tells_why_it_refuses_the_other(run) -> None:
             assert "certificate is not valid for 'db1'" in str(dialling.lost[0])
             assert str(above.lost[0]) == "it aborted the TLS handshake: bad certificate"
 
-    run(story)
+    run(scenario)
 
 
 def test_handshake_that_stops_is_given_up(run) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         above = Above()
         async with listening(above, handshake_s=0.05) as port:
             with socket.create_connection(("127.0.0.1", port)) as client:
@@ -264,7 +264,7 @@ def test_handshake_that_stops_is_given_up(run) -> None:
                 await until(lambda: above.lost)
             assert [str(error) for error in above.lost] == ["the TLS handshake took too long"]
 
-    run(story)
+    run(scenario)
 
 
 class Wire(asyncio.Transport):
@@ -301,7 +301,7 @@ def test_stream_is_the_same_however_it_is_cut(
 ) -> None:
     """Damaged anywhere, it gives a part of what was said, and then an error."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         above, wire = Above(), Wire()
         contexts = certificates_of_this_machine().contexts
         stream = TlsStream(above, contexts.clients, notice=NOTICE)
@@ -335,7 +335,7 @@ def test_stream_is_the_same_however_it_is_cut(
         stream.connection_lost(None)
         assert len(above.lost) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_large_messages_do_not_grow_the_buffers_of_openssl() -> None:
@@ -350,7 +350,7 @@ def test_large_messages_do_not_grow_the_buffers_of_openssl() -> None:
             sizes.append(self._bio.pending)
             return getattr(self._bio, name)
 
-    async def story() -> None:
+    async def scenario() -> None:
         contexts, text = certificates_of_this_machine().contexts, bytes(range(251)) * 4000
         ends = [TlsStream(Above(), contexts.dialling, host="localhost"), TlsStream(Above(), contexts.clients)]
         for end in ends:
@@ -365,5 +365,5 @@ def test_large_messages_do_not_grow_the_buffers_of_openssl() -> None:
             (True, 1)
         ] * 2
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert max(sizes) < 17_000

@@ -33,7 +33,7 @@ async def write(nodes):
 
 @pytest.mark.parametrize("what", ["memory", "disk"])
 def test_the_plan_names_a_node_without_room_and_only_force_commits_it(what):
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             await write(nodes)
             administration = nodes.node("n1").administration
@@ -41,17 +41,17 @@ def test_the_plan_names_a_node_without_room_and_only_force_commits_it(what):
             leave_room(nodes.node("n2"), what, KEYS // 5)
             leave_room(nodes.node("n3"), what, KEYS // 2)
             plan = await administration.stage({"action": "leave", "node": "n4"})
-            assert [one[:18] for one in plan["warnings"]] == ["node n2 would need"]
+            assert [warning[:18] for warning in plan["warnings"]] == ["node n2 would need"]
             with pytest.raises(InvalidRequest, match=f"node n2 would need .* {what}"):
                 await administration.commit(plan["version"], force=False)
             assert (await administration.commit(plan["version"], force=True))["version"] == plan["version"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("what", ["memory", "disk"])
 def test_a_conversion_without_room_leaves_the_bucket_as_it_was(what):
-    async def story():
+    async def scenario():
         async with serving(2, "plain") as nodes:
             await write(nodes)
             caller = nodes.caller("n2")
@@ -65,7 +65,7 @@ def test_a_conversion_without_room_leaves_the_bucket_as_it_was(what):
             assert (await set_properties(caller, together=True))["together"]
             assert await caller("DBSIZE") == KEYS // 2
 
-    run(story())
+    run(scenario())
 
 
 def test_a_full_node_that_gets_nothing_blocks_no_move_and_processes_share_their_room():
@@ -107,7 +107,7 @@ def test_the_estimate_covers_what_real_nodes_took(engine, records, size_mib, tak
 
 @pytest.mark.parametrize("what", ["memory", "disk"])
 def test_n_is_not_raised_without_capacity_at_the_new_replicas(what):
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             await write(nodes)
             caller = nodes.caller("n2")
@@ -122,11 +122,11 @@ def test_n_is_not_raised_without_capacity_at_the_new_replicas(what):
             leave_room(nodes.node("n1"), what, KEYS)
             assert (await set_properties(caller, n=4))["n"] == 4
 
-    run(story())
+    run(scenario())
 
 
 def test_a_bucket_that_is_together_counts_in_full_for_its_new_replica_only():
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             partition = (await set_properties(nodes.caller("n1"), together=True))["partition"]
             await write(nodes)
@@ -135,6 +135,6 @@ def test_a_bucket_that_is_together_counts_in_full_for_its_new_replica_only():
             for name in nodes.names:
                 leave_room(nodes.node(name), "memory", 3 * KEYS // 4 if name == new else 1)
             plan = await nodes.node("n1").administration.stage({"action": "leave", "node": replicas[0]})
-            assert [one[:18] for one in plan["warnings"]] == [f"node {new} would need"]
+            assert [warning[:18] for warning in plan["warnings"]] == [f"node {new} would need"]
 
-    run(story())
+    run(scenario())

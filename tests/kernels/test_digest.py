@@ -361,7 +361,7 @@ def test_a_generation_keeps_the_partition_and_meets_no_digest_of_the_last_one(
 def test_keys_have_the_same_digests_together_as_alone(twin, hasher):
     names = [twin.address_name(b"b", pattern(length)[:length]) for length in (*range(140), 2000)]
     assert twin.key_digests(names, b"", hasher) == b"".join(
-        twin.name_digest(one, b"", hasher) for one in names
+        twin.name_digest(name, b"", hasher) for name in names
     )
     assert twin.key_digests([]) == b""
     for wrong in (b"", names[5][:-1], names[5] + b"\1element"):

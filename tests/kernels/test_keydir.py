@@ -315,7 +315,7 @@ def test_small_collections_are_found_while_other_keys_move_their_slots(size: int
         new = [front + rng.randbytes(8) for front in fronts for _ in range(size)]
         gone = sorted(known)[rng.randrange(len(known) + 1) :][:400]
         for flags, names in ((0, new), (records.FLAG_REMOVED, gone)):
-            keydir.put(handle, 0, b"".join(codec.encode(0, turn, one, b"", b"", 1, flags) for one in names))
+            keydir.put(handle, 0, b"".join(codec.encode(0, turn, name, b"", b"", 1, flags) for name in names))
         known = known.union(new).difference(gone)
         asked = rng.sample([*sorted(known), *gone], len(known) + len(gone))
         assert keydir.present(asked) == [one for one in asked if one in known]
@@ -519,7 +519,9 @@ class OneTable:
     def put(self, digests, flags=0):
         codec, took_s = records.Codec(bytes(16)), 0
         for at in range(0, len(digests), 2000):
-            laid = codec.encode_many(0, 1, [(one, b"", b"") for one in digests[at : at + 2000]], 1, flags)
+            laid = codec.encode_many(
+                0, 1, [(digest, b"", b"") for digest in digests[at : at + 2000]], 1, flags
+            )
             begun_s = time.thread_time()
             self.keydir.put(self.handle, 0, laid)
             took_s += time.thread_time() - begun_s

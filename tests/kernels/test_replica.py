@@ -141,7 +141,10 @@ def test_a_batch_equals_one_operation_after_another(
             assert values[i] == (b"" if value is None else value.payload)
         elif known is not None and payload is not None and not refused[key]:
             newest = max(versions.timestamp_max(known), floors[key])
-            is_replaced = any(one["key"] == key and one["payload"] is not None for one in operations[i + 1 :])
+            is_replaced = any(
+                operation["key"] == key and operation["payload"] is not None
+                for operation in operations[i + 1 :]
+            )
             timestamp = max(timestamp_first + (i if is_replaced else len(operations) - 1), newest + 1)
             ahead = newest > timestamp_limit and timestamp < 2**64
             if ahead:

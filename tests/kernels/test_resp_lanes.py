@@ -180,7 +180,10 @@ def test_twins_expect_alike(steps: list[tuple[str, int]]) -> None:
                 station.line.take()
             else:
                 station.line.forget()
-        seen = [(one.line.missing, len(one.line), one.wakes, one.completions) for one in stations]
+        seen = [
+            (station.line.missing, len(station.line), station.wakes, station.completions)
+            for station in stations
+        ]
         assert seen[0] == seen[1]
 
 

@@ -133,7 +133,7 @@ def test_elements_lie_beside_their_key(bucket: bytes, key: bytes, kind: int, ele
     assert digest[:8] == native_digest.digest(own)[:8]
     assert native_digest.name_digest(own) == native_digest.digest(own)
     names = [name, own, name, name[:2]]
-    lengths = [len(one) for one in names]
+    lengths = [len(name) for name in names]
     starts = [sum(lengths[:i]) for i in range(4)]
     found = {}
     for twin in (native_digest, reference_digest):

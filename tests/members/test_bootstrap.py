@@ -43,7 +43,7 @@ def kept(*nodes: NodeId, alive_ms: int = NOON, state: str = "alive") -> dict[str
 def test_a_new_node_learns_its_cluster_from_a_seed_and_starts_with_what_that_knows() -> None:
     """It is born with the cluster's id, and links to everybody without a round of gossip."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         seed = Runner(network, "amber", port=100, clock=clock, founder=True)
         answer = await ask_seeds(network, (77, 100))
@@ -58,13 +58,13 @@ def test_a_new_node_learns_its_cluster_from_a_seed_and_starts_with_what_that_kno
         for runner in (seed, born):
             await runner.members.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_seed_that_is_not_there_yet_is_asked_again(caplog: pytest.LogCaptureFixture) -> None:
     """All nodes of a cluster may be started at once, in any order."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         seeds: list[Runner] = []
 
@@ -82,13 +82,13 @@ def test_a_seed_that_is_not_there_yet_is_asked_again(caplog: pytest.LogCaptureFi
             assert record.getMessage().endswith("this node waits for 127.0.0.1:100 (not reached)")
         await seeds[0].members.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_seed_that_knows_no_layout_yet_is_asked_again() -> None:
     """A node that just joined itself cannot say what the cluster looks like."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         waiting = Runner(network, "birch", port=101, clock=clock, seeds=(100,))
         founders: list[Runner] = []
@@ -103,7 +103,7 @@ def test_a_seed_that_knows_no_layout_yet_is_asked_again() -> None:
         for runner in (waiting, *founders):
             await runner.members.stop()
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("data", [b"", b"\x90", b"garbage"])
@@ -140,7 +140,7 @@ def test_what_cannot_be_read_is_said_so(name: str) -> None:
 def test_members_and_layout_that_cannot_be_read_stop_the_start() -> None:
     """They say who may come in and who owns what."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         with pytest.raises(CorruptRecord):
             open_members({MEMBERS: b"\xff"})
         disk = Disk()
@@ -148,7 +148,7 @@ def test_members_and_layout_that_cannot_be_read_stop_the_start() -> None:
         with pytest.raises(CorruptRecord, match="layout"):
             Runner(ScriptedNetwork(), "amber", port=100, clock=HandClock(), disk=disk)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from tests.network import ScriptedNetwork, run
 def test_who_left_does_not_come_into_the_layout() -> None:
     """Staged while it was a member; it leaves, and then somebody commits."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(4, clock=clock, network=network)
         await committed(runners[:3])
@@ -32,13 +32,13 @@ def test_who_left_does_not_come_into_the_layout() -> None:
         assert "dahlia" not in first.state.layout.names
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_commit_that_was_acknowledged_stays() -> None:
     """Decision 9: two operators do not lose each other's work, as long as nobody uses force."""
 
-    async def story(first_share: int) -> None:
+    async def scenario(first_share: int) -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
@@ -74,13 +74,13 @@ def test_a_commit_that_was_acknowledged_stays() -> None:
             assert found.digest == mine.digest
 
     for share in range(200, 206):
-        run(story(share))
+        run(scenario(share))
 
 
 def test_a_commit_needs_a_majority() -> None:
     """The smaller side of a split network changes nothing, unless its operator insists."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
@@ -105,13 +105,13 @@ def test_a_commit_needs_a_majority() -> None:
         assert len({runner.members.state.layout.digest for runner in runners}) == 1
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_plan_of_yesterday_is_refused() -> None:
     """What was looked at must be what is done."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         first = runners[0].members
@@ -124,4 +124,4 @@ def test_a_plan_of_yesterday_is_refused() -> None:
             await first.commit(first.plan(), force=True)
         await ended(*runners)
 
-    run(story())
+    run(scenario())

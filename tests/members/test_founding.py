@@ -125,7 +125,7 @@ async def meet(cluster: SimCluster, within_s: float = 60) -> None:
 def test_ten_nodes_of_one_list_are_one_cluster_and_get_their_layout(listed: int) -> None:
     """Started at once. Nobody serves alone before the first commit, which is made at the first seed."""
 
-    async def story(loop: VirtualLoop) -> None:
+    async def scenario(loop: VirtualLoop) -> None:
         cluster = cluster_of(10, "ten", loop, listed)
         cluster.start()
         await meet(cluster)
@@ -134,14 +134,14 @@ def test_ten_nodes_of_one_list_are_one_cluster_and_get_their_layout(listed: int)
         assert (layout.version, len(layout.names)) == (1, 1 if listed == 1 else 0)
         await bring_in(cluster, first)
 
-    simulate("ten", story)
+    simulate("ten", scenario)
 
 
 @pytest.mark.parametrize("late", [0, 1, 2])
 def test_a_seed_that_is_away_is_waited_for(late: int, caplog: pytest.LogCaptureFixture) -> None:
     """It may have lost its directory, or be the only one that has not; and everybody says for whom."""
 
-    async def story(loop: VirtualLoop) -> None:
+    async def scenario(loop: VirtualLoop) -> None:
         cluster = cluster_of(3, "late", loop)
         nodes = list(cluster.nodes.values())
         for node in nodes:
@@ -158,13 +158,13 @@ def test_a_seed_that_is_away_is_waited_for(late: int, caplog: pytest.LogCaptureF
         nodes[late].start()
         await meet(cluster, 10)
 
-    simulate("late", story)
+    simulate("late", scenario)
 
 
 def test_a_first_seed_that_has_lost_its_directory_founds_nothing() -> None:
     """Not even while it hears nobody: one of the others knows its cluster."""
 
-    async def story(loop: VirtualLoop) -> None:
+    async def scenario(loop: VirtualLoop) -> None:
         cluster = cluster_of(3, "lost", loop)
         cluster.start()
         await meet(cluster)
@@ -183,7 +183,7 @@ def test_a_first_seed_that_has_lost_its_directory_founds_nothing() -> None:
         # Nobody is left that has founded it.
         await bring_in(cluster, others[0], force=True)
 
-    simulate("lost", story)
+    simulate("lost", scenario)
 
 
 async def trouble(cluster: SimCluster, rng: random.Random) -> None:
@@ -218,10 +218,10 @@ async def trouble(cluster: SimCluster, rng: random.Random) -> None:
 def test_whatever_happens_at_birth_there_is_one_cluster(seed: int) -> None:
     """Nobody needs to start the nodes in an order, or to wait between them."""
 
-    async def story(loop: VirtualLoop) -> None:
+    async def scenario(loop: VirtualLoop) -> None:
         rng = random.Random(seed)
         cluster = cluster_of(rng.randrange(2, 6), str(seed), loop)
         await trouble(cluster, rng)
         await meet(cluster, 120)
 
-    simulate(str(seed), story)
+    simulate(str(seed), scenario)

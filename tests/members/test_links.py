@@ -33,7 +33,7 @@ async def stop(runner: Runner) -> None:
 
 def test_three_nodes_join_commit_lose_one_and_find_it_again() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         network = ScriptedNetwork()
         amber = start(network, "amber", 100, founder=True)
         nodes = [amber, await joined(network, "birch", 101), await joined(network, "cedar", 102)]
@@ -64,13 +64,13 @@ def test_three_nodes_join_commit_lose_one_and_find_it_again() -> None:
         for node in nodes:
             await stop(node)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_restarted_process_takes_its_place_again() -> None:
     """Its old link may still stand where its end was not noticed; then silence frees the place."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network = ScriptedNetwork()
         amber = start(network, "amber", 100, founder=True)
         birch = await joined(network, "birch", 101)
@@ -84,7 +84,7 @@ def test_a_restarted_process_takes_its_place_again() -> None:
         for node in (amber, again):
             await stop(node)
 
-    run(story())
+    run(scenario())
 
 
 def test_nodes_that_have_all_moved_find_each_other_by_their_seeds() -> None:
@@ -92,7 +92,7 @@ def test_nodes_that_have_all_moved_find_each_other_by_their_seeds() -> None:
     node was known: at the address that it had before. Cure: it is, until that address is the seed's.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         network = ScriptedNetwork()
         amber = start(network, "amber", 100, founder=True)
         birch = await joined(network, "birch", 101)
@@ -110,4 +110,4 @@ def test_nodes_that_have_all_moved_find_each_other_by_their_seeds() -> None:
         for node in moved:
             await stop(node)
 
-    run(story())
+    run(scenario())

@@ -42,7 +42,7 @@ from tests.network import ScriptedNetwork, run
 def test_nodes_that_know_a_seed_come_to_know_and_link_everybody() -> None:
     """Dynamo 4.8.1: gossip brings every node to every other; nothing is configured but a seed."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         network.delay = lambda: 0.00075
         runners = await started(5, clock=clock, network=network)
@@ -55,13 +55,13 @@ def test_nodes_that_know_a_seed_come_to_know_and_link_everybody() -> None:
         assert runners[1].members.statistics().members == runners[1].members.statistics().live == 5
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_joining_changes_no_layout() -> None:
     """Dynamo 4.8.1: who is a member holds nothing until an administrator says so."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         for runner in runners:
@@ -69,13 +69,13 @@ def test_joining_changes_no_layout() -> None:
         assert runners[1].members.view.me == -1
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_staged_layout_is_committed_and_spreads_at_once() -> None:
     """No round is waited for: a change goes to others as soon as it is made. Labels come from members."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         views: list[View] = []
@@ -99,13 +99,13 @@ def test_a_staged_layout_is_committed_and_spreads_at_once() -> None:
         assert [view.number for view in views] == sorted({view.number for view in views})
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_cluster_may_be_founded_to_wait_for_its_first_layout() -> None:
     """Nobody holds data before the commit, which nobody needs to agree to; a restart does not change that."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         first = Runner(network, "amber", port=100, clock=clock, founder=True, await_layout=True)
         await ended(first)
@@ -122,13 +122,13 @@ def test_a_cluster_may_be_founded_to_wait_for_its_first_layout() -> None:
         assert second.members.view.nodes == layout.names
         await ended(first, second)
 
-    run(story())
+    run(scenario())
 
 
 def test_the_first_layout_is_made_by_the_founder_alone() -> None:
     """Nobody is asked for it: nodes that do not hear of each other would each make one, and take writes."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         first = Runner(network, "amber", port=100, clock=clock, founder=True, await_layout=True)
         second = Runner(network, "birch", port=101, clock=clock, seeds=(100,))
@@ -140,13 +140,13 @@ def test_the_first_layout_is_made_by_the_founder_alone() -> None:
         assert (await second.members.commit(second.members.plan(), force=True)).names == ("birch",)
         await ended(first, second)
 
-    run(story())
+    run(scenario())
 
 
 def test_only_members_are_staged() -> None:
     """A slip of the pen must not give a tenth of the data to nobody."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         (first,) = await started(1, clock=clock, network=network)
         for change in (
@@ -157,13 +157,13 @@ def test_only_members_are_staged() -> None:
                 first.members.stage(change)
         await ended(first)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_failure_is_no_departure() -> None:
     """Dynamo 4.8.1: a node that is down is shown so, by each node for itself, and stays in the layout."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
@@ -186,13 +186,13 @@ def test_a_failure_is_no_departure() -> None:
         assert len(numbers) == 2
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_restart_goes_on_where_it_stopped_and_counts_up() -> None:
     """M3: members and layout are kept; the incarnation rises, also with a wall clock ten years back."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
@@ -215,13 +215,13 @@ def test_a_restart_goes_on_where_it_stopped_and_counts_up() -> None:
         assert again.members.statistics().rivals == 0
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_restored_back_up_counts_on_from_where_the_cluster_saw_it() -> None:
     """M3: with an incarnation that the cluster has long passed, its record would be ignored for ever."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         back_up = Disk()
@@ -242,13 +242,13 @@ def test_a_restored_back_up_counts_on_from_where_the_cluster_saw_it() -> None:
         assert runners[1].members.fault == ""
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_second_process_of_a_live_id_is_refused() -> None:
     """M4, Z5: a cloned directory has the same id and the same directory number; only the run differs."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         clone = Runner(
@@ -260,13 +260,13 @@ def test_a_second_process_of_a_live_id_is_refused() -> None:
         assert runners[0].end.links["cedar"] == runners[2].end.transport.identity
         await ended(*runners, clone)
 
-    run(story())
+    run(scenario())
 
 
 def test_of_two_processes_that_never_meet_one_stops() -> None:
     """M4: each is linked elsewhere; others carry their records to and fro, so both hear of it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         one = Runner(network, "amber", port=100, clock=clock, founder=True)
         other = Runner(network, "birch", port=101, clock=clock, seeds=(100,))
@@ -284,13 +284,13 @@ def test_of_two_processes_that_never_meet_one_stops() -> None:
         assert real.members.fault == ""
         await ended(one, other, real, clone)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_left_is_gone_for_good() -> None:
     """M3, Z26: neither its directory nor an old copy of it comes back, wherever it knocks; a new one may."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         leaver = runners[2]
@@ -321,13 +321,13 @@ def test_a_node_that_left_is_gone_for_good() -> None:
         assert runners[1].states["cedar"] == "alive"
         await ended(runners[0], runners[1], fresh)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_revenant_that_got_in_is_put_out_again() -> None:
     """M3: it may knock where the news of its leaving has not come yet. Its record loses, its link ends."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         old = Disk()
@@ -354,13 +354,13 @@ def test_a_revenant_that_got_in_is_put_out_again() -> None:
         assert any("left the cluster" in reason for reason in revenant.end.refusals)
         await ended(*runners[:2], revenant)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_of_the_layout_does_not_leave() -> None:
     """Leaving with data in hand would be a failure called a departure."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         await committed(runners)
@@ -376,13 +376,13 @@ def test_a_node_of_the_layout_does_not_leave() -> None:
         assert runners[0].states["birch"] == "left"
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_leaving_unheard_is_said_so() -> None:
     """Whoever switches the machine off now leaves a dead member behind."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         await runners[0].end.cut(runners[1].end)
@@ -396,7 +396,7 @@ def test_leaving_unheard_is_said_so() -> None:
         assert runners[0].states["birch"] == "left"
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -415,7 +415,7 @@ def test_leaving_unheard_is_said_so() -> None:
 def test_strangers_are_told_why(identity: Identity, reason: str) -> None:
     """Two clusters that meet by a wrong seed list must not become one; who is not born may ask."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         found = runners[0].members.admit(identity)
@@ -423,13 +423,13 @@ def test_strangers_are_told_why(identity: Identity, reason: str) -> None:
         assert bool(reason) == bool(found)
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_is_not_born_is_no_member() -> None:
     """It may JOIN and nothing else: it holds nothing, whatever the layout says of its id."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         await committed(runners)
@@ -445,13 +445,13 @@ def test_a_node_that_is_not_born_is_no_member() -> None:
                 await unborn.call(NodeId("amber"), kind, b"", timeout_ms=1)
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_wiped_node_comes_back_as_a_new_life() -> None:
     """The disk is lost, the id stays: it is let in, and its old disk is not, should that turn up."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         old = Disk()
@@ -477,13 +477,13 @@ def test_a_wiped_node_comes_back_as_a_new_life() -> None:
         assert "older life" in stale.end.refusals[0]
         await ended(*runners, stale)
 
-    run(story())
+    run(scenario())
 
 
 def test_revert_spreads_like_a_change() -> None:
     """What one takes back must not be committed by another."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         runners[0].members.stage(LayoutChange("join", NodeId("birch")))
@@ -494,13 +494,13 @@ def test_revert_spreads_like_a_change() -> None:
         assert runners[0].members.state.staged == ()
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_what_else_is_shared_travels_along() -> None:
     """Buckets and whatever comes later need no gossip of their own."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         one, other = SharedWords("words", "a"), SharedWords("words", "b")
         first = Runner(network, "amber", port=100, clock=clock, founder=True, shared=(one,))
@@ -513,13 +513,13 @@ def test_what_else_is_shared_travels_along() -> None:
         assert "c" in other.words
         await ended(first, second)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_local_change_is_told_to_a_few_with_the_news_in_the_first_message() -> None:
     """Known digests of the others tell what they lack; the rest of the cluster hears of it in rounds."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(5, clock=clock, network=network)
         first = runners[0]
@@ -534,13 +534,13 @@ def test_a_local_change_is_told_to_a_few_with_the_news_in_the_first_message() ->
         await agreed(runners)
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_seeds_are_met_now_and_then() -> None:
     """Dynamo 4.8.2: parts that grew apart find each other at the seeds."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(5, clock=clock, network=network)
         last = runners[4]
@@ -554,13 +554,13 @@ def test_seeds_are_met_now_and_then() -> None:
                 await last.members.round()
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_does_not_answer_is_counted_and_holds_nobody_up() -> None:
     """A process that hangs keeps its link for a while; gossip goes on with the others."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         runners[2].end._served_kinds[Kind.GOSSIP] = lambda *request: None
@@ -573,13 +573,13 @@ def test_a_node_that_does_not_answer_is_counted_and_holds_nobody_up() -> None:
         assert statistics.gossip_age_ms == 0
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_rounds_do_not_pile_up() -> None:
     """With every node silent and a short interval, only so many calls wait at once."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         members: Membership = runners[0].members
@@ -600,7 +600,7 @@ def test_rounds_do_not_pile_up() -> None:
         await idle(*runners)
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def kept(runner: Runner) -> LayoutState:
@@ -611,7 +611,7 @@ def kept(runner: Runner) -> LayoutState:
 def test_a_full_disk_delays_what_is_kept_and_loses_nothing() -> None:
     """A node without room stays a member, and writes it all down as soon as it can."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         runners[1].disk.full = True
@@ -623,13 +623,13 @@ def test_a_full_disk_delays_what_is_kept_and_loses_nothing() -> None:
         assert kept(runners[1]).digest() == runners[1].members.state.digest()
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_the_time_of_being_alive_is_kept_now_and_then_and_at_the_end() -> None:
     """It decides whether a start is refused; each second to the disk would be too dear."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         (only,) = await started(1, clock=clock, network=network)
         assert only.disk[ALIVE] == encode_alive(NOON)
@@ -643,13 +643,13 @@ def test_the_time_of_being_alive_is_kept_now_and_then_and_at_the_end() -> None:
         await ended(only)
         assert only.disk[ALIVE] == encode_alive(NOON + ALIVE_INTERVAL_MS + 7)
 
-    run(story())
+    run(scenario())
 
 
 def test_nodes_at_rest_send_next_to_nothing() -> None:
     """A round between equal nodes is a hundred bytes or so each way."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(5, clock=clock, network=network)
         await committed(runners)
@@ -665,13 +665,13 @@ def test_nodes_at_rest_send_next_to_nothing() -> None:
         assert after.changes == before.changes
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_large_layout_is_used_once_its_orders_are_made(monkeypatch: pytest.MonkeyPatch) -> None:
     """They take seconds, in which the event loop has other things to do."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(2, clock=clock, network=network)
         monkeypatch.setattr(ordering, "AT_ONCE_MAX", 16)
@@ -690,7 +690,7 @@ def test_a_large_layout_is_used_once_its_orders_are_made(monkeypatch: pytest.Mon
         assert members.view.layout is members.state.layout
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_is_back_asks_nobody_by_a_large_layout_of_before(
@@ -698,7 +698,7 @@ def test_a_node_that_is_back_asks_nobody_by_a_large_layout_of_before(
 ) -> None:
     """Data may have moved on since: others are down for its requests until the layout of now is in use."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         first, second, third = (runner.members for runner in runners)
@@ -726,13 +726,13 @@ def test_a_node_that_is_back_asks_nobody_by_a_large_layout_of_before(
         assert third.view.up == (True, True, True)
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_feature_waits_for_the_nodes_of_earlier_versions(monkeypatch: pytest.MonkeyPatch) -> None:
     """What a node cannot read is not shared before it has been upgraded; one that is down is remembered."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         amber, birch, cedar = runners = await started(3, clock=clock, network=network)
         amber.members.check_level(LEVEL, "limits")
@@ -746,4 +746,4 @@ def test_a_feature_waits_for_the_nodes_of_earlier_versions(monkeypatch: pytest.M
         amber.members.check_level(LEVEL, "limits")
         await ended(*runners)
 
-    run(story())
+    run(scenario())

@@ -119,7 +119,7 @@ def test_plan_shows_whole_nodes() -> None:
     state = LayoutState(layout_of(nodes_of(1)).with_processes({A: 2}))
     state.stage(LayoutChange("join", B, processes=3))
     document = state.plan().as_document()
-    assert [(one["node"], one["after"], one["receives"]) for one in document["nodes"]] == [
+    assert [(node["node"], node["after"], node["receives"]) for node in document["nodes"]] == [
         (A, 64, 0),
         (B, 64, 64),
     ]

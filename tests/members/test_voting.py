@@ -16,7 +16,7 @@ from tests.network import ScriptedNetwork, run
 def test_a_vote_is_held_for_a_while() -> None:
     """Two administrators at two nodes: one of them hears that the other is at it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
@@ -34,13 +34,13 @@ def test_a_vote_is_held_for_a_while() -> None:
         assert other.state.layout.version == 3
         await ended(*runners)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_vote_is_free_again_however_often_its_holder_asks() -> None:
     """An operator who was refused tries one node after the other, and each keeps some of the votes."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         network, clock = ScriptedNetwork(), HandClock()
         runners = await started(3, clock=clock, network=network)
         await committed(runners)
@@ -53,4 +53,4 @@ def test_a_vote_is_free_again_however_often_its_holder_asks() -> None:
         assert third.commits._voter.vote(other.me, 3, digest) == ""
         await ended(*runners)
 
-    run(story())
+    run(scenario())

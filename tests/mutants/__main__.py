@@ -36,7 +36,7 @@ def mutants(
     try:
         wanted = chosen(names)
     except KeyError as error:
-        shown = ", ".join(f'"{one.name}"' for one in MUTANTS)
+        shown = ", ".join(f'"{mutant.name}"' for mutant in MUTANTS)
         raise click.UsageError(f"there is no mutant {error.args[0]!r}; there are {shown}") from None
     if lists:
         unplanted = [f"{row}: not planted\n  {reason}" for row, reason in WITHOUT.items() if not names]
@@ -64,7 +64,7 @@ def mutants(
     console = people()
     for part in _tables([hunts[one.name] for one in wanted]):
         console.print(part)
-    sys.exit(0 if all(one.caught for one in hunts.values()) else 1)
+    sys.exit(0 if all(hunt.caught for hunt in hunts.values()) else 1)
 
 
 def _description(mutant: Mutant) -> str:
@@ -118,7 +118,7 @@ def _tables(hunts: Sequence[Hunt]) -> Iterator[RenderableType]:
             text = f"{alarm.violation.invariant} {alarm.violation.text}"
             where = f"{one.name}: {alarm.profile} {alarm.seed} fails without it, too: "
             yield Text(where + text, style="yellow")
-    caught = [one for one in hunts if one.caught]
+    caught = [hunt for hunt in hunts if hunt.caught]
     last = max((one.seeds for one in caught if one.seed >= 0), default=0)
     yield Text("")
     yield Text(

@@ -74,7 +74,7 @@ def by_name(name: str) -> Mutant:
     Raises:
         KeyError: There is none.
     """
-    return {one.name: one for one in MUTANTS}[name]
+    return {mutant.name: mutant for mutant in MUTANTS}[name]
 
 
 def chosen(words: Sequence[str]) -> list[Mutant]:
@@ -84,6 +84,6 @@ def chosen(words: Sequence[str]) -> list[Mutant]:
         KeyError: A word is neither.
     """
     for word in words:
-        if not any(word in (one.name, *one.rows) for one in MUTANTS):
+        if not any(word in (mutant.name, *mutant.rows) for mutant in MUTANTS):
             raise KeyError(word)
-    return [one for one in MUTANTS if not words or {one.name, *one.rows} & set(words)]
+    return [mutant for mutant in MUTANTS if not words or {mutant.name, *mutant.rows} & set(words)]

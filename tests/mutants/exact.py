@@ -126,7 +126,9 @@ def elections_ignore_lives() -> Iterator[None]:
 
     def by_names(voters: Any, agreed: Any) -> bool:
         names = {voter.node for voter in agreed}
-        return bool(voters) and all(2 * sum(it.node in names for it in one) > len(one) for one in voters)
+        return bool(voters) and all(
+            2 * sum(it.node in names for it in voter) > len(voter) for voter in voters
+        )
 
     with replaced(voting, "is_majority", by_names):
         yield

@@ -59,7 +59,7 @@ class Hunt:
     @property
     def invariants(self) -> tuple[str, ...]:
         """By which it was caught."""
-        return tuple(dict.fromkeys(one.invariant for one in self.violations))
+        return tuple(dict.fromkeys(violation.invariant for violation in self.violations))
 
 
 def hunt_by_name(name: str, seeds_max: int) -> Hunt:
@@ -88,14 +88,14 @@ def hunt(
         seed = number // len(mutant.profiles)
         result = run_mutated(mutant, seed, profile)
         on_seed(number + 1)
-        found = tuple(one for one in result.violations if one.invariant in mutant.caught_by)
+        found = tuple(violation for violation in result.violations if violation.invariant in mutant.caught_by)
         if not found:
             continue
         intact = run_plan(draw_plan(seed, profile)).violations
         if intact:
             alarms.append(FalseAlarm(profile, seed, intact[0]))
             continue
-        others = {one.invariant for one in result.violations} - set(mutant.caught_by)
+        others = {violation.invariant for violation in result.violations} - set(mutant.caught_by)
         cpu_s = time.process_time() - began_s
         return Hunt(
             mutant.name, number + 1, cpu_s, claims, profile, seed, found, tuple(sorted(others)), tuple(alarms)

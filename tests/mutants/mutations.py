@@ -41,7 +41,7 @@ def nearest(path: Path) -> tuple[list[str], list[str]]:
     folder = Path("tests", *path.relative_to("sadik").parts[:-1])
     first = folder / f"test_{path.stem.strip('_')}.py"
     folders = [folder, *folder.parents[: len(folder.parts) - 2]]
-    others = [one.relative_to(ROOT) for some in folders for one in sorted((ROOT / some).glob("test_*.py"))]
+    others = [path.relative_to(ROOT) for some in folders for path in sorted((ROOT / some).glob("test_*.py"))]
     return [str(first)] if first in others else [], [str(one) for one in others if one != first]
 
 

@@ -53,7 +53,7 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "campaign" / "regressions"
 def test_a_bug_is_found_within_300_seeds(bug, law, workload, act):
     """Seeds without the workload or the act are passed over, which only saves time."""
     for plan in map(draw_trial, SEEDS):
-        acts = {"", *(one.kind for episode in plan.episodes for one in episode.acts)}
+        acts = {"", *(act.kind for episode in plan.episodes for act in episode.acts)}
         if act in acts and any(workload in bucket.workloads for bucket in plan.buckets):
             with bug():
                 found = [text for broken, text in simulate(plan).violations if broken is law]

@@ -18,36 +18,36 @@ from tests.mutants.hunt import hunt, run_mutated
 from tests.mutants.mutant import Mutant, replaced
 
 ROOT = Path(__file__).resolve().parents[2]
-FAST = [one for one in MUTANTS if one.fast]
+FAST = [mutant for mutant in MUTANTS if mutant.fast]
 FAST_SEEDS = 20
-CLAIMED = [one for one in MUTANTS if one.claims and not STORIES.intersection(one.claims)]
-TOLD = [one for one in MUTANTS if STORIES.intersection(one.claims)]
+CLAIMED = [mutant for mutant in MUTANTS if mutant.claims and not STORIES.intersection(mutant.claims)]
+TOLD = [mutant for mutant in MUTANTS if STORIES.intersection(mutant.claims)]
 SLOW = (
     "writes reach one of two layouts",
     "hints go to a node that has left",
     "reads ask new replicas before they are whole",
 )
 """Their claims take seconds to fail. Every run has these claims, and only a deep one plants these bugs."""
-HUNTED = [one for one in MUTANTS if one.profiles]
+HUNTED = [mutant for mutant in MUTANTS if mutant.profiles]
 
 
 def names(mutants: list[Mutant]) -> list[str]:
-    return [one.name.replace(" ", "-") for one in mutants]
+    return [mutant.name.replace(" ", "-") for mutant in mutants]
 
 
 # The catalogue.
 
 
 def test_every_historic_bug_has_a_mutant_or_a_reason() -> None:
-    planted = {row for one in MUTANTS for row in one.rows}
+    planted = {row for mutant in MUTANTS for row in mutant.rows}
     assert [row for row in ROWS if row not in planted and not WITHOUT.get(row)] == []
     assert planted.isdisjoint(WITHOUT)
     assert set(WITHOUT) <= set(ROWS)
 
 
 def test_mutants_are_told_apart_and_tell_their_story() -> None:
-    assert len({one.name for one in MUTANTS}) == len(MUTANTS)
-    assert all(one.story and one.rows for one in MUTANTS)
+    assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
+    assert all(mutant.story and mutant.rows for mutant in MUTANTS)
 
 
 def test_mutants_are_chosen_by_name_or_row() -> None:
@@ -98,7 +98,9 @@ def test_a_mutant_fits_the_functions_around_it(mutant: Mutant) -> None:
     """One that was left behind by a change of the code fails in every run, by an error of its own."""
     result = run_mutated(mutant, 0, mutant.profiles[0])
     errors = ("TypeError", "AttributeError", "NameError")
-    assert [one.text for one in result.violations if any(error in one.text for error in errors)] == []
+    assert [
+        violation.text for violation in result.violations if any(error in violation.text for error in errors)
+    ] == []
 
 
 def test_a_mutant_goes_when_its_run_fails() -> None:
@@ -157,7 +159,7 @@ def test_a_seed_that_fails_without_the_mutant_catches_nothing(monkeypatch: pytes
     monkeypatch.setattr("tests.mutants.hunt.run_plan", lambda plan: run_with(mutant, plan))
     found = hunt(mutant, 1)
     assert not found.caught
-    assert [(one.profile, one.seed, one.violation.invariant) for one in found.false_alarms] == [
+    assert [(alarm.profile, alarm.seed, alarm.violation.invariant) for alarm in found.false_alarms] == [
         ("siblings", 0, "D2")
     ]
 

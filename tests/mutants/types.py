@@ -69,9 +69,9 @@ def totals_replace_each_other() -> Iterator[None]:
         for index in range(batch.count):
             place = batch.digest(index)
             entries, values = versions.decode(self.sets([place])[0] or b"")
-            totals = sorted(one.stamp for one in values if one.kind == typed.TOTAL)
+            totals = sorted(value.stamp for value in values if value.kind == typed.TOTAL)
             if len(totals) > 1:
-                left = [one for one in values if one.kind != typed.TOTAL or one.stamp == totals[-1]]
+                left = [value for value in values if value.kind != typed.TOTAL or value.stamp == totals[-1]]
                 space = memoryview(batch.spaces).cast("I")[index]
                 ticket = self.engine.put(place, batch.name(index), versions.encode(entries, left), space)
         return ticket

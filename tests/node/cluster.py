@@ -504,7 +504,7 @@ class Cluster:
     def are_all_in(self) -> bool:
         """Whether each live node coordinates its keys, and no key waits."""
         routes = [life.node.batches.routes for life in self.lives.values()]
-        return not any(one.inputs.demoted & self.lives.keys() or one.earlier for one in routes)
+        return not any(route.inputs.demoted & self.lives.keys() or route.earlier for route in routes)
 
     @asynccontextmanager
     async def aside(self, *names: str) -> AsyncIterator[None]:
@@ -947,7 +947,6 @@ async def _bury(life: Life) -> None:
         await life.node.close()
 
 
-cluster = Cluster
 core_cluster = partial(Cluster, node_class=EmbeddedNode)
 
 

@@ -10,25 +10,25 @@ from tests.node.cluster import Cluster
 SICK = "n3"
 
 
-def fill_disk(one: Cluster) -> None:
-    one.disks[SICK].capacity_bytes = 1
+def fill_disk(cluster: Cluster) -> None:
+    cluster.disks[SICK].capacity_bytes = 1
 
 
-def fail_writes(one: Cluster) -> None:
-    one.disks[SICK].script.inject(Fault("write", errno.EIO, times=1 << 30))
+def fail_writes(cluster: Cluster) -> None:
+    cluster.disks[SICK].script.inject(Fault("write", errno.EIO, times=1 << 30))
 
 
-def fail_syncs(one: Cluster) -> None:
+def fail_syncs(cluster: Cluster) -> None:
     """After the first failed sync the engine takes no writes."""
-    one.disks[SICK].script.inject(Fault("sync", errno.EIO, times=1 << 30))
+    cluster.disks[SICK].script.inject(Fault("sync", errno.EIO, times=1 << 30))
 
 
-def put_behind(one: Cluster, key: bytes, stored: bytes) -> None:
+def put_behind(cluster: Cluster, key: bytes, stored: bytes) -> None:
     """Store a version set at n2 and n3, so that n1 is behind."""
     for name in ("n2", "n3"):
-        one.put(name, key, stored)
+        cluster.put(name, key, stored)
 
 
-def recent_stamp(one: Cluster) -> int:
+def recent_stamp(cluster: Cluster) -> int:
     """A stamp of some milliseconds ago."""
-    return one.lives["n1"].clock.wall_ms() - 10 << 16
+    return cluster.lives["n1"].clock.wall_ms() - 10 << 16

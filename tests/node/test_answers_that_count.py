@@ -9,14 +9,14 @@ from collections.abc import Sequence
 import pytest
 
 from tests.api.resp_node import OK, bulk, command
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 KEYS = [b"key-%d" % number for number in range(12)]
 
 
-async def told(one: Cluster, commands: Sequence[Sequence[bytes]]) -> list[list[bytes]]:
+async def told(cluster: Cluster, commands: Sequence[Sequence[bytes]]) -> list[list[bytes]]:
     """What each node's client is told of each key, where all send at once and each has words of its own."""
-    clients = [one.connect(name) for name in one.names[: len(commands)]]
+    clients = [cluster.connect(name) for name in cluster.names[: len(commands)]]
     for client, words in zip(clients, commands, strict=True):
         client.send(b"".join(command(words[0], key, *words[1:]) for key in KEYS))
     replies = await asyncio.gather(*(client.wait(len(KEYS)) for client in clients))
@@ -50,32 +50,32 @@ CASES = {
 def test_clients_of_three_nodes_are_told_different_things(name: str, nodes: int) -> None:
     commands, expected = CASES[name]
 
-    async def story() -> None:
-        async with cluster(nodes) as one:
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
             rng = random.Random(nodes)
             for delay in (None, lambda: rng.uniform(0.0001, 0.003)):
-                one.delay = delay
-                assert await told(one, commands) == [expected] * len(KEYS)
-                one.delay = None
-                await told(one, [[b"DEL"]])
+                cluster.delay = delay
+                assert await told(cluster, commands) == [expected] * len(KEYS)
+                cluster.delay = None
+                await told(cluster, [[b"DEL"]])
 
-    run(story())
+    run(scenario())
 
 
 def test_a_value_is_handed_out_once() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await told(one, [[b"SET", b"0"]])
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await told(cluster, [[b"SET", b"0"]])
             # Each value has one successor, so the old values of a chain are all different.
-            found = await told(one, [[b"GETSET", b"1"], [b"GETSET", b"2"], [b"SET", b"3", b"GET"]])
+            found = await told(cluster, [[b"GETSET", b"1"], [b"GETSET", b"2"], [b"SET", b"3", b"GET"]])
             for of_key in found:
                 assert len(set(of_key)) == 3, of_key
                 assert bulk(b"0") in of_key, of_key
-            left = [reply for (reply,) in await told(one, [[b"GET"]])]
-            found = await told(one, [[b"GETDEL"]] * 3)
+            left = [reply for (reply,) in await told(cluster, [[b"GET"]])]
+            found = await told(cluster, [[b"GETDEL"]] * 3)
             assert found == [sorted([bulk(None), bulk(None), reply]) for reply in left]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
@@ -83,12 +83,12 @@ def test_a_value_is_handed_out_once() -> None:
 def test_numbers_are_told_once_whatever_else_is_in_the_pipelines(nodes: int, seed: int) -> None:
     """Each number is greater than those that its client was told before, and each client sees its own."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(seed)
         told: dict[bytes, list[int]] = {key: [] for key in KEYS}
 
-        async def count(one: Cluster, name: str) -> None:
-            client, last, seen = one.connect(name), dict.fromkeys(KEYS, 0), 0
+        async def count(cluster: Cluster, name: str) -> None:
+            client, last, seen = cluster.connect(name), dict.fromkeys(KEYS, 0), 0
             for _ in range(8):
                 sent = [
                     (rng.choice((b"INCR", b"INCR", b"GET", b"EXPIRE", b"INCRBY")), rng.choice(KEYS[:4]))
@@ -107,10 +107,10 @@ def test_numbers_are_told_once_whatever_else_is_in_the_pipelines(nodes: int, see
                         last[key] = number
                         told[key].append(number)
 
-        async with cluster(nodes) as one:
-            one.delay = lambda: rng.uniform(0.0001, 0.002)
-            await asyncio.gather(*(count(one, name) for name in one.names * 2))
+        async with Cluster(nodes) as cluster:
+            cluster.delay = lambda: rng.uniform(0.0001, 0.002)
+            await asyncio.gather(*(count(cluster, name) for name in cluster.names * 2))
         for key, numbers in told.items():
             assert sorted(numbers) == list(range(1, len(numbers) + 1)), key
 
-    run(story())
+    run(scenario())

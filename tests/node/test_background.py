@@ -18,7 +18,7 @@ def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
     """
     monkeypatch.setattr(background, "_PAUSES", Backoff(0, 0))
 
-    async def story() -> tuple[int, str]:
+    async def scenario() -> tuple[int, str]:
         faults = [StorageFull("no room"), ValueError("a bug")]
         worked = asyncio.Event()
 
@@ -43,4 +43,4 @@ def test_job_goes_on_after_a_full_disk_and_after_a_bug(monkeypatch) -> None:
         (status,) = runner.statistics()
         return status.errors, status.last_error
 
-    assert asyncio.run(story()) == (2, "a bug")
+    assert asyncio.run(scenario()) == (2, "a bug")

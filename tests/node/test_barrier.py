@@ -35,7 +35,7 @@ class Node:
 
 
 def test_every_drain_waits_for_earlier_batches_and_then_probes_all_lanes():
-    async def story():
+    async def scenario():
         node = Node()
         node.commands.add("blocked")
         for _ in range(3):
@@ -47,45 +47,45 @@ def test_every_drain_waits_for_earlier_batches_and_then_probes_all_lanes():
             await drain
             assert sorted(node.probes) == [(other, lane) for other in ("n2", "n3") for lane in LANES]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("last", "rounds"), [(["n2"], 2), (["n2", "n3"], 2), (["n2", "n4"], 3)])
 def test_callers_share_only_a_drain_that_began_later_and_covers_their_nodes(last, rounds):
-    async def story():
+    async def scenario():
         node = Node()
         await asyncio.gather(node.drain("n2", "n3"), node.drain("n2", "n3"), node.drain(*last))
         assert node.probes.count(("n2", LANES[0])) == rounds
 
-    run(story())
+    run(scenario())
 
 
 def test_a_drain_that_ignores_the_hints_for_a_node_does_not_serve_other_callers():
-    async def story():
+    async def scenario():
         node = Node()
         node.hints.has_sets, node.hints.waiting = True, ["n3"]
         with pytest.raises(Unavailable, match="has hints"):
             await asyncio.gather(*(node.drain("n2", without=without) for without in ("n3", "n3", "")))
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
     ("obstacle", "text"), [("batches", "timed out waiting for its requests"), ("down", "n2 is down")]
 )
 def test_a_failed_drain_counts_for_no_caller(obstacle, text):
-    async def story():
+    async def scenario():
         node = Node()
         getattr(node, obstacle).add("n2")
         for drain in [node.drain("n2") for _ in range(3)]:
             with pytest.raises(Unavailable, match=text):
                 await drain
 
-    run(story())
+    run(scenario())
 
 
 def test_requests_include_batches_commands_and_registered_work():
-    async def story():
+    async def scenario():
         node = Node()
         for work in (node.batches, node.commands):
             work.add("request")
@@ -95,7 +95,7 @@ def test_requests_include_batches_commands_and_registered_work():
             assert not await node.barrier.requests_ended(10)
         assert await node.barrier.requests_ended(10)
 
-    run(story())
+    run(scenario())
 
 
 def test_only_hints_with_values_for_included_nodes_fail_a_probe():

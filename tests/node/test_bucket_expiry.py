@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import msgspec
 
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 
 def test_whatever_begins_in_a_bucket_expires() -> None:
     """Keys are coordinated by other nodes, too, which took a HSET for malformed."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            client = one.connect("n1")
-            for name in one.names:
-                buckets = one.node(name).buckets
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            client = cluster.connect("n1")
+            for name in cluster.names:
+                buckets = cluster.node(name).buckets
                 properties = msgspec.structs.replace(buckets.get(BUCKET).properties, ttl_ms=60_000)
                 buckets.set_properties(BUCKET, properties)
             for number in range(6):
@@ -24,4 +24,4 @@ def test_whatever_begins_in_a_bucket_expires() -> None:
                     assert not (await client.call(name, key, *rest)).startswith(b"-"), key
                     assert await client.call(b"TTL", key) == b":60\r\n", key
 
-    run(story())
+    run(scenario())

@@ -12,7 +12,7 @@ from typing import Any
 from sadik.sim.runtime.loop import run
 from tests.api.resp_node import OK, bulk, command
 from tests.network import ScriptedLoop
-from tests.node.cluster import GET, SET, Cluster, cluster
+from tests.node.cluster import GET, SET, Cluster
 
 OPERATIONS = 10_000
 SMALL = 1_000
@@ -42,22 +42,22 @@ class CountingLoop(ScriptedLoop):
         return super().call_at(*args, **named)
 
 
-async def counted(one: Cluster, stretches: list[bytes], wanted: list[bytes]) -> Counter[str]:
+async def counted(cluster: Cluster, stretches: list[bytes], wanted: list[bytes]) -> Counter[str]:
     """What the loop made while one client had its pipeline answered, beyond what an idle cluster makes."""
-    client = one.connect("n1")
-    await one.pass_s(0.2)
-    before, began_s = Counter(one.loop.made), one.loop.time()
+    client = cluster.connect("n1")
+    await cluster.pass_s(0.2)
+    before, began_s = Counter(cluster.loop.made), cluster.loop.time()
     for stretch in stretches:
         client.send(stretch)
     turns = 0
     while len(client.transport.received) < sum(map(len, wanted)):
-        await one.turns(1)
+        await cluster.turns(1)
         turns += 1
         assert turns < 5000
     assert bytes(client.transport.received) == b"".join(wanted)
     # Timers of gossip and heartbeats do not go off: no time has passed, or next to none.
-    assert one.loop.time() - began_s < 0.05
-    made = Counter(one.loop.made)
+    assert cluster.loop.time() - began_s < 0.05
+    made = Counter(cluster.loop.made)
     made.subtract(before)
     made["handle"] -= turns
     return made
@@ -79,37 +79,37 @@ def test_ten_thousand_pipelined_operations_make_no_task_future_timer_or_handle_o
     (none), and handles by batch and frame.
     """
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             for kind in (SET, GET):
-                small = await counted(one, *pipeline(SMALL, kind))
-                large = await counted(one, *pipeline(OPERATIONS, kind))
+                small = await counted(cluster, *pipeline(SMALL, kind))
+                large = await counted(cluster, *pipeline(OPERATIONS, kind))
                 for made in (small, large):
                     assert made["task"] == 0, made
                     assert made["future"] == 0, made
                     assert made["timer"] <= 16, made
                 assert large["handle"] < OPERATIONS // 20, large
 
-    run(story(), CountingLoop)
+    run(scenario(), CountingLoop)
 
 
 def test_coordinating_a_batch_costs_handles_by_frame_and_nothing_by_operation() -> None:
     """The same below the clients: a batch of 4000 makes what a batch of 40 makes."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             made: dict[tuple[int, int], Counter[str]] = {}
-            await one.pass_s(0.2)
+            await cluster.pass_s(0.2)
             for kind in (SET, GET):
                 for count in (40, 4000):
                     operations = [(kind, b"key-%d" % number, b"v") for number in range(count)]
-                    before = Counter(one.loop.made)
-                    request = one.submit("n1", operations)
+                    before = Counter(cluster.loop.made)
+                    request = cluster.submit("n1", operations)
                     turns = 0
-                    while not request.done or len(one.node("n1").batches):
-                        await one.turns(1)
+                    while not request.done or len(cluster.node("n1").batches):
+                        await cluster.turns(1)
                         turns += 1
-                    after = Counter(one.loop.made)
+                    after = Counter(cluster.loop.made)
                     after.subtract(before)
                     after["handle"] -= turns
                     made[kind, count] = after
@@ -118,30 +118,30 @@ def test_coordinating_a_batch_costs_handles_by_frame_and_nothing_by_operation() 
                 assert made[kind, 4000]["handle"] <= made[kind, 40]["handle"] + 8, made
                 assert made[kind, 4000]["handle"] < 40, made
 
-    run(story(), CountingLoop)
+    run(scenario(), CountingLoop)
 
 
 def test_operations_that_go_five_ways_still_cost_by_batch_and_node() -> None:
     """Five nodes: a batch is split among its coordinators, and each part is one frame."""
 
-    async def story() -> None:
-        async with cluster(5, partitions=64) as one:
-            await one.pass_s(0.2)
+    async def scenario() -> None:
+        async with Cluster(5, partitions=64) as cluster:
+            await cluster.pass_s(0.2)
             for kind in (SET, GET):
                 operations = [(kind, b"key-%d" % number, b"v") for number in range(4000)]
-                before = Counter(one.loop.made)
-                request = one.submit("n1", operations)
+                before = Counter(cluster.loop.made)
+                request = cluster.submit("n1", operations)
                 turns = 0
                 while not request.done:
-                    await one.turns(1)
+                    await cluster.turns(1)
                     turns += 1
-                made = Counter(one.loop.made)
+                made = Counter(cluster.loop.made)
                 made.subtract(before)
                 assert made["task"] == made["future"] == 0, made
                 assert made["timer"] == 0, made
                 assert made["handle"] - turns < 200, made
 
-    run(story(), CountingLoop)
+    run(scenario(), CountingLoop)
 
 
 def test_a_flight_leaves_nothing_behind() -> None:
@@ -149,16 +149,18 @@ def test_a_flight_leaves_nothing_behind() -> None:
     wait.
     """
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            for name in one.names:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            for name in cluster.names:
                 operations = [(SET, b"key-%d" % number, bytes(100)) for number in range(2000)]
-                await one.answer(one.submit(name, operations))
-                await one.answer(one.submit(name, [(GET, key, b"") for _, key, _ in operations]))
-            await one.wait_until(lambda: not any(len(one.node(name).batches) for name in one.names))
-            for name in one.names:
-                pending_batches = one.node(name).batches
+                await cluster.answer(cluster.submit(name, operations))
+                await cluster.answer(cluster.submit(name, [(GET, key, b"") for _, key, _ in operations]))
+            await cluster.wait_until(
+                lambda: not any(len(cluster.node(name).batches) for name in cluster.names)
+            )
+            for name in cluster.names:
+                pending_batches = cluster.node(name).batches
                 assert pending_batches.bytes_held == 0
                 assert not pending_batches.quorums.requests
 
-    run(story(), CountingLoop)
+    run(scenario(), CountingLoop)

@@ -16,7 +16,7 @@ from sadik.members.staging import LayoutState
 from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.runtime.outside import EPOCH_MS
 from tests.members.layouts import A, founded
-from tests.node.cluster import GET, SET, cluster, run
+from tests.node.cluster import GET, SET, Cluster, run
 
 KEY, ONE = b"k", b"one"
 HOUR_MS = 3_600_000
@@ -25,53 +25,59 @@ HOUR_MS = 3_600_000
 def test_partitions_do_not_move_away_from_hints_that_wait() -> None:
     """The owner is up again and its disk is full: what it missed is in hints of others, and nowhere else."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
-            one.node("n1").buckets.set_properties(ONE, BucketProperties(n=1))
-            await one.pass_s(1)
-            keys = [key for key in (b"%d" % n for n in range(200)) if one.preference(key, ONE)[0] == "n2"]
-            disk = one.crash("n2")
-            await one.wait_until(one.is_agreed)
-            replies = await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys], bucket=ONE))
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
+            cluster.node("n1").buckets.set_properties(ONE, BucketProperties(n=1))
+            await cluster.pass_s(1)
+            keys = [key for key in (b"%d" % n for n in range(200)) if cluster.preference(key, ONE)[0] == "n2"]
+            disk = cluster.crash("n2")
+            await cluster.wait_until(cluster.is_agreed)
+            replies = await cluster.answer(
+                cluster.submit("n1", [(SET, key, b"v") for key in keys], bucket=ONE)
+            )
             assert all(reply.ok for reply in replies)
             disk.capacity_bytes = 100 << 20
             disk.open("/filler", create=True).write_at(bytes(disk.unused_bytes() - 600), 0)
-            await one.restart("n2")
-            await one.pass_s(5)
-            assert not one.no_hints()
-            operator = one.node("n1").administration
+            await cluster.restart("n2")
+            await cluster.pass_s(5)
+            assert not cluster.no_hints()
+            operator = cluster.node("n1").administration
             plan = await operator.stage({"action": "weight", "node": "n2", "capacity": 10})
             with suppress(InvalidRequest):
                 await operator.commit(plan["version"], force=False)
             disk.capacity_bytes <<= 1
-            await one.wait_until(one.no_hints, within_s=120)
-            replies = await one.answer(one.submit("n1", [(GET, key, b"") for key in keys], bucket=ONE))
+            await cluster.wait_until(cluster.no_hints, within_s=120)
+            replies = await cluster.answer(
+                cluster.submit("n1", [(GET, key, b"") for key in keys], bucket=ONE)
+            )
             assert [reply.value for reply in replies] == [b"v"] * len(keys)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_sibling_that_only_fallbacks_have_does_not_go_with_the_age_of_the_other() -> None:
     """Acknowledged seconds ago beside an older value, and nowhere else."""
 
-    async def story() -> None:
-        async with cluster(5, peers={"hint_age_ms": 60_000}, engine="log") as one:
-            order = one.preference(KEY)
+    async def scenario() -> None:
+        async with Cluster(5, peers={"hint_age_ms": 60_000}, engine="log") as cluster:
+            order = cluster.preference(KEY)
             for name in order[:3]:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            assert (await one.set(order[3], KEY, b"first")).ok
-            await one.pass_s(50)
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            assert (await cluster.set(order[3], KEY, b"first")).ok
+            await cluster.pass_s(50)
             # As HTTP does for a PUT without a context.
-            assert await one.update(order[3], KEY, lambda record: record.put(b"second", covers=())) is None
-            await one.pass_s(15)
+            assert (
+                await cluster.update(order[3], KEY, lambda record: record.put(b"second", covers=())) is None
+            )
+            await cluster.pass_s(15)
             for name in order[:3]:
-                await one.restart(name, agreed=False)
-            await one.settle()
+                await cluster.restart(name, agreed=False)
+            await cluster.settle()
             for name in order[:3]:
-                assert b"second" in one.values(name, KEY)
+                assert b"second" in cluster.values(name, KEY)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("exchange_interval_ms", [2 * HOUR_MS, 0])
@@ -80,27 +86,29 @@ def test_a_delete_is_remembered_until_an_exchange_has_told_who_was_cut_off(excha
     yet.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = {"horizon_ms": 6 * HOUR_MS}
-        async with cluster(3, engine="log", limits=limits, exchange_interval_ms=exchange_interval_ms) as one:
-            await one.delete_behind("n3", KEY)
-            await one.collect(7)
-            await one.heal()
-            await one.wait_until(one.no_hints, within_s=60)
-            await one.collect(7.1)
-            await one.collect(7.7)
+        async with Cluster(
+            3, engine="log", limits=limits, exchange_interval_ms=exchange_interval_ms
+        ) as cluster:
+            await cluster.delete_behind("n3", KEY)
+            await cluster.collect(7)
+            await cluster.heal()
+            await cluster.wait_until(cluster.no_hints, within_s=60)
+            await cluster.collect(7.1)
+            await cluster.collect(7.7)
             # The next exchange, or the operator's `sadik repair`, that evening.
-            await one.repair()
-            assert not any(one.values(name, KEY) for name in one.names)
+            await cluster.repair()
+            assert not any(cluster.values(name, KEY) for name in cluster.names)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_delete_takes_all_siblings_of_a_key_that_64_runs_have_written() -> None:
     """All replicas are up to date, and the client has seen both values: neither may come back."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             first = timestamp_at(EPOCH_MS - HOUR_MS)
             crowd = versions.encode(
                 [(actor, first + actor) for actor in range(1, 65)],
@@ -109,107 +117,109 @@ def test_a_delete_takes_all_siblings_of_a_key_that_64_runs_have_written() -> Non
                     versions.Value(64, first + 64, 0, 0, -1, b"", b"new"),
                 ],
             )
-            for name in one.names:
-                one.put(name, KEY, crowd)
-            assert await one.update("n1", KEY, lambda record: record.delete()) is None
-            await one.pass_s(1)
-            assert not any(one.values(name, KEY) for name in one.names)
+            for name in cluster.names:
+                cluster.put(name, KEY, crowd)
+            assert await cluster.update("n1", KEY, lambda record: record.delete()) is None
+            await cluster.pass_s(1)
+            assert not any(cluster.values(name, KEY) for name in cluster.names)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_flush_is_not_refused_because_answers_take_their_time() -> None:
     """All clocks are the same. What a node would take is told before the next one is asked."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         peers = {"peer_timeout_ms": 5000, "heartbeat_interval_ms": 500}
-        async with cluster(5, peers=peers, limits={"request_timeout_ms": 5000}) as one:
-            client = one.connect("n1")
+        async with Cluster(5, peers=peers, limits={"request_timeout_ms": 5000}) as cluster:
+            client = cluster.connect("n1")
             assert await client.call(b"SET", KEY, b"v") == b"+OK\r\n"
-            one.delay = lambda: 0.1
+            cluster.delay = lambda: 0.1
             assert await client.call(b"FLUSHALL") == b"+OK\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_expired_values_make_room_beside_living_ones_whose_old_entries_go() -> None:
     """A page of collection is one batch: a living set that only loses an entry must not hold up the rest."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = {"value_bytes_max": 1 << 17, "set_bytes_max": 1 << 18, "horizon_ms": 6 * HOUR_MS}
-        async with cluster(3, engine="log", storage={"segment_bytes_max": 1 << 20}, limits=limits) as one:
-            for disk in one.disks.values():
+        async with Cluster(3, engine="log", storage={"segment_bytes_max": 1 << 20}, limits=limits) as cluster:
+            for disk in cluster.disks.values():
                 disk.capacity_bytes = 6 << 20
             # Two nodes have written each living key: one entry has no value any more.
             for name in ("n1", "n2"):
-                client = one.connect(name)
+                client = cluster.connect(name)
                 for number in range(60):
                     assert await client.call(b"SET", b"living-%d" % number, b"v") == b"+OK\r\n"
-            one.set_clocks(5)
-            client, count = one.connect("n1"), 0
+            cluster.set_clocks(5)
+            client, count = cluster.connect("n1"), 0
             for size in (50_000, 100):
                 while await client.call(b"SET", b"k%d" % count, bytes(size), b"EX", b"7200") == b"+OK\r\n":
                     count += 1
-            one.set_clocks(7.5)
-            await one.pass_s(300)
-            assert min(disk.unused_bytes() for disk in one.disks.values()) > 4 << 20
+            cluster.set_clocks(7.5)
+            await cluster.pass_s(300)
+            assert min(disk.unused_bytes() for disk in cluster.disks.values()) > 4 << 20
             assert await client.call(b"SET", KEY, bytes(50_000)) == b"+OK\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_hints_are_delivered_to_a_node_whose_syncs_take_long() -> None:
     """A busy disk takes six seconds for a sync; each delivery waits for one, and gives up after five."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
-            order = one.preference(KEY)
-            await one.kill(order[0])
-            assert (await one.set(order[1], KEY, b"v")).ok
-            await one.restart(order[0], agreed=False)
-            one.lives[order[0]].worker.delay_s = 6.0
-            await one.wait_until(one.is_agreed)
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
+            order = cluster.preference(KEY)
+            await cluster.kill(order[0])
+            assert (await cluster.set(order[1], KEY, b"v")).ok
+            await cluster.restart(order[0], agreed=False)
+            cluster.lives[order[0]].worker.delay_s = 6.0
+            await cluster.wait_until(cluster.is_agreed)
 
             async def write() -> None:
                 while True:
-                    await one.set(order[0], b"busy", b"v")
+                    await cluster.set(order[0], b"busy", b"v")
                     await asyncio.sleep(0.2)
 
             writing = asyncio.get_running_loop().create_task(write())
             try:
-                await one.wait_until(one.no_hints, within_s=100)
+                await cluster.wait_until(cluster.no_hints, within_s=100)
             finally:
                 writing.cancel()
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_old_tombstones_do_not_go_back_and_forth_while_one_link_is_down() -> None:
     """n2 sees everybody and forgets; n1 does not see n3 and remembers. Neither has anything to send."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = {"horizon_ms": 6 * HOUR_MS}
-        async with cluster(3, engine="log", limits=limits, exchange_interval_ms=5000) as one:
+        async with Cluster(3, engine="log", limits=limits, exchange_interval_ms=5000) as cluster:
             keys = [b"key-%d" % number for number in range(50)]
-            await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys]))
+            await cluster.answer(cluster.submit("n1", [(SET, key, b"v") for key in keys]))
             for key in keys:
-                assert await one.update("n1", key, lambda record: record.delete()) is None
-            await one.pass_s(10)
-            assert one.equal()
-            one.cut("n1", "n3")
-            await one.wait_until(lambda: not one.sees("n1", "n3") and not one.sees("n3", "n1"))
-            one.set_clocks(7)
-            await one.pass_s(130)
+                assert await cluster.update("n1", key, lambda record: record.delete()) is None
+            await cluster.pass_s(10)
+            assert cluster.equal()
+            cluster.cut("n1", "n3")
+            await cluster.wait_until(lambda: not cluster.sees("n1", "n3") and not cluster.sees("n3", "n1"))
+            cluster.set_clocks(7)
+            await cluster.pass_s(130)
             repaired = []
             for _ in range(3):
-                await one.pass_s(60)
-                totals = [one.node(name).exchange.statistics().total.keys_repaired for name in one.names]
+                await cluster.pass_s(60)
+                totals = [
+                    cluster.node(name).exchange.statistics().total.keys_repaired for name in cluster.names
+                ]
                 repaired.append(sum(totals))
             assert repaired[0] == repaired[-1], repaired
 
-    run(story())
+    run(scenario())
 
 
 def test_what_is_kept_of_a_layout_can_be_loaded_again() -> None:

@@ -26,7 +26,6 @@ from tests.node.cluster import (
     Life,
     Operation,
     Request,
-    cluster,
     run,
 )
 
@@ -36,106 +35,107 @@ def test_what_a_coordinator_killed_between_its_sends_leaves_undone_one_exchange_
     the exchange is what finds it.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
             rng = random.Random(1)
             reached = 0
             for number in range(100):
-                coordinator, other, missed = rng.sample(one.names, 3)
-                one.network.cut_one_way(NodeId(coordinator), NodeId(missed))
-                request = one.submit(coordinator, [(SET, b"key-%d" % number, b"v%d" % number)])
+                coordinator, other, missed = rng.sample(cluster.names, 3)
+                cluster.network.cut_one_way(NodeId(coordinator), NodeId(missed))
+                request = cluster.submit(coordinator, [(SET, b"key-%d" % number, b"v%d" % number)])
                 for _ in range(20):
-                    if one.holds(other, b"key-%d" % number):
+                    if cluster.holds(other, b"key-%d" % number):
                         reached += 1
                         break
-                    await one.turns(1)
-                disk = one.crash(coordinator)
-                assert not one.holds(missed, b"key-%d" % number)
+                    await cluster.turns(1)
+                disk = cluster.crash(coordinator)
+                assert not cluster.holds(missed, b"key-%d" % number)
                 assert not request.done or request.replies[0] is not None
-                one.network.heal()
-                await one.restart(coordinator, files=disk)
+                cluster.network.heal()
+                await cluster.restart(coordinator, files=disk)
             assert reached == 100
-            await one.wait_until(one.no_hints)
-            assert len(one.differences()) > 50
-            for name in one.names:
-                await one.repair(name)
+            await cluster.wait_until(cluster.no_hints)
+            assert len(cluster.differences()) > 50
+            for name in cluster.names:
+                await cluster.repair(name)
                 if name == "n1":
-                    repaired = one.node(name).exchange.statistics().total.keys_repaired
+                    repaired = cluster.node(name).exchange.statistics().total.keys_repaired
                     assert repaired > 0
-            assert one.equal(), one.differences()
-            for name in one.names:
-                assert len(one.local_replica(name)) == 100
+            assert cluster.equal(), cluster.differences()
+            for name in cluster.names:
+                assert len(cluster.local_replica(name)) == 100
 
-    run(story())
+    run(scenario())
 
 
 def test_a_cluster_full_of_expired_values_makes_room_by_itself() -> None:
     """Taking out a value that has expired writes what stays of its set: that must go on a full disk, too."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         sizes = {"value_bytes_max": 1 << 17, "set_bytes_max": 1 << 18}
-        async with cluster(3, engine="log", storage={"segment_bytes_max": 1 << 20}, limits=sizes) as one:
-            for disk in one.disks.values():
+        async with Cluster(3, engine="log", storage={"segment_bytes_max": 1 << 20}, limits=sizes) as cluster:
+            for disk in cluster.disks.values():
                 disk.capacity_bytes = 6 << 20
-            client = one.connect("n1")
+            client = cluster.connect("n1")
             count = 0
             for size in (50_000, 100):
                 while await client.call(b"SET", b"k%d" % count, bytes(size), b"EX", b"30") == b"+OK\r\n":
                     count += 1
             assert count > 50
             # Collection looks once a minute.
-            await one.pass_s(150)
-            assert min(disk.unused_bytes() for disk in one.disks.values()) > 4 << 20
+            await cluster.pass_s(150)
+            assert min(disk.unused_bytes() for disk in cluster.disks.values()) > 4 << 20
             assert await client.call(b"SET", b"k", bytes(50_000)) == b"+OK\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_the_exchange_on_its_timer_makes_replicas_equal_within_a_cycle() -> None:
     """Nobody asks for it: what neither hints nor reads reach is closed in the time of a cycle or two."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log", exchange_interval_ms=2000) as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", exchange_interval_ms=2000) as cluster:
             keys = [b"key-%d" % number for number in range(200)]
-            await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys]))
-            one.crash("n2")
-            await one.restart("n2", files=SimFiles())
-            assert one.local_replica("n2") == {}
-            await one.wait_until(one.equal, "all are equal", within_s=10.0)
-            assert len(one.local_replica("n2")) == 200
+            await cluster.answer(cluster.submit("n1", [(SET, key, b"v") for key in keys]))
+            cluster.crash("n2")
+            await cluster.restart("n2", files=SimFiles())
+            assert cluster.local_replica("n2") == {}
+            await cluster.wait_until(cluster.equal, "all are equal", within_s=10.0)
+            assert len(cluster.local_replica("n2")) == 200
             # At rest it repairs nothing.
-            before = [one.node(name).exchange.statistics().total.keys_repaired for name in one.names]
-            await one.pass_s(6.0)
-            after = [one.node(name).exchange.statistics() for name in one.names]
+            before = [cluster.node(name).exchange.statistics().total.keys_repaired for name in cluster.names]
+            await cluster.pass_s(6.0)
+            after = [cluster.node(name).exchange.statistics() for name in cluster.names]
             assert [statistics.total.keys_repaired for statistics in after] == before
             assert sum(statistics.rounds for statistics in after) > 3
 
-    run(story())
+    run(scenario())
 
 
 def test_a_lost_hint_store_is_made_good_by_the_exchange() -> None:
     """Hints are a shortcut: without them the owner learns later, not never."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            await one.kill("n3")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.kill("n3")
             keys = [b"key-%d" % number for number in range(100)]
             assert all(
-                reply.ok for reply in await one.answer(one.submit("n1", [(SET, k, b"v") for k in keys]))
+                reply.ok
+                for reply in await cluster.answer(cluster.submit("n1", [(SET, k, b"v") for k in keys]))
             )
-            disk = one.crash("n1")
+            disk = cluster.crash("n1")
             for path in disk.paths():
                 if "/hints/" in path:
                     disk.remove(path)
-            await one.restart("n1", files=disk)
-            assert one.hints("n1") == {}
-            await one.restart("n3")
-            await one.pass_s(1.0)
-            assert one.local_replica("n3") == {}
-            await one.settle()
-            assert len(one.local_replica("n3")) == 100
+            await cluster.restart("n1", files=disk)
+            assert cluster.hints("n1") == {}
+            await cluster.restart("n3")
+            await cluster.pass_s(1.0)
+            assert cluster.local_replica("n3") == {}
+            await cluster.settle()
+            assert len(cluster.local_replica("n3")) == 100
 
-    run(story())
+    run(scenario())
 
 
 # Seeded histories.
@@ -213,8 +213,8 @@ class Campaign:
     as by HTTP, where a write replaces exactly what its context has seen.
     """
 
-    def __init__(self, one: Cluster, seed: int, death: str) -> None:
-        self.one = one
+    def __init__(self, cluster: Cluster, seed: int, death: str) -> None:
+        self.one = cluster
         self.death = death
         self.rng = random.Random(seed)
         self.history = History()
@@ -262,7 +262,7 @@ class Campaign:
             if choice < 1 - blind:
                 read = await values.read(b"0", key, options)
                 context = read.context or None
-                written = written._replace(replaced=frozenset(one.payload for one in read.siblings))
+                written = written._replace(replaced=frozenset(sibling.payload for sibling in read.siblings))
         except (SadikError, OSError):
             return
         try:
@@ -386,8 +386,8 @@ class Campaign:
 
 async def campaign(nodes: int, seed: int, death: str, steps: int) -> None:
     storage = {"sync": "always" if death == "power" else "interval"}
-    async with cluster(nodes, engine="log", seed=seed, partitions=8, storage=storage) as one:
-        made = Campaign(one, seed, death)
+    async with Cluster(nodes, engine="log", seed=seed, partitions=8, storage=storage) as cluster:
+        made = Campaign(cluster, seed, death)
         await made.run(steps)
         assert made.history.outcomes["ok"] > steps // 2, made.history.outcomes
 

@@ -15,7 +15,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.items import Item
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.hints.records import OwnerRange
-from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, dots, payloads, run
+from tests.node.cluster import BUCKET, GET, SET, Cluster, dots, payloads, run
 
 KEYS = [b"key-%d" % number for number in range(200)]
 
@@ -24,65 +24,65 @@ def writes(value: bytes, keys: list[bytes] = KEYS) -> list[tuple[int, bytes, byt
     return [(SET, key, value) for key in keys]
 
 
-def fallbacks(one: Cluster, key: bytes) -> tuple[list[str], list[str]]:
+def fallbacks(cluster: Cluster, key: bytes) -> tuple[list[str], list[str]]:
     """The primaries of a key and the others, in order."""
-    order = one.preference(key)
+    order = cluster.preference(key)
     return order[:3], order[3:]
 
 
 def test_with_one_of_three_down_writes_reach_w_and_it_gets_them_when_it_is_back() -> None:
     """A node that is down is what N=3, W=2 is for: nobody is refused, and no write stays on two nodes."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            await one.answer(one.submit("n1", writes(b"before")))
-            one.crash("n3")
-            await one.wait_until(one.is_agreed, "n3 counts as down")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.answer(cluster.submit("n1", writes(b"before")))
+            cluster.crash("n3")
+            await cluster.wait_until(cluster.is_agreed, "n3 counts as down")
             for name in ("n1", "n2"):
-                replies = await one.answer(one.submit(name, writes(b"after")))
+                replies = await cluster.answer(cluster.submit(name, writes(b"after")))
                 assert all(reply.ok for reply in replies)
-            await one.restart("n3")
-            await one.wait_until(one.no_hints, "hints are delivered")
-            assert one.equal()
-            assert [one.values("n3", key) for key in KEYS] == [[b"after"]] * len(KEYS)
+            await cluster.restart("n3")
+            await cluster.wait_until(cluster.no_hints, "hints are delivered")
+            assert cluster.equal()
+            assert [cluster.values("n3", key) for key in KEYS] == [[b"after"]] * len(KEYS)
 
-    run(story())
+    run(scenario())
 
 
 def test_where_no_fallback_exists_a_hint_is_the_key_alone_however_often_it_is_written() -> None:
     """Three nodes, N=3: the set is here anyway; a thousand writes to a key must not fill the hint store."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            await one.kill("n3")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.kill("n3")
             for number in range(20):
-                await one.set("n1", b"k", b"%d" % number)
-            assert one.hints("n1") == {"n3": 1}
-            assert one.kept("n1", b"k") == b""
-            assert one.hints("n2") == {}
-            await one.restart("n3")
-            await one.wait_until(one.no_hints)
-            assert one.values("n3", b"k") == [b"19"]
+                await cluster.set("n1", b"k", b"%d" % number)
+            assert cluster.hints("n1") == {"n3": 1}
+            assert cluster.kept("n1", b"k") == b""
+            assert cluster.hints("n2") == {}
+            await cluster.restart("n3")
+            await cluster.wait_until(cluster.no_hints)
+            assert cluster.values("n3", b"k") == [b"19"]
 
-    run(story())
+    run(scenario())
 
 
 def test_hints_outlive_the_node_that_keeps_them() -> None:
     """A restart of the coordinator must not make a replica miss a write for good (Z9)."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            await one.kill("n3")
-            await one.answer(one.submit("n1", writes(b"v")))
-            one.crash("n1")
-            await one.restart("n1")
-            assert one.hints("n1") == {"n3": len(KEYS)}
-            await one.restart("n3")
-            await one.wait_until(one.no_hints)
-            assert one.equal()
-            assert len(one.local_replica("n3")) == len(KEYS)
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.kill("n3")
+            await cluster.answer(cluster.submit("n1", writes(b"v")))
+            cluster.crash("n1")
+            await cluster.restart("n1")
+            assert cluster.hints("n1") == {"n3": len(KEYS)}
+            await cluster.restart("n3")
+            await cluster.wait_until(cluster.no_hints)
+            assert cluster.equal()
+            assert len(cluster.local_replica("n3")) == len(KEYS)
 
-    run(story())
+    run(scenario())
 
 
 def test_five_nodes_keep_writing_with_two_primaries_down_and_bring_them_up_to_date() -> None:
@@ -90,45 +90,45 @@ def test_five_nodes_keep_writing_with_two_primaries_down_and_bring_them_up_to_da
     its fallbacks.
     """
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
             for name in ("n4", "n5"):
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            replies = await one.answer(one.submit("n1", writes(b"v")))
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            replies = await cluster.answer(cluster.submit("n1", writes(b"v")))
             assert all(reply.ok for reply in replies)
             for name in ("n4", "n5"):
-                await one.restart(name, agreed=False)
-            await one.wait_until(one.no_hints, "hints are delivered")
-            assert one.equal()
+                await cluster.restart(name, agreed=False)
+            await cluster.wait_until(cluster.no_hints, "hints are delivered")
+            assert cluster.equal()
             for key in KEYS:
-                primaries, others = fallbacks(one, key)
-                assert [one.values(name, key) for name in primaries] == [[b"v"]] * 3
-                assert [one.holds(name, key) for name in others] == [b""] * 2
+                primaries, others = fallbacks(cluster, key)
+                assert [cluster.values(name, key) for name in primaries] == [[b"v"]] * 3
+                assert [cluster.holds(name, key) for name in others] == [b""] * 2
 
-    run(story())
+    run(scenario())
 
 
 def test_a_fallback_keeps_the_whole_set_apart_from_its_own_data() -> None:
     """What it holds for others is owed, not owned: it is no replica, and gives it away."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
             key = b"k"
-            first, _, third, fallback_node, _ = one.preference(key)
-            await one.kill(third)
-            assert (await one.set(first, key, b"v")).ok
-            await one.wait_until(lambda: bool(one.kept(fallback_node, key)))
-            assert payloads(one.kept(fallback_node, key)) == [b"v"]
-            assert one.holds(fallback_node, key) == b""
-            assert one.hints(fallback_node) == {third: 1}
-            assert one.hints(first) == {}
-            await one.restart(third)
-            await one.wait_until(one.no_hints)
-            assert one.values(third, key) == [b"v"]
-            assert one.kept(fallback_node, key) == one.holds(fallback_node, key) == b""
+            first, _, third, fallback_node, _ = cluster.preference(key)
+            await cluster.kill(third)
+            assert (await cluster.set(first, key, b"v")).ok
+            await cluster.wait_until(lambda: bool(cluster.kept(fallback_node, key)))
+            assert payloads(cluster.kept(fallback_node, key)) == [b"v"]
+            assert cluster.holds(fallback_node, key) == b""
+            assert cluster.hints(fallback_node) == {third: 1}
+            assert cluster.hints(first) == {}
+            await cluster.restart(third)
+            await cluster.wait_until(cluster.no_hints)
+            assert cluster.values(third, key) == [b"v"]
+            assert cluster.kept(fallback_node, key) == cluster.holds(fallback_node, key) == b""
 
-    run(story())
+    run(scenario())
 
 
 def test_a_hint_does_not_hide_that_the_record_beside_it_is_unreadable() -> None:
@@ -136,44 +136,46 @@ def test_a_hint_does_not_hide_that_the_record_beside_it_is_unreadable() -> None:
     keeps is told, and is no vote: the record that it cannot read may be newer.
     """
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            (first, second, down), (fallback_node, _) = fallbacks(one, b"k")
-            await one.kill(down)
-            assert (await one.set(first, b"k", b"v", w=3)).ok
-            one.engines[fallback_node].spoil(one.digest(b"k"))
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            (first, second, down), (fallback_node, _) = fallbacks(cluster, b"k")
+            await cluster.kill(down)
+            assert (await cluster.set(first, b"k", b"v", w=3)).ok
+            cluster.engines[fallback_node].spoil(cluster.digest(b"k"))
             for reader in (first, fallback_node):
-                assert isinstance(await one.read(reader, b"k", options=RequestOptions(r=3)), QuorumMissed), (
-                    reader
-                )
+                assert isinstance(
+                    await cluster.read(reader, b"k", options=RequestOptions(r=3)), QuorumMissed
+                ), reader
             for name in (first, second):
-                one.put(name, b"k", b"")
-            await one.read(first, b"k", options=RequestOptions(r=3))
-            await one.wait_until(lambda: one.values(first, b"k") == one.values(second, b"k") == [b"v"])
+                cluster.put(name, b"k", b"")
+            await cluster.read(first, b"k", options=RequestOptions(r=3))
+            await cluster.wait_until(
+                lambda: cluster.values(first, b"k") == cluster.values(second, b"k") == [b"v"]
+            )
 
-    run(story())
+    run(scenario())
 
 
 def test_pw_is_not_met_by_fallbacks() -> None:
     """PW asks for primaries because whoever reads with PR looks there (Q3): a stand-in cannot count."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
             key = b"k"
-            first, second, third, *_ = one.preference(key)
-            one.crash(second)
-            await one.kill(third)
-            assert (await one.set(first, key, b"sloppy", w=3)).ok
-            reply = await one.set(first, key, b"strict", w=1, pw=2)
+            first, second, third, *_ = cluster.preference(key)
+            cluster.crash(second)
+            await cluster.kill(third)
+            assert (await cluster.set(first, key, b"sloppy", w=3)).ok
+            reply = await cluster.set(first, key, b"strict", w=1, pw=2)
             assert reply.refused
             assert isinstance(reply.error, QuorumMissed)
             # Three replicas can be reached, and that is not what is missing.
             assert str(reply.error) == "1 of 2 primaries can be reached; nothing was done"
             assert (reply.error.required, reply.error.received) == (2, 0)
-            assert (await one.get(first, key, r=1, pr=2)).refused
-            assert (await one.get(first, key, r=3)).value == b"sloppy"
+            assert (await cluster.get(first, key, r=1, pr=2)).refused
+            assert (await cluster.get(first, key, r=3)).value == b"sloppy"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_fallback_draws_a_new_actor_when_delivered_hints_are_gone() -> None:
@@ -181,23 +183,23 @@ def test_a_fallback_draws_a_new_actor_when_delivered_hints_are_gone() -> None:
     replica would take the new value for the old one.
     """
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
             key = b"k"
-            *primaries, fallback_node, _ = one.preference(key)
+            *primaries, fallback_node, _ = cluster.preference(key)
             for name in primaries:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            before = one.node(fallback_node).fallback.actor
-            assert (await one.set(fallback_node, key, b"v")).ok
-            assert [actor for actor, _ in dots(one.kept(fallback_node, key))] == [before]
-            assert before != one.node(fallback_node).store.actor
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            before = cluster.node(fallback_node).fallback.actor
+            assert (await cluster.set(fallback_node, key, b"v")).ok
+            assert [actor for actor, _ in dots(cluster.kept(fallback_node, key))] == [before]
+            assert before != cluster.node(fallback_node).store.actor
             for name in primaries:
-                await one.restart(name, agreed=False)
-            await one.wait_until(one.no_hints, "hints are delivered")
-            assert one.node(fallback_node).fallback.actor != before
+                await cluster.restart(name, agreed=False)
+            await cluster.wait_until(cluster.no_hints, "hints are delivered")
+            assert cluster.node(fallback_node).fallback.actor != before
 
-    run(story())
+    run(scenario())
 
 
 def test_with_all_primaries_down_a_fallback_coordinates_and_the_value_is_there_for_all() -> None:
@@ -205,54 +207,54 @@ def test_with_all_primaries_down_a_fallback_coordinates_and_the_value_is_there_f
     primaries later.
     """
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
             key = b"k"
-            primaries, others = fallbacks(one, key)
+            primaries, others = fallbacks(cluster, key)
             for name in primaries:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
             for name in others:
-                assert (await one.set(name, key, b"by " + name.encode())).ok
+                assert (await cluster.set(name, key, b"by " + name.encode())).ok
                 for reader in others:
-                    assert (await one.get(reader, key)).value == b"by " + name.encode()
-                    record = await one.read(reader, key)
+                    assert (await cluster.get(reader, key)).value == b"by " + name.encode()
+                    record = await cluster.read(reader, key)
                     assert not isinstance(record, Exception)
                     assert record.payload == b"by " + name.encode()
             for name in primaries:
-                await one.restart(name, agreed=False)
-            await one.wait_until(one.no_hints, "hints are delivered")
+                await cluster.restart(name, agreed=False)
+            await cluster.wait_until(cluster.no_hints, "hints are delivered")
             # Two stand-ins wrote for three owners; who got none of its own learns by exchange or a read.
             last = b"by " + others[-1].encode()
             for name in primaries:
-                assert (await one.get(name, key, r=3)).value == last
-            await one.wait_until(one.equal)
-            assert one.values(primaries[0], key) == [last]
+                assert (await cluster.get(name, key, r=3)).value == last
+            await cluster.wait_until(cluster.equal)
+            assert cluster.values(primaries[0], key) == [last]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_that_only_fallbacks_have_does_not_go_with_the_age_of_the_one_before() -> None:
     """Acknowledged seconds ago, and nowhere else: no exchange could bring it back."""
 
-    async def story() -> None:
-        async with cluster(5, peers={"hint_age_ms": 60_000}, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(5, peers={"hint_age_ms": 60_000}, engine="log") as cluster:
             key = b"k"
-            primaries, (fallback_node, _) = fallbacks(one, key)
+            primaries, (fallback_node, _) = fallbacks(cluster, key)
             for name in primaries:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            assert (await one.set(fallback_node, key, b"first")).ok
-            await one.pass_s(50)
-            assert (await one.set(fallback_node, key, b"second")).ok
-            await one.pass_s(15)
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            assert (await cluster.set(fallback_node, key, b"first")).ok
+            await cluster.pass_s(50)
+            assert (await cluster.set(fallback_node, key, b"second")).ok
+            await cluster.pass_s(15)
             for name in primaries:
-                await one.restart(name, agreed=False)
-            await one.settle()
+                await cluster.restart(name, agreed=False)
+            await cluster.settle()
             for name in primaries:
-                assert one.values(name, key) == [b"second"]
+                assert cluster.values(name, key) == [b"second"]
 
-    run(story())
+    run(scenario())
 
 
 def test_hints_that_expire_are_made_good_by_a_comparison_with_their_owner() -> None:
@@ -260,53 +262,53 @@ def test_hints_that_expire_are_made_good_by_a_comparison_with_their_owner() -> N
     reason for one, as soon as the owner is there to be compared with.
     """
 
-    async def story() -> None:
-        async with cluster(3, peers={"hint_age_ms": 60_000}, engine="log") as one:
-            await one.kill("n3")
-            assert (await one.set("n1", b"k", b"v")).ok
-            await one.pass_s(200)
-            assert one.node("n1").hints.statistics().expired == 1
-            assert one.hints("n1") == {}
-            await one.restart("n3")
-            assert one.values("n3", b"k") == []
-            await one.wait_until(one.equal, "n3 is compared with", within_s=100)
-            assert one.values("n3", b"k") == [b"v"]
+    async def scenario() -> None:
+        async with Cluster(3, peers={"hint_age_ms": 60_000}, engine="log") as cluster:
+            await cluster.kill("n3")
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            await cluster.pass_s(200)
+            assert cluster.node("n1").hints.statistics().expired == 1
+            assert cluster.hints("n1") == {}
+            await cluster.restart("n3")
+            assert cluster.values("n3", b"k") == []
+            await cluster.wait_until(cluster.equal, "n3 is compared with", within_s=100)
+            assert cluster.values("n3", b"k") == [b"v"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("fallbacks_restart", [False, True])
 def test_a_write_that_only_fallbacks_have_outlasts_the_age_limit_of_hints(fallbacks_restart: bool) -> None:
     """Anti-entropy cannot replace these hints, because no primary has the write."""
 
-    async def story() -> None:
-        async with cluster(5, peers={"hint_age_ms": 10_000}, engine="log") as one:
-            primaries, fallbacks = one.preference(b"k")[:3], one.preference(b"k")[3:]
-            await one.kill(*primaries)
-            assert (await one.set(fallbacks[0], b"k", b"v")).ok
+    async def scenario() -> None:
+        async with Cluster(5, peers={"hint_age_ms": 10_000}, engine="log") as cluster:
+            primaries, fallbacks = cluster.preference(b"k")[:3], cluster.preference(b"k")[3:]
+            await cluster.kill(*primaries)
+            assert (await cluster.set(fallbacks[0], b"k", b"v")).ok
             if fallbacks_restart:
-                await one.kill(*fallbacks)
-            await one.pass_s(70)
+                await cluster.kill(*fallbacks)
+            await cluster.pass_s(70)
             for name in [*primaries, *fallbacks * fallbacks_restart]:
-                await one.restart(name, agreed=False)
-            await one.wait_until(one.no_hints, "no hint waits", within_s=100)
-            assert [b"v"] in [one.values(name, b"k") for name in primaries]
+                await cluster.restart(name, agreed=False)
+            await cluster.wait_until(cluster.no_hints, "no hint waits", within_s=100)
+            assert [b"v"] in [cluster.values(name, b"k") for name in primaries]
 
-    run(story())
+    run(scenario())
 
 
 def test_the_hints_of_a_fallback_expire_once_each_partition_has_a_primary_again() -> None:
-    async def story() -> None:
-        async with cluster(5, peers={"hint_age_ms": 10_000}, engine="log") as one:
-            first, second, third, *fallbacks = one.preference(b"k")
-            await one.kill(first, second, third)
-            assert (await one.set(fallbacks[0], b"k", b"v")).ok
+    async def scenario() -> None:
+        async with Cluster(5, peers={"hint_age_ms": 10_000}, engine="log") as cluster:
+            first, second, third, *fallbacks = cluster.preference(b"k")
+            await cluster.kill(first, second, third)
+            assert (await cluster.set(fallbacks[0], b"k", b"v")).ok
             for name in (second, third):
-                await one.restart(name, agreed=False)
-            await one.pass_s(130)
-            assert one.no_hints()
+                await cluster.restart(name, agreed=False)
+            await cluster.pass_s(130)
+            assert cluster.no_hints()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_that_finds_no_room_for_its_hint_is_made_good_by_a_comparison() -> None:
@@ -314,22 +316,22 @@ def test_a_write_that_finds_no_room_for_its_hint_is_made_good_by_a_comparison() 
     where rounds are left to the operator, too.
     """
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.kill("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.kill("n3")
 
             def fail(*rest: object) -> int:
                 raise StorageFull("no room for hints")
 
-            one.hint_engines["n1"].write_batch = fail  # type: ignore[method-assign]
-            assert (await one.set("n1", b"k", b"v")).ok
-            assert one.hints("n1") == {}
-            await one.restart("n3")
-            assert one.values("n3", b"k") == []
-            await one.wait_until(one.equal, "n3 is compared with", within_s=100)
-            assert one.values("n3", b"k") == [b"v"]
+            cluster.hint_engines["n1"].write_batch = fail  # type: ignore[method-assign]
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            assert cluster.hints("n1") == {}
+            await cluster.restart("n3")
+            assert cluster.values("n3", b"k") == []
+            await cluster.wait_until(cluster.equal, "n3 is compared with", within_s=100)
+            assert cluster.values("n3", b"k") == [b"v"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_hint_is_kept_until_its_owner_has_it_on_disk() -> None:
@@ -337,143 +339,148 @@ def test_a_hint_is_kept_until_its_owner_has_it_on_disk() -> None:
     last second of writes, and this is none of them.
     """
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=1))
-            await one.pass_s(3)
-            owner, fallback_node = one.preference(b"k")[:2]
-            await one.kill(owner)
-            assert (await one.set(fallback_node, b"k", b"v")).ok
-            await one.pass_s(10)
-            await one.restart(owner)
-            await one.wait_until(one.no_hints)
-            disk = one.crash(owner)
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=1))
+            await cluster.pass_s(3)
+            owner, fallback_node = cluster.preference(b"k")[:2]
+            await cluster.kill(owner)
+            assert (await cluster.set(fallback_node, b"k", b"v")).ok
+            await cluster.pass_s(10)
+            await cluster.restart(owner)
+            await cluster.wait_until(cluster.no_hints)
+            disk = cluster.crash(owner)
             disk.power_cut(random.Random(1), keep="none")
-            await one.restart(owner, files=disk)
-            assert (await one.get(owner, b"k")).value == b"v"
+            await cluster.restart(owner, files=disk)
+            assert (await cluster.get(owner, b"k")).value == b"v"
 
-    run(story())
+    run(scenario())
 
 
 def test_an_update_through_fallbacks_sees_what_they_keep() -> None:
     """APPEND, DEL and their kind read first: what stand-ins keep is all there is, and must not be missed."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
             key = b"k"
-            *primaries, fallback_node, _ = one.preference(key)
+            *primaries, fallback_node, _ = cluster.preference(key)
             for name in primaries:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            assert (await one.set(fallback_node, key, b"a")).ok
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            assert (await cluster.set(fallback_node, key, b"a")).ok
             assert (
-                await one.update(fallback_node, key, lambda record: record.put(record.payload + b"b")) is None
+                await cluster.update(fallback_node, key, lambda record: record.put(record.payload + b"b"))
+                is None
             )
-            assert (await one.get(one.preference(key)[4], key)).value == b"ab"
-            assert payloads(one.kept(fallback_node, key)) == [b"ab"]
+            assert (await cluster.get(cluster.preference(key)[4], key)).value == b"ab"
+            assert payloads(cluster.kept(fallback_node, key)) == [b"ab"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.torture
 def test_writes_go_on_while_the_hints_are_full_and_the_node_is_refilled_later() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log", peers={"hint_bytes_max": 1 << 20}) as one:
-            await one.kill("n3")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", peers={"hint_bytes_max": 1 << 20}) as cluster:
+            await cluster.kill("n3")
             keys = [b"%d" % number + bytes(8000) for number in range(200)]
             for first in range(0, len(keys), 20):
-                replies = await one.answer(one.submit("n1", writes(b"v", keys[first : first + 20])))
+                replies = await cluster.answer(cluster.submit("n1", writes(b"v", keys[first : first + 20])))
                 assert all(reply.ok for reply in replies)
-            assert one.node("n1").hints.given_up
-            assert (await one.get("n1", keys[-1])).value == b"v"
-            await one.restart("n3")
-            await one.wait_until(lambda: one.no_hints() and one.equal(), "n3 is refilled", within_s=120)
-            assert one.equal()
-            assert (await one.set("n1", b"k", b"v")).ok
+            assert cluster.node("n1").hints.given_up
+            assert (await cluster.get("n1", keys[-1])).value == b"v"
+            await cluster.restart("n3")
+            await cluster.wait_until(
+                lambda: cluster.no_hints() and cluster.equal(), "n3 is refilled", within_s=120
+            )
+            assert cluster.equal()
+            assert (await cluster.set("n1", b"k", b"v")).ok
 
-    run(story())
+    run(scenario())
 
 
 def test_too_many_requests_that_wait_for_other_nodes_are_refused_as_busy() -> None:
     """Overload is an early, explicit answer: nothing was done, try again; never a growing queue."""
 
-    async def story() -> None:
-        async with cluster(3, peers={"in_flight_bytes_max": 1 << 20}) as one:
-            one.cut("n1")
-            requests = [one.submit("n1", [(SET, b"k%d" % number, bytes(200_000))]) for number in range(10)]
+    async def scenario() -> None:
+        async with Cluster(3, peers={"in_flight_bytes_max": 1 << 20}) as cluster:
+            cluster.cut("n1")
+            requests = [
+                cluster.submit("n1", [(SET, b"k%d" % number, bytes(200_000))]) for number in range(10)
+            ]
             found = [request.replies[0] for request in requests]
             busy = [reply for reply in found if reply is not None]
             assert busy
             assert found.count(None) >= 2
             assert all(reply.refused and isinstance(reply.error, Overloaded) for reply in busy)
-            assert len(one.local_replica("n1")) == found.count(None)
-            (read,) = one.submit("n1", [(GET, b"k0", b"")]).replies
+            assert len(cluster.local_replica("n1")) == found.count(None)
+            (read,) = cluster.submit("n1", [(GET, b"k0", b"")]).replies
             assert read is not None
             assert isinstance(read.error, Overloaded)
-            error = await one.update("n1", b"k0", lambda record: record.put(b"v"))
+            error = await cluster.update("n1", b"k0", lambda record: record.put(b"v"))
             assert isinstance(error, Overloaded)
-            await one.heal()
-            await one.wait_until(lambda: not len(one.node("n1").batches))
-            assert (await one.set("n1", b"k", b"v")).ok
+            await cluster.heal()
+            await cluster.wait_until(lambda: not len(cluster.node("n1").batches))
+            assert (await cluster.set("n1", b"k", b"v")).ok
 
-    run(story())
+    run(scenario())
 
 
 def test_a_missed_quorum_says_whether_anything_was_done() -> None:
     """Refused means that nobody will ever see the value, unknown that somebody may (D3)."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             # Known to be down: refused, and nothing is left of it.
-            one.crash("n2")
-            await one.kill("n3")
-            reply = await one.set("n1", b"refused", b"v")
+            cluster.crash("n2")
+            await cluster.kill("n3")
+            reply = await cluster.set("n1", b"refused", b"v")
             assert isinstance(reply.error, QuorumMissed)
             assert reply.refused
             assert (reply.error.required, reply.error.received) == (2, 0)
             assert sorted(reply.error.reasons) == [("n2", "down"), ("n3", "down")]
-            assert one.holds("n1", b"refused") == b""
-            assert (await one.get("n1", b"refused")).refused
-            assert (await one.set("n1", b"alone", b"v", w=1)).ok
-            error = await one.update("n1", b"refused", lambda record: record.put(b"v"))
+            assert cluster.holds("n1", b"refused") == b""
+            assert (await cluster.get("n1", b"refused")).refused
+            assert (await cluster.set("n1", b"alone", b"v", w=1)).ok
+            error = await cluster.update("n1", b"refused", lambda record: record.put(b"v"))
             assert isinstance(error, QuorumMissed)
             assert not error.maybe_applied
             # Cut off after it was sent: unknown.
-            await one.restart("n2", agreed=False)
-            await one.restart("n3")
-            one.cut("n1")
-            began_s = one.loop.time()
-            reply = await one.set("n1", b"unknown", b"v")
+            await cluster.restart("n2", agreed=False)
+            await cluster.restart("n3")
+            cluster.cut("n1")
+            began_s = cluster.loop.time()
+            reply = await cluster.set("n1", b"unknown", b"v")
             assert isinstance(reply.error, QuorumMissed)
             assert reply.unknown
             assert (reply.error.required, reply.error.received) == (2, 1)
             assert {node for node, _ in reply.error.reasons} == {"n2", "n3"}
             # Told as soon as the silent links are closed, long before the deadline.
-            assert one.loop.time() - began_s < 0.6
-            assert one.values("n1", b"unknown") == [b"v"]
-            await one.heal()
-            await one.wait_until(one.no_hints)
-            assert one.values("n2", b"unknown") == [b"v"]
+            assert cluster.loop.time() - began_s < 0.6
+            assert cluster.values("n1", b"unknown") == [b"v"]
+            await cluster.heal()
+            await cluster.wait_until(cluster.no_hints)
+            assert cluster.values("n2", b"unknown") == [b"v"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_primary_that_does_not_answer_is_told_as_a_primary() -> None:
     """A stand-in has made W full: "2 of 2 replicas answered" would explain nothing."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log", storage={"sync": "always"}) as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", storage={"sync": "always"}) as cluster:
             key = b"k"
-            first, second, third, *_ = one.preference(key)
-            await one.kill(third)
-            one.lives[second].worker.delay_s = 3.0
-            reply = await one.set(first, key, b"v", w=2, pw=2, timeout_ms=400)
+            first, second, third, *_ = cluster.preference(key)
+            await cluster.kill(third)
+            cluster.lives[second].worker.delay_s = 3.0
+            reply = await cluster.set(first, key, b"v", w=2, pw=2, timeout_ms=400)
             assert reply.unknown
             assert isinstance(reply.error, QuorumMissed)
             assert str(reply.error).startswith("1 of 2 primaries answered")
             assert (reply.error.required, reply.error.received) == (2, 1)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_deadline_ends_what_a_slow_replica_does_not_answer() -> None:
@@ -481,23 +488,23 @@ def test_a_deadline_ends_what_a_slow_replica_does_not_answer() -> None:
     "unknown", in time, and the value arrives all the same.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log", storage={"sync": "always"}) as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             for name in ("n2", "n3"):
-                one.lives[name].worker.delay_s = 3.0
-            began_s = one.loop.time()
-            reply = await one.set("n1", b"k", b"v", timeout_ms=400)
-            assert 0.35 < one.loop.time() - began_s < 0.6
+                cluster.lives[name].worker.delay_s = 3.0
+            began_s = cluster.loop.time()
+            reply = await cluster.set("n1", b"k", b"v", timeout_ms=400)
+            assert 0.35 < cluster.loop.time() - began_s < 0.6
             assert reply.unknown
             assert isinstance(reply.error, QuorumMissed)
             assert ("n2", "it did not answer in time") in reply.error.reasons
-            assert (await one.get("n1", b"k")).value == b"v"
+            assert (await cluster.get("n1", b"k")).value == b"v"
             for name in ("n2", "n3"):
-                one.lives[name].worker.delay_s = 0.0
-            await one.wait_until(one.no_hints)
-            assert one.equal()
+                cluster.lives[name].worker.delay_s = 0.0
+            await cluster.wait_until(cluster.no_hints)
+            assert cluster.equal()
 
-    run(story())
+    run(scenario())
 
 
 def test_each_batch_has_its_own_deadline_whatever_their_order() -> None:
@@ -505,24 +512,24 @@ def test_each_batch_has_its_own_deadline_whatever_their_order() -> None:
     time.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log", storage={"sync": "always"}) as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             for name in ("n2", "n3"):
-                one.lives[name].worker.delay_s = 3.0
-            began_s = one.loop.time()
+                cluster.lives[name].worker.delay_s = 3.0
+            began_s = cluster.loop.time()
             ended_s: dict[int, float] = {}
 
             async def write(timeout_ms: int) -> None:
-                reply = await one.set("n1", b"k%d" % timeout_ms, b"v", timeout_ms=timeout_ms)
+                reply = await cluster.set("n1", b"k%d" % timeout_ms, b"v", timeout_ms=timeout_ms)
                 assert reply.unknown
-                ended_s[timeout_ms] = one.loop.time() - began_s
+                ended_s[timeout_ms] = cluster.loop.time() - began_s
 
             await asyncio.gather(*(write(timeout_ms) for timeout_ms in (800, 300, 1500, 600)))
             assert list(ended_s) == [300, 600, 800, 1500]
             for timeout_ms, taken_s in ended_s.items():
                 assert timeout_ms / 1000 <= taken_s < timeout_ms / 1000 + 0.2
 
-    run(story())
+    run(scenario())
 
 
 def test_sync_always_acknowledges_what_w_disks_have() -> None:
@@ -530,39 +537,41 @@ def test_sync_always_acknowledges_what_w_disks_have() -> None:
     when their sync has ended.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log", storage={"sync": "always"}) as one:
-            for name in one.names:
-                one.lives[name].worker.delay_s = 0.1
-            request = one.submit("n1", [(SET, b"k", b"v")])
-            await one.pass_s(0.08)
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
+            for name in cluster.names:
+                cluster.lives[name].worker.delay_s = 0.1
+            request = cluster.submit("n1", [(SET, b"k", b"v")])
+            await cluster.pass_s(0.08)
             assert not request.done
-            (reply,) = await one.answer(request)
+            (reply,) = await cluster.answer(request)
             assert reply.ok
-            one.lives["n1"].worker.delay_s = 5.0
-            (reply,) = await one.answer(one.submit("n1", [(SET, b"k", b"w")]))
+            cluster.lives["n1"].worker.delay_s = 5.0
+            (reply,) = await cluster.answer(cluster.submit("n1", [(SET, b"k", b"w")]))
             assert reply.ok, "two others are W"
-            one.lives["n1"].worker.delay_s = 0.0
+            cluster.lives["n1"].worker.delay_s = 0.0
 
-    run(story())
+    run(scenario())
 
 
 def test_quorums_of_a_request_win_over_those_of_its_bucket() -> None:
     """R and W are the operator's per bucket, and the client's per request."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.isolate("n3")
-            assert (await one.set("n1", b"k", b"v", w=3)).refused
-            assert (await one.set("n1", b"k", b"v", w=2)).ok
-            assert (await one.set("n3", b"k", b"v")).refused
-            assert (await one.set("n3", b"k", b"v", w=1)).ok
-            assert (await one.get("n3", b"k", r=2)).refused
-            error = await one.update("n1", b"k", lambda record: record.put(b"v"), options=RequestOptions(w=3))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.isolate("n3")
+            assert (await cluster.set("n1", b"k", b"v", w=3)).refused
+            assert (await cluster.set("n1", b"k", b"v", w=2)).ok
+            assert (await cluster.set("n3", b"k", b"v")).refused
+            assert (await cluster.set("n3", b"k", b"v", w=1)).ok
+            assert (await cluster.get("n3", b"k", r=2)).refused
+            error = await cluster.update(
+                "n1", b"k", lambda record: record.put(b"v"), options=RequestOptions(w=3)
+            )
             assert isinstance(error, QuorumMissed)
-            await one.heal()
+            await cluster.heal()
 
-    run(story())
+    run(scenario())
 
 
 def test_writes_without_context_through_a_fallback_are_siblings_however_its_hints_go() -> None:
@@ -571,39 +580,39 @@ def test_writes_without_context_through_a_fallback_are_siblings_however_its_hint
     merge dropped it, acknowledged as it was. Cure: the fallback's actor mints, on what is kept.
     """
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
-            primaries, others = fallbacks(one, b"k")
-            fallback_node = one.node(others[0])
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
+            primaries, others = fallbacks(cluster, b"k")
+            fallback_node = cluster.node(others[0])
 
             async def put(value: bytes) -> None:
-                await one.plain(others[0]).write(
+                await cluster.plain(others[0]).write(
                     b"0", b"k", value, context=None, metadata=b"", options=RequestOptions()
                 )
 
             for name in primaries:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
             await put(b"a")
             await put(b"b")
-            assert sorted(payloads(one.kept(others[0], b"k"))) == [b"a", b"b"]
+            assert sorted(payloads(cluster.kept(others[0], b"k"))) == [b"a", b"b"]
             for name in primaries:
-                await one.restart(name, agreed=False)
-            await one.wait_until(one.no_hints, "hints are delivered")
+                await cluster.restart(name, agreed=False)
+            await cluster.wait_until(cluster.no_hints, "hints are delivered")
             for name in primaries:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
             await put(b"c")
-            actors = {actor for actor, _ in dots(one.kept(others[0], b"k"))}
+            actors = {actor for actor, _ in dots(cluster.kept(others[0], b"k"))}
             assert fallback_node.store.actor not in actors
             for name in primaries:
-                await one.restart(name, agreed=False)
-            await one.wait_until(one.no_hints, "hints are delivered")
-            await one.repair()
-            assert one.equal()
-            assert sorted(one.values(primaries[0], b"k")) == [b"a", b"b", b"c"]
+                await cluster.restart(name, agreed=False)
+            await cluster.wait_until(cluster.no_hints, "hints are delivered")
+            await cluster.repair()
+            assert cluster.equal()
+            assert sorted(cluster.values(primaries[0], b"k")) == [b"a", b"b", b"c"]
 
-    run(story())
+    run(scenario())
 
 
 def test_an_update_that_is_kept_in_part_is_answered() -> None:
@@ -611,31 +620,31 @@ def test_an_update_that_is_kept_in_part_is_answered() -> None:
     other one fails: whoever is last says so, and that it may have been applied.
     """
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            primaries, others = fallbacks(one, b"k")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            primaries, others = fallbacks(cluster, b"k")
             for name in primaries:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
             me = others[0]
-            own = next(key for key in KEYS if me in one.preference(key)[:3])
+            own = next(key for key in KEYS if me in cluster.preference(key)[:3])
 
             def fail(*arguments: object) -> int:
                 raise StorageFull("no room for hints")
 
-            one.hint_engines[me].put_many = fail  # type: ignore[method-assign]
+            cluster.hint_engines[me].put_many = fail  # type: ignore[method-assign]
 
             def change(transaction: Transaction) -> None:
                 for key in (own, b"k"):
                     transaction.key(key).put(b"v")
 
             with pytest.raises(StorageError) as failure:
-                await one.transact(me, change, options=RequestOptions(r=1, w=1))
+                await cluster.transact(me, change, options=RequestOptions(r=1, w=1))
             assert failure.value.maybe_applied, "one of the two keys is written"
-            assert one.values(me, own) == [b"v"]
-            del one.hint_engines[me].put_many
+            assert cluster.values(me, own) == [b"v"]
+            del cluster.hint_engines[me].put_many
 
-    run(story())
+    run(scenario())
 
 
 def test_stamps_from_too_far_ahead_are_taken_by_nobody_and_their_writer_is_told_why() -> None:
@@ -643,23 +652,23 @@ def test_stamps_from_too_far_ahead_are_taken_by_nobody_and_their_writer_is_told_
     keep its write, and gets no acknowledgement for it until the clocks agree.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            one.lives["n1"].clock.offset_ms = 2000
-            reply = await one.set("n1", b"k", b"ahead")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            cluster.lives["n1"].clock.offset_ms = 2000
+            reply = await cluster.set("n1", b"k", b"ahead")
             assert reply.unknown
             assert isinstance(reply.error, QuorumMissed)
             ((node, reason),) = set(reply.error.reasons)
             assert node == "this node"
             assert "ms ahead of those of the other nodes" in reason
-            assert one.holds("n2", b"k") == one.holds("n3", b"k") == b""
-            assert (await one.set("n2", b"k", b"right")).ok
-            one.lives["n1"].clock.offset_ms = 0
-            await one.pass_s(2.5)
-            await one.settle()
-            assert set(one.values("n2", b"k")) == {b"ahead", b"right"}
+            assert cluster.holds("n2", b"k") == cluster.holds("n3", b"k") == b""
+            assert (await cluster.set("n2", b"k", b"right")).ok
+            cluster.lives["n1"].clock.offset_ms = 0
+            await cluster.pass_s(2.5)
+            await cluster.settle()
+            assert set(cluster.values("n2", b"k")) == {b"ahead", b"right"}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_hint_that_finds_no_room_is_refused_by_itself() -> None:
@@ -667,15 +676,15 @@ def test_a_hint_that_finds_no_room_is_refused_by_itself() -> None:
     has refused reaches nobody, or a client would read what was never written (D3).
     """
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            primaries, others = fallbacks(one, b"k")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            primaries, others = fallbacks(cluster, b"k")
             me = others[0]
-            second = next(key for key in KEYS if one.preference(key) == one.preference(b"k"))
+            second = next(key for key in KEYS if cluster.preference(key) == cluster.preference(b"k"))
             for name in primaries:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            store = one.hint_engines[me]
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            store = cluster.hint_engines[me]
             write = store.put_many
             calls: list[int] = []
 
@@ -686,21 +695,21 @@ def test_a_hint_that_finds_no_room_is_refused_by_itself() -> None:
                 return write(items, space)
 
             store.put_many = fail_later  # type: ignore[method-assign]
-            replies = await one.answer(one.submit(me, [(SET, b"k", b"v"), (SET, second, b"v")]))
+            replies = await cluster.answer(cluster.submit(me, [(SET, b"k", b"v"), (SET, second, b"v")]))
             assert len(calls) > 1
             assert [reply.ok for reply in replies] == [True, False]
             assert replies[1].refused
-            (reply,) = await one.answer(one.submit(me, [(SET, b"k", b"w")]))
+            (reply,) = await cluster.answer(cluster.submit(me, [(SET, b"k", b"w")]))
             assert reply.refused
             del store.put_many
-            assert payloads(one.kept(me, b"k")) == [b"v"]
+            assert payloads(cluster.kept(me, b"k")) == [b"v"]
             for name in primaries:
-                await one.restart(name, agreed=False)
-            await one.wait_until(one.no_hints)
-            assert any(one.values(name, b"k") == [b"v"] for name in primaries)
-            assert not any(one.holds(name, second) for name in primaries)
+                await cluster.restart(name, agreed=False)
+            await cluster.wait_until(cluster.no_hints)
+            assert any(cluster.values(name, b"k") == [b"v"] for name in primaries)
+            assert not any(cluster.holds(name, second) for name in primaries)
 
-    run(story())
+    run(scenario())
 
 
 def test_reads_are_answered_beside_an_unreadable_hint_where_hints_cannot_be_written() -> None:
@@ -708,27 +717,27 @@ def test_reads_are_answered_beside_an_unreadable_hint_where_hints_cannot_be_writ
     answered all the same, and from the primaries that are left they get the value.
     """
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            (first, second, down), (me, *_) = fallbacks(one, b"k")
-            await one.kill(down)
-            mine = next(key for key in KEYS if me in one.preference(key)[:3])
-            assert (await one.set(first, b"k", b"v", w=3)).ok
-            assert payloads(one.kept(me, b"k")) == [b"v"]
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            (first, second, down), (me, *_) = fallbacks(cluster, b"k")
+            await cluster.kill(down)
+            mine = next(key for key in KEYS if me in cluster.preference(key)[:3])
+            assert (await cluster.set(first, b"k", b"v", w=3)).ok
+            assert payloads(cluster.kept(me, b"k")) == [b"v"]
 
             def fail(*rest: object) -> int:
                 raise StorageFailed("a sync failed")
 
-            store = one.hint_engines[me]
+            store = cluster.hint_engines[me]
             store.put_many = store.remove = fail  # type: ignore[method-assign]
-            store.spoil(OwnerRange(NodeId(down)).place(one.digest(b"k")))
+            store.spoil(OwnerRange(NodeId(down)).place(cluster.digest(b"k")))
             for name in (first, second, me):
-                assert (await one.get(name, b"k", r=3)).value == b"v"
-            value = await one.connect(me).call(b"MGET", b"k", mine)
+                assert (await cluster.get(name, b"k", r=3)).value == b"v"
+            value = await cluster.connect(me).call(b"MGET", b"k", mine)
             assert value == b"*2\r\n$1\r\nv\r\n$-1\r\n"
-            assert one.node(me).hints.statistics().present == 1
+            assert cluster.node(me).hints.statistics().present == 1
 
-    run(story())
+    run(scenario())
 
 
 def test_replicas_span_the_zones_and_a_whole_zone_may_go_down_and_come_back() -> None:
@@ -736,53 +745,55 @@ def test_replicas_span_the_zones_and_a_whole_zone_may_go_down_and_come_back() ->
     made good afterwards.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         zones = ["a", "b", "a", "b", "a"]
-        async with cluster(5, engine="log", zones=zones, partitions=64) as one:
-            zone_of = dict(zip(one.names, zones, strict=True))
+        async with Cluster(5, engine="log", zones=zones, partitions=64) as cluster:
+            zone_of = dict(zip(cluster.names, zones, strict=True))
             for key in KEYS:
-                assert {zone_of[name] for name in one.preference(key)[:3]} == {"a", "b"}
-            assert all(reply.ok for reply in await one.answer(one.submit("n1", writes(b"before"))))
+                assert {zone_of[name] for name in cluster.preference(key)[:3]} == {"a", "b"}
+            assert all(reply.ok for reply in await cluster.answer(cluster.submit("n1", writes(b"before"))))
             for zone, entry in (("b", "n1"), ("a", "n2")):
-                lost = [name for name in one.names if zone_of[name] == zone]
+                lost = [name for name in cluster.names if zone_of[name] == zone]
                 for name in lost:
-                    one.crash(name)
-                await one.wait_until(one.is_agreed)
+                    cluster.crash(name)
+                await cluster.wait_until(cluster.is_agreed)
                 for value in (b"first", b"second"):
-                    replies = await one.answer(one.submit(entry, writes(value + zone.encode())))
+                    replies = await cluster.answer(cluster.submit(entry, writes(value + zone.encode())))
                     assert all(reply.ok for reply in replies)
-                replies = await one.answer(one.submit(entry, [(GET, key, b"") for key in KEYS]))
+                replies = await cluster.answer(cluster.submit(entry, [(GET, key, b"") for key in KEYS]))
                 assert [reply.value for reply in replies] == [b"second" + zone.encode()] * len(KEYS)
                 for name in lost:
-                    await one.restart(name, agreed=False)
-                await one.settle()
+                    await cluster.restart(name, agreed=False)
+                await cluster.settle()
                 for key in KEYS:
-                    for name in one.preference(key)[:3]:
-                        assert one.values(name, key)[0] == b"second" + zone.encode()
+                    for name in cluster.preference(key)[:3]:
+                        assert cluster.values(name, key)[0] == b"second" + zone.encode()
 
-    run(story())
+    run(scenario())
 
 
 def test_nodes_are_restarted_one_after_the_other_and_no_request_fails_at_the_others() -> None:
     """A rolling upgrade is nothing that clients notice, but for what was in flight to the one that goes."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
             written = 0
-            for name in one.names:
-                await one.stop(name)
-                await one.wait_until(one.is_agreed)
-                entries = [other for other in one.names if other != name]
+            for name in cluster.names:
+                await cluster.stop(name)
+                await cluster.wait_until(cluster.is_agreed)
+                entries = [other for other in cluster.names if other != name]
                 for step in range(10):
                     keys = [b"key-%d" % (written + number) for number in range(5)]
                     written += 5
                     entry = entries[step % 2]
-                    assert all(r.ok for r in await one.answer(one.submit(entry, [(SET, k, k) for k in keys])))
-                    (reply,) = await one.answer(one.submit(entries[0], [(GET, keys[-1], b"")]))
+                    assert all(
+                        r.ok for r in await cluster.answer(cluster.submit(entry, [(SET, k, k) for k in keys]))
+                    )
+                    (reply,) = await cluster.answer(cluster.submit(entries[0], [(GET, keys[-1], b"")]))
                     assert reply.value == keys[-1]
-                await one.restart(name)
-            await one.wait_until(one.no_hints)
-            assert one.equal(), one.differences()
-            assert len(one.local_replica("n1")) == written
+                await cluster.restart(name)
+            await cluster.wait_until(cluster.no_hints)
+            assert cluster.equal(), cluster.differences()
+            assert len(cluster.local_replica("n1")) == written
 
-    run(story())
+    run(scenario())

@@ -22,7 +22,7 @@ from sadik.settings import Address
 from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.resp_node import OK
-from tests.node.cluster import SET, Cluster, Ledger, cluster, dots, run
+from tests.node.cluster import SET, Cluster, Ledger, dots, run
 
 KEY = b"k"
 HOUR_MS = 3_600_000
@@ -41,18 +41,18 @@ def spoil(disk: SimFiles, text: bytes, directory: str = "log") -> None:
     assert found, f"{text!r} is nowhere"
 
 
-async def loses(one: Cluster, name: str, how: str, last: bytes) -> None:
+async def loses(cluster: Cluster, name: str, how: str, last: bytes) -> None:
     """Let a node lose what it has of a key whose last value is ``last``."""
     match how:
         case "rot":
-            spoil(one.lives[name].disk, last)
+            spoil(cluster.lives[name].disk, last)
         case "wiped disk":
-            one.crash(name)
-            await one.restart(name, files=SimFiles())
+            cluster.crash(name)
+            await cluster.restart(name, files=SimFiles())
         case "power cut":
-            disk = one.crash(name)
+            disk = cluster.crash(name)
             disk.power_cut(random.Random(1), keep="none")
-            await one.restart(name, files=disk)
+            await cluster.restart(name, files=disk)
 
 
 @pytest.mark.parametrize("how", ["rot", "wiped disk", "power cut"])
@@ -61,27 +61,27 @@ def test_z1_a_node_that_lost_its_clock_mints_no_dot_a_second_time(how: str) -> N
     known already, and read repair erases it at A. Here it is another actor after every loss.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         # Each write gets into a segment of its own before it is lost: an interval without a sync.
-        async with cluster(3, engine="log", storage={"sync_interval_ms": 3_600_000}) as one:
+        async with Cluster(3, engine="log", storage={"sync_interval_ms": 3_600_000}) as cluster:
             ledger = Ledger()
-            client = one.connect("n1")
+            client = cluster.connect("n1")
             for number in range(3):
                 assert await client.call(b"SET", KEY, b"number %d" % number) == OK
-            await one.wait_until(one.equal)
-            ledger.look(one)
-            await loses(one, "n1", how, b"number 2")
-            assert await one.connect("n1").call(b"SET", KEY, b"after the loss") == OK
-            ledger.look(one)
-            await one.settle()
-            ledger.look(one)
-            for name in one.names:
-                assert one.values(name, KEY)[0] == b"after the loss"
-                assert set(one.values(name, KEY)) <= {b"after the loss", b"number 2"}
-            for name in one.names:
-                assert (await one.get(name, KEY, r=3)).value == b"after the loss"
+            await cluster.wait_until(cluster.equal)
+            ledger.look(cluster)
+            await loses(cluster, "n1", how, b"number 2")
+            assert await cluster.connect("n1").call(b"SET", KEY, b"after the loss") == OK
+            ledger.look(cluster)
+            await cluster.settle()
+            ledger.look(cluster)
+            for name in cluster.names:
+                assert cluster.values(name, KEY)[0] == b"after the loss"
+                assert set(cluster.values(name, KEY)) <= {b"after the loss", b"number 2"}
+            for name in cluster.names:
+                assert (await cluster.get(name, KEY, r=3)).value == b"after the loss"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("how", ["rot", "wiped disk"])
@@ -90,53 +90,63 @@ def test_z2_what_a_fallback_restores_does_not_bring_an_old_clock_back(how: str) 
     restores the first write from the fallbacks, and A mints its second dot once more.
     """
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
             ledger = Ledger()
-            a, b, c, d, e = one.preference(KEY)
-            await one.isolate(b)
-            one.cut(c)
-            await one.wait_until(lambda: not one.sees(a, c) and not one.sees(a, b))
-            assert (await one.set(a, KEY, b"first", w=3)).ok
-            ledger.look(one)
-            assert one.kept(d, KEY)
-            assert one.kept(e, KEY)
+            a, b, c, d, e = cluster.preference(KEY)
+            await cluster.isolate(b)
+            cluster.cut(c)
+            await cluster.wait_until(lambda: not cluster.sees(a, c) and not cluster.sees(a, b))
+            assert (await cluster.set(a, KEY, b"first", w=3)).ok
+            ledger.look(cluster)
+            assert cluster.kept(d, KEY)
+            assert cluster.kept(e, KEY)
             for name in (d, e):
-                one.cut(name)
-            one.network.heal()
+                cluster.cut(name)
+            cluster.network.heal()
             for name in (d, e):
-                one.cut(name)
-            await one.wait_until(
-                lambda: one.sees(a, b) and one.sees(a, c) and not one.sees(a, d) and not one.sees(a, e)
+                cluster.cut(name)
+            await cluster.wait_until(
+                lambda: (
+                    cluster.sees(a, b)
+                    and cluster.sees(a, c)
+                    and not cluster.sees(a, d)
+                    and not cluster.sees(a, e)
+                )
             )
             for value in (b"second", b"third"):
-                assert (await one.set(a, KEY, value, w=3)).ok
-            ledger.look(one)
+                assert (await cluster.set(a, KEY, value, w=3)).ok
+            ledger.look(cluster)
             # A loses it, and sees only the fallbacks.
             if how == "rot":
-                spoil(one.lives[a].disk, b"third")
+                spoil(cluster.lives[a].disk, b"third")
             else:
-                one.crash(a)
-            one.network.heal()
+                cluster.crash(a)
+            cluster.network.heal()
             for name in (b, c):
-                one.cut(name)
+                cluster.cut(name)
             if how == "wiped disk":
-                await one.restart(a, files=SimFiles(), agreed=False)
-            await one.wait_until(
-                lambda: one.sees(a, d) and one.sees(a, e) and not one.sees(a, b) and not one.sees(a, c)
+                await cluster.restart(a, files=SimFiles(), agreed=False)
+            await cluster.wait_until(
+                lambda: (
+                    cluster.sees(a, d)
+                    and cluster.sees(a, e)
+                    and not cluster.sees(a, b)
+                    and not cluster.sees(a, c)
+                )
             )
-            record = await one.read(a, KEY)
+            record = await cluster.read(a, KEY)
             if not isinstance(record, Exception):
                 assert record.payload in (b"first", b"")
-            error = await one.update(a, KEY, lambda record: record.put(b"fourth"))
+            error = await cluster.update(a, KEY, lambda record: record.put(b"fourth"))
             assert error is None
-            ledger.look(one)
-            await one.settle()
-            ledger.look(one)
+            ledger.look(cluster)
+            await cluster.settle()
+            ledger.look(cluster)
             for name in (a, b, c):
-                assert one.values(name, KEY) == [b"fourth", b"third"]
+                assert cluster.values(name, KEY) == [b"fourth", b"third"]
 
-    run(story())
+    run(scenario())
 
 
 def test_z3_a_merge_that_meets_a_read_error_does_not_take_it_for_nothing() -> None:
@@ -144,40 +154,40 @@ def test_z3_a_merge_that_meets_a_read_error_does_not_take_it_for_nothing() -> No
     if nothing had been there, and the next local write claims to have seen what was lost.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
             ledger = Ledger()
-            a, b, _ = one.preference(KEY)
-            await one.isolate(a)
+            a, b, _ = cluster.preference(KEY)
+            await cluster.isolate(a)
             # On B and C alone.
-            assert (await one.set(b, KEY, b"acknowledged")).ok
-            ledger.look(one)
-            spoil(one.lives[b].disk, b"acknowledged")
-            before = one.node(b).store.actor
+            assert (await cluster.set(b, KEY, b"acknowledged")).ok
+            ledger.look(cluster)
+            spoil(cluster.lives[b].disk, b"acknowledged")
+            before = cluster.node(b).store.actor
             # A's write reaches B alone: a merge, not a write of B's own.
-            assert (await one.set(a, KEY, b"from a", w=1)).ok
+            assert (await cluster.set(a, KEY, b"from a", w=1)).ok
             (item,) = [
-                (digest, _name(one, KEY), stored)
-                for digest, stored in one.local_replica(a).items()
-                if digest == one.digest(KEY)
+                (digest, _name(cluster, KEY), stored)
+                for digest, stored in cluster.local_replica(a).items()
+                if digest == cluster.digest(KEY)
             ]
-            one.node(b).store.merge_items([item])
-            assert one.node(b).store.actor != before
+            cluster.node(b).store.merge_items([item])
+            assert cluster.node(b).store.actor != before
             # The next write at B does not replace what B has not seen.
-            assert (await one.set(b, KEY, b"from b")).ok
-            assert one.node(b).store.actor in {actor for actor, _ in dots(one.holds(b, KEY))}
-            await one.settle()
-            ledger.look(one)
-            for name in one.names:
-                found = one.values(name, KEY)
+            assert (await cluster.set(b, KEY, b"from b")).ok
+            assert cluster.node(b).store.actor in {actor for actor, _ in dots(cluster.holds(b, KEY))}
+            await cluster.settle()
+            ledger.look(cluster)
+            for name in cluster.names:
+                found = cluster.values(name, KEY)
                 assert found[0] == b"from b"
                 assert b"acknowledged" in found
 
-    run(story())
+    run(scenario())
 
 
-def _name(one: Cluster, key: bytes) -> bytes:
-    return one.node("n1").store.records([(one.node("n1").buckets.get(b"0"), key)])[b"0", key].name
+def _name(cluster: Cluster, key: bytes) -> bytes:
+    return cluster.node("n1").store.records([(cluster.node("n1").buckets.get(b"0"), key)])[b"0", key].name
 
 
 def test_z4_a_tombstone_that_a_fallback_hands_over_late_leaves_the_new_value_alone() -> None:
@@ -185,30 +195,30 @@ def test_z4_a_tombstone_that_a_fallback_hands_over_late_leaves_the_new_value_alo
     tombstone comes. It has a dot of its own and hides what it has seen, nothing else.
     """
 
-    async def story() -> None:
-        async with cluster(5, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log") as cluster:
             ledger = Ledger()
-            first, _, third, fallback_node, _ = one.preference(KEY)
-            assert (await one.set(first, KEY, b"created", w=3)).ok
-            await one.kill(third)
-            assert await one.update(first, KEY, lambda record: record.delete()) is None
-            await one.wait_until(lambda: bool(one.kept(fallback_node, KEY)))
-            tombstone = one.kept(fallback_node, KEY)
+            first, _, third, fallback_node, _ = cluster.preference(KEY)
+            assert (await cluster.set(first, KEY, b"created", w=3)).ok
+            await cluster.kill(third)
+            assert await cluster.update(first, KEY, lambda record: record.delete()) is None
+            await cluster.wait_until(lambda: bool(cluster.kept(fallback_node, KEY)))
+            tombstone = cluster.kept(fallback_node, KEY)
             assert versions.is_dead(tombstone)
             # The stand-in is away while the key is written anew, and hands over when it is back.
-            await one.isolate(fallback_node, *[name for name in one.lives if name != fallback_node])
-            assert (await one.set(first, KEY, b"new")).ok
-            await one.restart(third, agreed=False)
-            await one.wait_until(lambda: one.sees(first, third))
-            assert (await one.set(first, KEY, b"newer", w=3)).ok
-            ledger.look(one)
-            await one.settle()
-            ledger.look(one)
-            for name in one.preference(KEY)[:3]:
-                assert one.values(name, KEY) == [b"newer"]
-            assert (await one.get(third, KEY, r=3)).value == b"newer"
+            await cluster.isolate(fallback_node, *[name for name in cluster.lives if name != fallback_node])
+            assert (await cluster.set(first, KEY, b"new")).ok
+            await cluster.restart(third, agreed=False)
+            await cluster.wait_until(lambda: cluster.sees(first, third))
+            assert (await cluster.set(first, KEY, b"newer", w=3)).ok
+            ledger.look(cluster)
+            await cluster.settle()
+            ledger.look(cluster)
+            for name in cluster.preference(KEY)[:3]:
+                assert cluster.values(name, KEY) == [b"newer"]
+            assert (await cluster.get(third, KEY, r=3)).value == b"newer"
 
-    run(story())
+    run(scenario())
 
 
 def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() -> None:
@@ -216,40 +226,40 @@ def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() ->
     and a copy of it that comes all the same hides nothing new.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = {"horizon_ms": 6 * HOUR_MS}
-        async with cluster(5, engine="log", limits=limits) as one:
-            first, second, third, fallback_node, _ = one.preference(KEY)
-            assert (await one.set(first, KEY, b"created", w=3)).ok
-            await one.kill(third)
-            assert await one.update(first, KEY, lambda record: record.delete()) is None
-            await one.wait_until(lambda: bool(one.kept(fallback_node, KEY)))
-            tombstone = one.kept(fallback_node, KEY)
-            await one.wait_until(lambda: bool(one.holds(second, KEY)))
-            for life in one.lives.values():
+        async with Cluster(5, engine="log", limits=limits) as cluster:
+            first, second, third, fallback_node, _ = cluster.preference(KEY)
+            assert (await cluster.set(first, KEY, b"created", w=3)).ok
+            await cluster.kill(third)
+            assert await cluster.update(first, KEY, lambda record: record.delete()) is None
+            await cluster.wait_until(lambda: bool(cluster.kept(fallback_node, KEY)))
+            tombstone = cluster.kept(fallback_node, KEY)
+            await cluster.wait_until(lambda: bool(cluster.holds(second, KEY)))
+            for life in cluster.lives.values():
                 life.clock.offset_ms = 7 * HOUR_MS
             for name in (first, second):
-                node = one.node(name)
-                await one.wait_until(lambda node=node: not node.collect(), within_s=200)
-                assert one.holds(name, KEY), "not reaped while a primary has not heard of it"
-            hints = one.node(fallback_node).hints
-            await one.wait_until(lambda: hints.statistics().expired == 1, within_s=120)
-            assert (await one.set(first, KEY, b"new")).ok
+                node = cluster.node(name)
+                await cluster.wait_until(lambda node=node: not node.collect(), within_s=200)
+                assert cluster.holds(name, KEY), "not reaped while a primary has not heard of it"
+            hints = cluster.node(fallback_node).hints
+            await cluster.wait_until(lambda: hints.statistics().expired == 1, within_s=120)
+            assert (await cluster.set(first, KEY, b"new")).ok
             # The primary was away for longer than deletes are remembered: its old data may not come back.
             with pytest.raises(WrongFormat, match="away"):
-                await one.restart(third, offset_ms=7 * HOUR_MS)
-            await one.restart(third, files=SimFiles(), offset_ms=7 * HOUR_MS)
-            await one.settle()
+                await cluster.restart(third, offset_ms=7 * HOUR_MS)
+            await cluster.restart(third, files=SimFiles(), offset_ms=7 * HOUR_MS)
+            await cluster.settle()
             assert hints.statistics().expired == 1
             for name in (first, second, third):
-                assert one.values(name, KEY) == [b"new"]
-            one.node(third).store.merge_items([(one.digest(KEY), _name(one, KEY), tombstone)])
-            await one.settle()
+                assert cluster.values(name, KEY) == [b"new"]
+            cluster.node(third).store.merge_items([(cluster.digest(KEY), _name(cluster, KEY), tombstone)])
+            await cluster.settle()
             for name in (first, second, third):
-                assert one.values(name, KEY) == [b"new"]
-                assert (await one.get(name, KEY, r=3)).value == b"new"
+                assert cluster.values(name, KEY) == [b"new"]
+                assert (await cluster.get(name, KEY, r=3)).value == b"new"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_delete_is_remembered_until_who_was_cut_off_has_heard_of_it() -> None:
@@ -257,22 +267,24 @@ def test_a_delete_is_remembered_until_who_was_cut_off_has_heard_of_it() -> None:
     brought the deleted value back to all replicas.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as cluster:
             # Until all nodes have said that they hold nothing but what is theirs.
-            await one.wait_until(lambda: all(life.node.moves.is_over() for life in one.lives.values()))
-            await one.delete_behind("n3", KEY)
-            await one.collect(7)
-            await one.heal()
-            await one.settle()
-            for name in one.names:
-                assert one.values(name, KEY) == []
-            await one.collect(7.4)
-            assert all(one.holds(name, KEY) for name in one.names)
-            await one.collect(8)
-            assert not any(one.holds(name, KEY) for name in one.names)
+            await cluster.wait_until(
+                lambda: all(life.node.moves.is_over() for life in cluster.lives.values())
+            )
+            await cluster.delete_behind("n3", KEY)
+            await cluster.collect(7)
+            await cluster.heal()
+            await cluster.settle()
+            for name in cluster.names:
+                assert cluster.values(name, KEY) == []
+            await cluster.collect(7.4)
+            assert all(cluster.holds(name, KEY) for name in cluster.names)
+            await cluster.collect(8)
+            assert not any(cluster.holds(name, KEY) for name in cluster.names)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("how", ["delete", "replace"])
@@ -281,11 +293,11 @@ def test_an_old_value_that_goes_now_is_gone_everywhere(how: str) -> None:
     than ten days that another node, or a later run, deleted stayed on all other replicas, and came back.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as one:
-            assert (await one.set("n1", KEY, b"old", w=3)).ok
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", limits={"horizon_ms": 6 * HOUR_MS}) as cluster:
+            assert (await cluster.set("n1", KEY, b"old", w=3)).ok
             for hours in (7, 8):
-                await one.collect(hours)
+                await cluster.collect(hours)
 
             def change(record: Record) -> None:
                 if how == "delete":
@@ -293,16 +305,18 @@ def test_an_old_value_that_goes_now_is_gone_everywhere(how: str) -> None:
                 else:
                     record.put(b"new")
 
-            one.cut("n3")
-            await one.wait_until(lambda: not one.sees("n2", "n3"))
-            assert await one.update("n2", KEY, change) is None
-            await one.collect(8.1)
-            await one.heal()
-            await one.settle()
+            cluster.cut("n3")
+            await cluster.wait_until(lambda: not cluster.sees("n2", "n3"))
+            assert await cluster.update("n2", KEY, change) is None
+            await cluster.collect(8.1)
+            await cluster.heal()
+            await cluster.settle()
             left = [b"new"] if how == "replace" else []
-            assert {name: one.values(name, KEY) for name in one.names} == dict.fromkeys(one.names, left)
+            assert {name: cluster.values(name, KEY) for name in cluster.names} == dict.fromkeys(
+                cluster.names, left
+            )
 
-    run(story())
+    run(scenario())
 
 
 def test_a_run_before_the_clock_was_set_does_not_count_as_a_long_absence() -> None:
@@ -310,18 +324,18 @@ def test_a_run_before_the_clock_was_set_does_not_count_as_a_long_absence() -> No
     operator told to move the data away.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            await one.stop("n3")
-            await one.restart("n3", offset_ms=1000 - EPOCH_MS, agreed=False)
-            await one.pass_s(2)
-            await one.stop("n3")
-            await one.restart("n3")
-            await one.stop("n3")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.stop("n3")
+            await cluster.restart("n3", offset_ms=1000 - EPOCH_MS, agreed=False)
+            await cluster.pass_s(2)
+            await cluster.stop("n3")
+            await cluster.restart("n3")
+            await cluster.stop("n3")
             with pytest.raises(WrongFormat, match="away for 241 hours"):
-                await one.restart("n3", offset_ms=241 * HOUR_MS)
+                await cluster.restart("n3", offset_ms=241 * HOUR_MS)
 
-    run(story())
+    run(scenario())
 
 
 def test_z5_a_restored_backup_mints_under_another_actor_and_is_brought_up_to_date() -> None:
@@ -329,28 +343,28 @@ def test_z5_a_restored_backup_mints_under_another_actor_and_is_brought_up_to_dat
     it would mint the same dots for other values.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
             ledger = Ledger()
-            assert (await one.set("n3", KEY, b"before the backup", w=3)).ok
-            backup = one.lives["n3"].disk.fork()
+            assert (await cluster.set("n3", KEY, b"before the backup", w=3)).ok
+            backup = cluster.lives["n3"].disk.fork()
             for number in range(3):
-                assert (await one.set("n3", KEY, b"number %d" % number)).ok
-            await one.wait_until(one.equal)
-            ledger.look(one)
-            actor = one.node("n3").store.actor
-            one.crash("n3")
-            node = await one.restart("n3", files=backup)
+                assert (await cluster.set("n3", KEY, b"number %d" % number)).ok
+            await cluster.wait_until(cluster.equal)
+            ledger.look(cluster)
+            actor = cluster.node("n3").store.actor
+            cluster.crash("n3")
+            node = await cluster.restart("n3", files=backup)
             assert node.store.actor != actor
-            assert one.values("n3", KEY) == [b"before the backup"]
-            assert (await one.set("n3", KEY, b"after", w=1)).ok
-            ledger.look(one)
-            await one.settle()
-            ledger.look(one)
-            for name in one.names:
-                assert set(one.values(name, KEY)) == {b"number 2", b"after"}
+            assert cluster.values("n3", KEY) == [b"before the backup"]
+            assert (await cluster.set("n3", KEY, b"after", w=1)).ok
+            ledger.look(cluster)
+            await cluster.settle()
+            ledger.look(cluster)
+            for name in cluster.names:
+                assert set(cluster.values(name, KEY)) == {b"number 2", b"after"}
 
-    run(story())
+    run(scenario())
 
 
 def test_z5_a_cloned_directory_is_refused_beside_the_node_that_it_was_copied_from() -> None:
@@ -358,29 +372,29 @@ def test_z5_a_cloned_directory_is_refused_beside_the_node_that_it_was_copied_fro
     other one is alone and serves nobody.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            assert (await one.set("n3", KEY, b"v", w=3)).ok
-            one.names.append("clone")
-            one.configs["clone"] = replace(one.configs["n3"], peer=Address("127.0.0.1", 7100))
-            original = one.node("n3")
-            clone = await one.open("clone", files=original_disk(one).fork())
-            await one.pass_s(3.0)
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            assert (await cluster.set("n3", KEY, b"v", w=3)).ok
+            cluster.names.append("clone")
+            cluster.configs["clone"] = replace(cluster.configs["n3"], peer=Address("127.0.0.1", 7100))
+            original = cluster.node("n3")
+            clone = await cluster.open("clone", files=original_disk(cluster).fork())
+            await cluster.pass_s(3.0)
             for name in ("n1", "n2"):
-                assert one.node(name).members._links[NodeId("n3")].actor == original.store.actor
+                assert cluster.node(name).members._links[NodeId("n3")].actor == original.store.actor
             assert not any(clone.transport.is_up(NodeId(name)) for name in ("n1", "n2"))
-            assert (await one.set("clone", KEY, b"w")).refused
-            assert (await one.get("clone", KEY)).refused
+            assert (await cluster.set("clone", KEY, b"w")).refused
+            assert (await cluster.get("clone", KEY)).refused
             assert not original.members.fault
-            assert (await one.set("n3", KEY, b"x", w=3)).ok
-            await one.stop("clone")
-            one.names.remove("clone")
+            assert (await cluster.set("n3", KEY, b"x", w=3)).ok
+            await cluster.stop("clone")
+            cluster.names.remove("clone")
 
-    run(story())
+    run(scenario())
 
 
-def original_disk(one: Cluster) -> SimFiles:
-    return one.lives["n3"].disk
+def original_disk(cluster: Cluster) -> SimFiles:
+    return cluster.lives["n3"].disk
 
 
 def test_after_a_failed_sync_a_node_refuses_and_its_next_run_is_another_actor() -> None:
@@ -388,68 +402,68 @@ def test_after_a_failed_sync_a_node_refuses_and_its_next_run_is_another_actor() 
     on, and the reopened directory mints as somebody else (S6).
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log", storage={"sync": "always"}) as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
             ledger = Ledger()
-            assert (await one.set("n1", KEY, b"before", w=3)).ok
-            actor = one.node("n1").store.actor
-            one.lives["n1"].disk.inject(Fault("sync", errno.EIO, path="*/log/*", loses=True))
-            reply = await one.set("n1", KEY, b"unknown", w=3)
+            assert (await cluster.set("n1", KEY, b"before", w=3)).ok
+            actor = cluster.node("n1").store.actor
+            cluster.lives["n1"].disk.inject(Fault("sync", errno.EIO, path="*/log/*", loses=True))
+            reply = await cluster.set("n1", KEY, b"unknown", w=3)
             assert reply.unknown
-            ledger.look(one)
-            assert not (await one.set("n1", KEY, b"refused")).ok
-            assert (await one.set("n2", KEY, b"elsewhere")).ok
-            one.lives["n1"].disk.clear_faults()
-            disk = one.crash("n1")
+            ledger.look(cluster)
+            assert not (await cluster.set("n1", KEY, b"refused")).ok
+            assert (await cluster.set("n2", KEY, b"elsewhere")).ok
+            cluster.lives["n1"].disk.clear_faults()
+            disk = cluster.crash("n1")
             disk.power_cut(random.Random(2), keep="none")
-            node = await one.restart("n1", files=disk)
+            node = await cluster.restart("n1", files=disk)
             assert node.store.actor != actor
-            assert (await one.set("n1", KEY, b"after")).ok
-            await one.settle()
-            ledger.look(one)
-            assert one.values("n1", KEY)[0] == b"after"
+            assert (await cluster.set("n1", KEY, b"after")).ok
+            await cluster.settle()
+            ledger.look(cluster)
+            assert cluster.values("n1", KEY)[0] == b"after"
 
-    run(story())
+    run(scenario())
 
 
 def test_writes_of_one_node_through_all_its_runs_never_share_a_dot() -> None:
     """Clock back, lost tail, wiped disk: none of them is a way to the same actor and stamp again (M3, D1)."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
             ledger = Ledger()
             rng = random.Random(5)
             for number in range(12):
-                assert (await one.set("n1", KEY, b"%d" % number)).ok
-                ledger.look(one)
-                disk = one.crash("n1")
+                assert (await cluster.set("n1", KEY, b"%d" % number)).ok
+                ledger.look(cluster)
+                disk = cluster.crash("n1")
                 if number % 3 == 0:
                     disk.power_cut(rng)
                 files = SimFiles() if number % 5 == 4 else disk
-                await one.restart("n1", files=files, offset_ms=-100 * (number % 4))
+                await cluster.restart("n1", files=files, offset_ms=-100 * (number % 4))
                 await asyncio.sleep(0)
-            await one.settle()
-            ledger.look(one)
-            assert (await one.get("n2", KEY, r=3)).value is not None
+            await cluster.settle()
+            ledger.look(cluster)
+            assert (await cluster.get("n2", KEY, r=3)).value is not None
 
-    run(story())
+    run(scenario())
 
 
 def test_an_acknowledged_write_outlives_the_loss_of_its_coordinator_for_ever() -> None:
     """W=2 of three: one disk may burn, any one."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
             keys = [b"key-%d" % number for number in range(100)]
-            replies = await one.answer(one.submit("n1", [(SET, key, key) for key in keys]))
+            replies = await cluster.answer(cluster.submit("n1", [(SET, key, key) for key in keys]))
             assert all(reply.ok for reply in replies)
-            one.crash("n1")
-            await one.restart("n1", files=SimFiles())
+            cluster.crash("n1")
+            await cluster.restart("n1", files=SimFiles())
             for key in keys:
-                record = await one.read("n1", key, options=RequestOptions(r=2))
+                record = await cluster.read("n1", key, options=RequestOptions(r=2))
                 assert not isinstance(record, Exception)
                 assert record.payload == key
-            await one.settle()
-            assert len(one.local_replica("n1")) == len(keys)
+            await cluster.settle()
+            assert len(cluster.local_replica("n1")) == len(keys)
 
-    run(story())
+    run(scenario())

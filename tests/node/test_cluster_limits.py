@@ -17,7 +17,7 @@ from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.quorums.options import RequestOptions
-from tests.node.cluster import BUCKET, Cluster, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 KEY = b"k"
 
@@ -25,70 +25,72 @@ KEY = b"k"
 def test_an_update_has_one_deadline_and_not_one_for_its_read_and_one_for_its_write() -> None:
     """The others answer the read in time, and then not any more."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         peers = {"peer_timeout_ms": 30_000, "heartbeat_interval_ms": 1000, "takeover_ms": 10_000}
-        async with cluster(3, peers=peers) as one:
-            client = one.connect("n1")
+        async with Cluster(3, peers=peers) as cluster:
+            client = cluster.connect("n1")
             assert await client.call(b"APPEND", KEY, b"v") == b":1\r\n"
-            one.delay = lambda: 0.3
-            began = one.loop.time()
+            cluster.delay = lambda: 0.3
+            began = cluster.loop.time()
             client.send(b"APPEND k w\r\n")
-            await one.wait_until(lambda: one.values("n1", KEY) == [b"vw"])
-            one.cut("n1")
+            await cluster.wait_until(lambda: cluster.values("n1", KEY) == [b"vw"])
+            cluster.cut("n1")
             reply = (await client.wait(2))[-1]
-            took_s = one.loop.time() - began
+            took_s = cluster.loop.time() - began
             assert b"may have been applied" in reply
             assert took_s < 1.3
-            one.delay = None
+            cluster.delay = None
 
-    run(story())
+    run(scenario())
 
 
 def test_what_was_read_too_late_is_not_written() -> None:
     """Deadlines are looked at now and then, and an answer may come in between."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", KEY, b"v", w=3)).ok
-            coordinator = one.node("n1")
-            bucket = one.node("n1").buckets.get(BUCKET)
-            (record,) = one.node("n1").store.records([(bucket, KEY)]).values()
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", KEY, b"v", w=3)).ok
+            coordinator = cluster.node("n1")
+            bucket = cluster.node("n1").buckets.get(BUCKET)
+            (record,) = cluster.node("n1").store.records([(bucket, KEY)]).values()
             record.put(b"w", -1)
-            now_ns = one.node("n1").clock.monotonic_ns()
+            now_ns = cluster.node("n1").clock.monotonic_ns()
             refusals = coordinator.batches.updates.commit(
                 [record], RequestOptions(), now_ns, lambda failures: None, False
             )
             assert "nothing was done" in str(refusals)
-            assert one.values("n1", KEY) == [b"v"]
+            assert cluster.values("n1", KEY) == [b"v"]
 
-    run(story())
+    run(scenario())
 
 
 def test_updates_that_are_refused_are_counted_as_refused() -> None:
     """As plain writes are: an operator's alarm looks at them."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             for name in ("n2", "n3"):
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            refused = one.node("n1").instruments.refused
-            assert (await one.set("n1", KEY, b"v")).refused
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            refused = cluster.node("n1").instruments.refused
+            assert (await cluster.set("n1", KEY, b"v")).refused
             assert refused.value == 1
-            client = one.connect("n1")
+            client = cluster.connect("n1")
             assert (await client.call(b"APPEND", KEY, b"v")).startswith(b"-UNAVAILABLE")
-            assert await one.update("n1", KEY, lambda record: record.put(b"v"), options=RequestOptions(r=1))
+            assert await cluster.update(
+                "n1", KEY, lambda record: record.put(b"v"), options=RequestOptions(r=1)
+            )
             assert refused.value == 3
 
-    run(story())
+    run(scenario())
 
 
 def test_what_others_have_sent_counts_while_the_last_one_has_not_answered() -> None:
     """n1 has lost its disk and n3 stands still: each batch of reads keeps megabytes that nobody counts."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         peers = {"in_flight_bytes_max": 4 << 20, "peer_timeout_ms": 5000, "heartbeat_interval_ms": 500}
-        async with cluster(3, peers=peers, limits={"request_timeout_ms": 5000}) as one:
+        async with Cluster(3, peers=peers, limits={"request_timeout_ms": 5000}) as one:
             keys = [b"k%d" % number for number in range(12)]
             for key in keys:
                 assert (await one.set("n2", key, key * 300_000, w=3)).ok
@@ -109,7 +111,7 @@ def test_what_others_have_sent_counts_while_the_last_one_has_not_answered() -> N
             one.network.heal()
             await one.pass_s(10)
 
-    run(story())
+    run(scenario())
 
 
 KEY = b"k"
@@ -121,9 +123,9 @@ def test_a_flush_of_all_that_fails_on_the_way_says_that_some_is_gone(
 ) -> None:
     """The disk takes the first buckets only."""
 
-    async def story() -> None:
-        async with cluster(nodes, engine="log") as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(nodes, engine="log") as cluster:
+            client = cluster.connect("n1")
             for number in (b"5", b"0"):
                 await client.call(b"SELECT", number)
                 assert await client.call(b"SET", KEY, b"v") == b"+OK\r\n"
@@ -139,47 +141,47 @@ def test_a_flush_of_all_that_fails_on_the_way_says_that_some_is_gone(
             assert await client.call(b"GET", KEY) == b"$-1\r\n"
             assert b"may have been applied" in reply
 
-    run(story())
+    run(scenario())
 
 
 @asynccontextmanager
-async def behind(one: Cluster, name: str) -> AsyncIterator[None]:
+async def behind(cluster: Cluster, name: str) -> AsyncIterator[None]:
     """A node knows only the layout that it founded, as after a power cut or in the moment of a commit."""
-    view = one.node(name).members.view
+    view = cluster.node(name).members.view
     old = Layout.founded(view.layout.nodes[0], view.layout.partitions, view.layout.replicas)
-    one.node(name).takeover.on_view(View(view.number + 1, old, NodeId(name), ()))
+    cluster.node(name).takeover.on_view(View(view.number + 1, old, NodeId(name), ()))
     yield
-    one.node(name).takeover.on_view(view)
+    cluster.node(name).takeover.on_view(view)
 
 
 def test_an_http_write_forwarded_by_a_newer_layout_is_not_acknowledged_by_one_node() -> None:
     """W is 3 by the request, and one node has it."""
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            (key,) = one.keys_of(["n1", "n2", "n3"])
-            async with behind(one, "n1"):
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            (key,) = cluster.keys_of(["n1", "n2", "n3"])
+            async with behind(cluster, "n1"):
                 with pytest.raises(Unavailable):
-                    await one.plain("n4").write(
+                    await cluster.plain("n4").write(
                         BUCKET, key, b"v", context=None, metadata=b"", options=RequestOptions(w=3)
                     )
-            assert one.values("n1", key) == []
+            assert cluster.values("n1", key) == []
 
-    run(story())
+    run(scenario())
 
 
 def test_a_command_forwarded_by_a_newer_layout_is_not_acknowledged_by_one_node() -> None:
     """The same for what Redis clients send beside plain SETs."""
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            (key,) = one.keys_of(["n1", "n2", "n3"])
-            client = one.connect("n4")
-            async with behind(one, "n1"):
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            (key,) = cluster.keys_of(["n1", "n2", "n3"])
+            client = cluster.connect("n4")
+            async with behind(cluster, "n1"):
                 assert (await client.call(b"APPEND", key, b"v")).startswith(b"-UNAVAILABLE")
-            assert one.values("n1", key) == []
+            assert cluster.values("n1", key) == []
 
-    run(story())
+    run(scenario())
 
 
 def test_a_bucket_that_a_coordinator_cannot_record_fails_nobody_elses_forward(
@@ -189,15 +191,15 @@ def test_a_bucket_that_a_coordinator_cannot_record_fails_nobody_elses_forward(
     answered.
     """
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            (old,) = one.keys_of(["n1", "n2", "n3"])
-            assert (await one.set("n1", old, b"v")).ok
-            writer, reader = one.connect("n4"), one.connect("n4")
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            (old,) = cluster.keys_of(["n1", "n2", "n3"])
+            assert (await cluster.set("n1", old, b"v")).ok
+            writer, reader = cluster.connect("n4"), cluster.connect("n4")
             await writer.call(b"SADIK.USE", b"new")
             names = (b"%d" % number for number in range(999))
-            new = next(key for key in names if one.preference(key, b"new") == ["n1", "n2", "n3", "n4"])
-            full = one.node("n1").buckets
+            new = next(key for key in names if cluster.preference(key, b"new") == ["n1", "n2", "n3", "n4"])
+            full = cluster.node("n1").buckets
 
             def refuse(bucket: Bucket) -> int:
                 raise StorageFull("the disk is full")
@@ -208,7 +210,7 @@ def test_a_bucket_that_a_coordinator_cannot_record_fails_nobody_elses_forward(
             assert (await writer.wait(2))[-1] == b"+OK\r\n"
             assert await reader.wait(1) == [b"$1\r\nv\r\n"]
 
-    run(story())
+    run(scenario())
 
 
 def forwarded(key: bytes, ttl_ms: int) -> bytes:
@@ -222,38 +224,38 @@ def forwarded(key: bytes, ttl_ms: int) -> bytes:
 
 
 def test_one_nodes_impossible_ttl_does_not_cost_the_others_their_writes() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            peers = one.node("n1").peers
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            peers = cluster.node("n1").peers
             for node, ttl_ms in (("n2", 2**63 - 1), ("n3", -1)):
                 peers.inbox.put(NodeId(node), 0, [Frame(Kind.FORWARD, 7, forwarded(node.encode(), ttl_ms))])
-            await one.pass_s(1)
-            assert one.holds("n1", b"n3")
+            await cluster.pass_s(1)
+            assert cluster.holds("n1", b"n3")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("writes", [False, True])
 def test_stored_sets_count_while_the_last_replica_has_not_answered(writes: bool) -> None:
     """Those that reads hold; writes do not need theirs any more."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             keys = [b"k%d" % number for number in range(8)]
             for key in keys:
-                assert (await one.set("n1", key, b"v" * 1_000_000)).ok
-            await one.pass_s(0.1)
-            one.cut("n1", "n3")
-            coordinator = one.node("n1")
+                assert (await cluster.set("n1", key, b"v" * 1_000_000)).ok
+            await cluster.pass_s(0.1)
+            cluster.cut("n1", "n3")
+            coordinator = cluster.node("n1")
             for key in keys:
                 if writes:
-                    assert (await one.set("n1", key, b"w")).ok
+                    assert (await cluster.set("n1", key, b"w")).ok
                 else:
-                    one.ask("n1", key, lambda is_same: None)
-            await one.pass_s(0.05)
+                    cluster.ask("n1", key, lambda is_same: None)
+            await cluster.pass_s(0.05)
             assert len(coordinator.batches) == len(keys)
             assert (coordinator.batches.bytes_held > 8_000_000) is not writes
-            await one.heal()
-            await one.pass_s(2)
+            await cluster.heal()
+            await cluster.pass_s(2)
 
-    run(story())
+    run(scenario())

@@ -15,31 +15,33 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.staging import LayoutState, next_layout
 from sadik.node.quorums.options import RequestOptions
 from tests.api.resp_node import OK, bulk, command
-from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, run
+from tests.node.cluster import BUCKET, GET, SET, Cluster, run
 
 KEYS = [b"key-%d" % number for number in range(200)]
 
 
-def learn(one: Cluster, layout: Layout, *names: str) -> None:
+def learn(cluster: Cluster, layout: Layout, *names: str) -> None:
     """Nodes hear of a layout now; the others by gossip."""
-    for name in names or one.names:
-        members = one.node(name).members
+    for name in names or cluster.names:
+        members = cluster.node(name).members
         members.state.merge(LayoutState(layout).export())
         members._apply_changes()
 
 
-def without(one: Cluster, name: str) -> Layout:
+def without(cluster: Cluster, name: str) -> Layout:
     """The next layout, whose data is still to be copied: one node leaves."""
-    before = one.node(one.names[0]).members.state.layout
+    before = cluster.node(cluster.names[0]).members.state.layout
     return replace(
-        next_layout(before, [LayoutChange("leave", one.configs[name].node_id)]), before=before, step=COPYING
+        next_layout(before, [LayoutChange("leave", cluster.configs[name].node_id)]),
+        before=before,
+        step=COPYING,
     )
 
 
-def owners(one: Cluster, key: bytes) -> tuple[list[str], list[str]]:
+def owners(cluster: Cluster, key: bytes) -> tuple[list[str], list[str]]:
     """Nodes that should hold a key, of now and of next."""
-    view = one.node(one.names[0]).members.view
-    targets, partition = view.targets(3), view.partition_of(one.digest(key))
+    view = cluster.node(cluster.names[0]).members.view
+    targets, partition = view.targets(3), view.partition_of(cluster.digest(key))
     also = targets.also or targets
     now, following = ([str(view.nodes[i]) for i in it.primaries[partition]] for it in (targets, also))
     return now, following
@@ -48,56 +50,58 @@ def owners(one: Cluster, key: bytes) -> tuple[list[str], list[str]]:
 def test_writes_reach_the_replicas_of_both_layouts_and_reads_ask_the_first() -> None:
     """Wherever they come from, plain ones and updates alike."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            for layout in ((first := without(one, "n5")), first.advanced()):
-                learn(one, layout)
-                for name in one.names:
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            for layout in ((first := without(cluster, "n5")), first.advanced()):
+                learn(cluster, layout)
+                for name in cluster.names:
                     value = b"%s-%d" % (name.encode(), layout.mark)
                     writes = [(SET, key, value) for key in KEYS]
-                    assert all(reply.ok for reply in await one.answer(one.submit(name, writes)))
-                    client = one.connect(name)
+                    assert all(reply.ok for reply in await cluster.answer(cluster.submit(name, writes)))
+                    client = cluster.connect(name)
                     assert await client.call(b"APPEND", KEYS[0], b"!") == b":%d\r\n" % (len(value) + 1)
                     reads = [(GET, key, b"") for key in KEYS]
-                    found = [reply.value for reply in await one.answer(one.submit(name, reads))]
+                    found = [reply.value for reply in await cluster.answer(cluster.submit(name, reads))]
                     assert found == [value + b"!", *[value] * (len(KEYS) - 1)]
-                await one.pass_s(0.1)
+                await cluster.pass_s(0.1)
                 for key in KEYS:
-                    now, following = owners(one, key)
+                    now, following = owners(cluster, key)
                     wanted = value + b"!" * (key == KEYS[0])
-                    assert [one.values(name, key) for name in {*now, *following}] == [[wanted]] * len(
+                    assert [cluster.values(name, key) for name in {*now, *following}] == [[wanted]] * len(
                         {*now, *following}
                     )
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_needs_its_quorum_among_the_next_replicas_too() -> None:
     """Two of three that hold a key next are cut off: W of the others are no answer."""
 
-    async def story() -> None:
-        async with cluster(6) as one:
-            learn(one, without(one, "n6"))
-            key = next(key for key in KEYS if "n6" in owners(one, key)[0])
-            now, following = owners(one, key)
+    async def scenario() -> None:
+        async with Cluster(6) as cluster:
+            learn(cluster, without(cluster, "n6"))
+            key = next(key for key in KEYS if "n6" in owners(cluster, key)[0])
+            now, following = owners(cluster, key)
             (new,) = set(following) - set(now)
             coordinator = next(name for name in now if name != "n6")
             last = next(name for name in now if name not in (coordinator, "n6"))
-            one.cut(new)
-            one.cut(last)
-            assert (await one.get(coordinator, key)).ok
-            reply = await one.set(coordinator, key, b"v", timeout_ms=200)
+            cluster.cut(new)
+            cluster.cut(last)
+            assert (await cluster.get(coordinator, key)).ok
+            reply = await cluster.set(coordinator, key, b"v", timeout_ms=200)
             assert reply.unknown
             assert isinstance(reply.error, QuorumMissed)
             assert "1 of 2 next replicas" in str(reply.error)
-            await one.wait_until(lambda: not one.sees(coordinator, new) and not one.sees(coordinator, last))
+            await cluster.wait_until(
+                lambda: not cluster.sees(coordinator, new) and not cluster.sees(coordinator, last)
+            )
             # Others stand in for them from then on, and keep hints.
-            assert (await one.set(coordinator, key, b"w")).ok
-            refused = await one.set(coordinator, key, b"x", pw=2)
+            assert (await cluster.set(coordinator, key, b"w")).ok
+            refused = await cluster.set(coordinator, key, b"x", pw=2)
             assert refused.refused
-            assert {new, last} <= {owner for name in one.names for owner in one.hints(name)}
+            assert {new, last} <= {owner for name in cluster.names for owner in cluster.hints(name)}
 
-    run(story())
+    run(scenario())
 
 
 def told_first(late: str) -> list[str]:
@@ -105,8 +109,8 @@ def told_first(late: str) -> list[str]:
     return ["n1"] if late == "others" else ["n2", "n3", "n4", "n5"]
 
 
-def steps(one: Cluster) -> list[Layout]:
-    first = without(one, "n5")
+def steps(cluster: Cluster) -> list[Layout]:
+    first = without(cluster, "n5")
     return [first, first.advanced(), first.advanced().advanced()]
 
 
@@ -114,12 +118,14 @@ def steps(one: Cluster) -> list[Layout]:
 def test_no_client_sees_that_nodes_learn_of_a_layout_one_after_the_other(late: str) -> None:
     """What a node refuses because one of the two is behind is routed again, in the order of each client."""
 
-    async def story() -> None:
-        async with cluster(5, limits={"request_timeout_ms": 3000}, peers={"gossip_interval_ms": 400}) as one:
+    async def scenario() -> None:
+        async with Cluster(
+            5, limits={"request_timeout_ms": 3000}, peers={"gossip_interval_ms": 400}
+        ) as cluster:
             rng = random.Random(late)
-            for layout in steps(one):
-                clients = [one.connect("n1") for _ in range(4)]
-                learn(one, layout, *told_first(late))
+            for layout in steps(cluster):
+                clients = [cluster.connect("n1") for _ in range(4)]
+                learn(cluster, layout, *told_first(late))
                 wanted = []
                 for number, client in enumerate(clients):
                     value = b"%d-%d" % (layout.mark, number)
@@ -131,99 +137,103 @@ def test_no_client_sees_that_nodes_learn_of_a_layout_one_after_the_other(late: s
                     wanted.append([OK, bulk(value), OK] * 40)
                 for client, replies in zip(clients, wanted, strict=True):
                     assert await client.wait(len(replies)) == replies
-                await one.wait_until(one.is_agreed)
+                await cluster.wait_until(cluster.is_agreed)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("late", ["others", "asked"])
 def test_a_write_with_context_finds_its_coordinator_while_nodes_learn_of_a_layout(late: str) -> None:
-    async def story() -> None:
-        async with cluster(5, limits={"request_timeout_ms": 3000}, peers={"gossip_interval_ms": 400}) as one:
-            values = one.plain("n1")
-            for layout in steps(one):
+    async def scenario() -> None:
+        async with Cluster(
+            5, limits={"request_timeout_ms": 3000}, peers={"gossip_interval_ms": 400}
+        ) as cluster:
+            values = cluster.plain("n1")
+            for layout in steps(cluster):
                 contexts = [(await values.read(BUCKET, key, RequestOptions())).context for key in KEYS]
-                learn(one, layout, *told_first(late))
+                learn(cluster, layout, *told_first(late))
                 value = b"%d" % layout.mark
                 for key, context in zip(KEYS, contexts, strict=True):
                     await values.write(
                         BUCKET, key, value, context=context or None, metadata=b"", options=RequestOptions()
                     )
-                await one.wait_until(one.is_agreed)
+                await cluster.wait_until(cluster.is_agreed)
                 for key in KEYS:
-                    assert (await one.get("n2", key)).value == value
+                    assert (await cluster.get("n2", key)).value == value
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("late", ["others", "asked"])
 def test_updates_find_their_coordinator_while_nodes_learn_of_a_layout(late: str) -> None:
     """Each is done once."""
 
-    async def story() -> None:
-        async with cluster(5, limits={"request_timeout_ms": 3000}, peers={"gossip_interval_ms": 400}) as one:
-            for number, layout in enumerate(steps(one)):
-                client = one.connect("n1")
-                learn(one, layout, *told_first(late))
+    async def scenario() -> None:
+        async with Cluster(
+            5, limits={"request_timeout_ms": 3000}, peers={"gossip_interval_ms": 400}
+        ) as cluster:
+            for number, layout in enumerate(steps(cluster)):
+                client = cluster.connect("n1")
+                learn(cluster, layout, *told_first(late))
                 for key in KEYS:
                     client.send(2 * command(b"APPEND", key, b"x"))
                 wanted = [b":%d\r\n" % (2 * number + 1), b":%d\r\n" % (2 * number + 2)] * len(KEYS)
                 assert await client.wait(len(wanted)) == wanted
-                await one.wait_until(one.is_agreed)
+                await cluster.wait_until(cluster.is_agreed)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("turns", range(1, 9))
 def test_an_update_moves_on_with_its_coordinator(turns: int) -> None:
     """Between its read and its write a node has become none of the key's replicas."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            learn(one, copying := without(one, "n5"))
-            keys = [key for key in KEYS if owners(one, key)[0][0] == "n5"][:10]
-            here, through = ([one.connect(name) for _ in keys] for name in ("n5", "n1"))
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            learn(cluster, copying := without(cluster, "n5"))
+            keys = [key for key in KEYS if owners(cluster, key)[0][0] == "n5"][:10]
+            here, through = ([cluster.connect(name) for _ in keys] for name in ("n5", "n1"))
             for client, key in zip([*here, *through], 2 * keys, strict=True):
                 client.send(command(b"APPEND", key, b"x"))
-            await one.turns(turns)
-            learn(one, copying.advanced())
+            await cluster.turns(turns)
+            learn(cluster, copying.advanced())
             for client in [*here, *through]:
                 assert (await client.wait(1))[0] in (b":1\r\n", b":2\r\n")
 
-    run(story())
+    run(scenario())
 
 
 def test_the_oldest_view_is_that_of_the_oldest_batch_under_way() -> None:
     """Until its last write by the layout before has ended, a node does not act by the new one."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            batches = one.node("n1").batches
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            batches = cluster.node("n1").batches
             before = batches.view.number
             assert batches.oldest_view() == before
-            one.cut("n3")
-            request = one.submit("n1", [(SET, KEYS[0], b"v")])
-            learn(one, without(one, "n3"), "n1")
+            cluster.cut("n3")
+            request = cluster.submit("n1", [(SET, KEYS[0], b"v")])
+            learn(cluster, without(cluster, "n3"), "n1")
             assert batches.view.number > before
             assert batches.oldest_view() == before
-            one.submit("n1", [(SET, KEYS[1], b"v")])
+            cluster.submit("n1", [(SET, KEYS[1], b"v")])
             assert batches.oldest_view() == before
-            assert (await one.answer(request))[0].ok
-            await one.wait_until(lambda: not len(batches))
+            assert (await cluster.answer(request))[0].ok
+            await cluster.wait_until(lambda: not len(batches))
             assert batches.oldest_view() == batches.view.number
 
-    run(story())
+    run(scenario())
 
 
 def test_requests_on_whole_buckets_while_data_moves() -> None:
     """Keys are counted and listed where reads look for them; a flush hides them everywhere."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            learn(one, without(one, "n5"))
-            await one.answer(one.submit("n1", [(SET, key, b"v") for key in KEYS]))
-            await one.pass_s(0.1)
-            coordinator = one.node("n1")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            learn(cluster, without(cluster, "n5"))
+            await cluster.answer(cluster.submit("n1", [(SET, key, b"v") for key in KEYS]))
+            await cluster.pass_s(0.1)
+            coordinator = cluster.node("n1")
             assert abs(await coordinator.keyspace.count(BUCKET) - len(KEYS)) < len(KEYS) / 2
             listed, cursor = [], 0
             while True:
@@ -232,14 +242,14 @@ def test_requests_on_whole_buckets_while_data_moves() -> None:
                 if not (cursor := page.cursor):
                     break
             assert sorted(listed) == sorted(KEYS)
-            key = next(key for key in KEYS if "n5" in owners(one, key)[0])
-            now, following = owners(one, key)
+            key = next(key for key in KEYS if "n5" in owners(cluster, key)[0])
+            now, following = owners(cluster, key)
             found = {role: set() for role in ("primary", "next", "fallback")}
             for replica in (await coordinator.keyspace.explain(BUCKET, key)).replicas:
                 found[replica.role].add((replica.node, replica.state))
             assert found["primary"] == {(node, "stored") for node in now}
             assert found["next"] == {(node, "stored") for node in {*following} - {*now}}
             await coordinator.bucket_changes.flush([BUCKET])
-            assert not any(one.local_replica(name) for name in one.names)
+            assert not any(cluster.local_replica(name) for name in cluster.names)
 
-    run(story())
+    run(scenario())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 
 async def lose(nodes: Cluster, *names: str) -> None:
@@ -17,8 +17,8 @@ def test_a_node_that_could_serve_is_not_starting_any_more() -> None:
     the loss of a majority was told that the node is starting, and never what was required and received.
     """
 
-    async def story() -> None:
-        async with cluster(3) as nodes:
+    async def scenario() -> None:
+        async with Cluster(3) as nodes:
             coordinator = nodes.node("n1")
             await lose(nodes, "n2", "n3")
             assert not coordinator.readiness.ready()
@@ -26,14 +26,14 @@ def test_a_node_that_could_serve_is_not_starting_any_more() -> None:
             reply = await nodes.connect("n1").call(b"GET", b"key")
             assert reply.startswith(b"-UNAVAILABLE 1 of 2 replicas can be reached")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_never_could_is_starting() -> None:
     """A restart without the others: clients wait and ask again by themselves."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as nodes:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as nodes:
             disk = nodes.crash("n1")
             nodes.crash("n2")
             nodes.crash("n3")
@@ -43,4 +43,4 @@ def test_a_node_that_never_could_is_starting() -> None:
             await nodes.wait_until(node.readiness.ready, "a majority is back")
             assert node.readiness.was_ready()
 
-    run(story())
+    run(scenario())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.api.resp_node import bulk
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 KEY = b"k"
 
@@ -16,17 +16,17 @@ def test_an_increment_that_meets_an_unknown_delete_counts_once(first: str) -> No
     above the delete already, and what is missing is the hash alone.
     """
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            behind, other = one.connect("n1"), one.connect("n2")
-            assert await one.connect(first).call(b"HINCRBY", KEY, b"n", b"5") == b":5\r\n"
-            await one.settle()
-            old = one.holds("n1", KEY)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            behind, other = cluster.connect("n1"), cluster.connect("n2")
+            assert await cluster.connect(first).call(b"HINCRBY", KEY, b"n", b"5") == b":5\r\n"
+            await cluster.settle()
+            old = cluster.holds("n1", KEY)
             assert await other.call(b"DEL", KEY) == b":1\r\n"
-            await one.settle()
-            one.put("n1", KEY, old)
+            await cluster.settle()
+            cluster.put("n1", KEY, old)
             assert await behind.call(b"HINCRBY", KEY, b"n", b"27") == b":27\r\n"
-            await one.settle()
+            await cluster.settle()
             assert await other.call(b"HGET", KEY, b"n") == bulk(b"27")
 
-    run(story())
+    run(scenario())

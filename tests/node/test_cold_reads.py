@@ -70,7 +70,7 @@ async def timed(caller, *words):
 
 @pytest.mark.parametrize(("count", "bucket"), [(1, "plain"), (3, "plain"), (5, "plain"), (3, "exact")])
 def test_a_hot_key_does_not_wait_for_cold_ones_of_the_same_turn(count, bucket):
-    async def story():
+    async def scenario():
         writes = [("SET", f"cold {number}", number) for number in range(count)]
         async with cold_cluster(count, writes, bucket) as (nodes, disks):
             for number, name in enumerate(nodes.names):
@@ -80,7 +80,7 @@ def test_a_hot_key_does_not_wait_for_cold_ones_of_the_same_turn(count, bucket):
                 assert hot[1] < DISK_S / 5 < DISK_S <= cold[1] < 1.5 * DISK_S
             assert [disk.blocked for disk in disks] == [0] * count
 
-    run(story())
+    run(scenario())
 
 
 WRITES = [
@@ -113,7 +113,7 @@ COMMANDS = [
     ],
 )
 def test_commands_on_cold_keys_run_once_and_block_no_node(count, bucket, way):
-    async def story():
+    async def scenario():
         async with cold_cluster(count, WRITES, bucket) as (nodes, disks):
             commands, replies = zip(*COMMANDS, strict=True)
             keys = [words[1] for words in WRITES]
@@ -121,11 +121,11 @@ def test_commands_on_cold_keys_run_once_and_block_no_node(count, bucket, way):
             assert await nodes.caller("n1")("GET", "{k}counter") == "6"
             assert [disk.blocked for disk in disks] == [0] * count
 
-    run(story())
+    run(scenario())
 
 
 def test_a_connection_keeps_its_order_behind_a_cold_key():
-    async def story():
+    async def scenario():
         async with cold_cluster(1, [("SET", "data", "old")]) as (nodes, _):
             writer, reader = nodes.caller("n1"), nodes.caller("n1")
             await writer.send(("SET", "data", "new"), ("SET", "hot", "ready"))
@@ -133,11 +133,11 @@ def test_a_connection_keeps_its_order_behind_a_cold_key():
             assert await writer.take(2) == [OK, OK]
             assert await reader("MGET", "hot", "data") == ["ready", "new"]
 
-    run(story())
+    run(scenario())
 
 
 def test_the_cold_keys_of_a_pipeline_or_a_scan_are_fetched_together():
-    async def story():
+    async def scenario():
         keys = [f"key {number}" for number in range(30)]
         async with cold_cluster(1, [("SET", key, key) for key in keys]) as (nodes, (disk,)):
             caller, began_s = nodes.caller("n1"), nodes.loop.time()
@@ -147,11 +147,11 @@ def test_the_cold_keys_of_a_pipeline_or_a_scan_are_fetched_together():
             found, took_s = await timed(caller, "KEYS", "key*")
             assert (sorted(found), took_s < 2 * DISK_S, disk.blocked) == (sorted(keys), True, 0)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_answers_other_reads_while_its_disk_works():
-    async def story():
+    async def scenario():
         async with cold_cluster(3, [("SET", "cold", "2")]) as (nodes, disks):
             assert await nodes.caller("n1")("GET", "cold") == "2"
             for disk in disks[1:]:
@@ -164,11 +164,11 @@ def test_a_replica_answers_other_reads_while_its_disk_works():
             assert ((await cold)[0], (await cold)[1] >= DISK_S) == ("2", True)
             assert [disk.blocked for disk in disks] == [0] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_a_script_ends_although_the_page_cache_keeps_nothing(monkeypatch):
-    async def story():
+    async def scenario():
         count = 2 * cold_reads.WAITS_MAX
         async with cold_cluster(1, [("SET", number, 1) for number in range(count)]) as (nodes, (disk,)):
             disk.keeps = False
@@ -176,13 +176,13 @@ def test_a_script_ends_although_the_page_cache_keeps_nothing(monkeypatch):
             assert await nodes.caller("n1")("EVAL", script, 0, count) == count
             assert disk.blocked
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_is_dropped_if_its_client_gives_up_during_the_disk_read():
     """The client may have written a newer value through another node."""
 
-    async def story():
+    async def scenario():
         async with cold_cluster(3, [("SET", "cold", "old")]) as (nodes, disks):
             disks[0].read_s, caller = 0.8, nodes.caller("n1")
             await caller.send(("SET", "cold", "abandoned"))
@@ -192,12 +192,12 @@ def test_a_write_is_dropped_if_its_client_gives_up_during_the_disk_read():
             await nodes.pass_s(2)
             assert [await nodes.caller(name)("GET", "cold") for name in nodes.names] == ["retried"] * 3
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("count", [1, 5])
 def test_gets_and_puts_of_a_program_wait_for_the_disk_until_their_deadline(count):
-    async def story():
+    async def scenario():
         async with cold_cluster(count, [("SET", "cold", "2"), ("SET", "other", "3")]) as (nodes, disks):
             for name in nodes.names:
                 found = await nodes.node(name).get(b"cold", bucket=BUCKET)
@@ -216,11 +216,11 @@ def test_gets_and_puts_of_a_program_wait_for_the_disk_until_their_deadline(count
             assert not refused.value.maybe_applied
             assert await nodes.caller("n1")("GET", "other") == "3"
 
-    run(story())
+    run(scenario())
 
 
 def test_expiry_flushes_compaction_and_the_full_scan_block_no_node():
-    async def story():
+    async def scenario():
         writes = [("MSET", *(f"{word} {number}" for number in range(400) for word in "kv"))]
         async with cold_cluster(3, [*writes, ("SET", "mortal", 1, "PX", 3000)]) as (nodes, disks):
             for life, disk in zip(nodes.lives.values(), disks, strict=True):
@@ -239,11 +239,11 @@ def test_expiry_flushes_compaction_and_the_full_scan_block_no_node():
             for life in nodes.lives.values():
                 assert (life.node.trees.are_built, merkle_roots(life.node)) == (True, ())
 
-    run(story())
+    run(scenario())
 
 
 def test_trees_are_right_after_writes_during_their_scan():
-    async def story():
+    async def scenario():
         keys = [f"key {number}" for number in range(20)]
         async with cold_cluster(3, [("SET", key, "old") for key in keys]) as (nodes, disks):
             node, disks[0].read_s = nodes.node("n1"), 1.5
@@ -254,4 +254,4 @@ def test_trees_are_right_after_writes_during_their_scan():
             await nodes.wait_until(lambda: node.trees.are_built, "the scan ends", within_s=30)
             assert all(root.kept == root.rebuilt for root in merkle_roots(node))
 
-    run(story())
+    run(scenario())

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.node.cluster import Cluster, NodeClient, cluster, run
+from tests.node.cluster import Cluster, NodeClient, run
 
 KEYS = [b"k%d" % number for number in range(24)]
 TIMES_MS = (0, 0, 60, 300, 1200, 4000, 60_000)
@@ -56,7 +56,9 @@ class Key:
         return seen | {self.writes}
 
     def living(self, now_ms: int) -> list[bytes]:
-        return sorted(one.payload for one in self.values.values() if one.payload and one.ends_ms > now_ms)
+        return sorted(
+            value.payload for value in self.values.values() if value.payload and value.ends_ms > now_ms
+        )
 
     def newest(self, now_ms: int) -> bytes | None:
         """The newest event hides all others, also when it is over."""
@@ -64,12 +66,12 @@ class Key:
         return one.payload if one.ends_ms > now_ms else None
 
     def is_sure(self, now_ms: int) -> bool:
-        return all(abs(one.ends_ms - now_ms) > MARGIN_MS for one in self.values.values())
+        return all(abs(value.ends_ms - now_ms) > MARGIN_MS for value in self.values.values())
 
 
-async def check(one: Cluster, client: NodeClient, name: bytes, key: Key) -> None:
+async def check(cluster: Cluster, client: NodeClient, name: bytes, key: Key) -> None:
     """Read a key, compare with the model, and keep the context."""
-    now_ms = one.lives["n1"].clock.wall_ms()
+    now_ms = cluster.lives["n1"].clock.wall_ms()
     if not key.is_sure(now_ms):
         return
     lines = (await client.call(b"SADIK.GET", name)).split(b"\r\n")
@@ -87,16 +89,16 @@ async def check(one: Cluster, client: NodeClient, name: bytes, key: Key) -> None
 
 async def story(seed: int) -> None:
     rng = random.Random(seed)
-    async with cluster(3, seed=seed) as one:
-        clients = [one.connect(name) for name in one.names]
+    async with Cluster(3, seed=seed) as cluster:
+        clients = [cluster.connect(name) for name in cluster.names]
         keys = {name: Key() for name in KEYS}
 
         async def change(name: bytes, key: Key, times_ms: Sequence[int], client: NodeClient) -> None:
             if rng.random() < 0.3:
-                await check(one, client, name, key)
+                await check(cluster, client, name, key)
                 return
             context = key.contexts[-1] if rng.random() < 0.8 else rng.choice(key.contexts)
-            now_ms = one.lives["n1"].clock.wall_ms()
+            now_ms = cluster.lives["n1"].clock.wall_ms()
             if rng.random() < 0.15 and context.text:
                 words, value = [b"SADIK.DEL", name, context.text], Value(None, 0)
             else:
@@ -117,25 +119,25 @@ async def story(seed: int) -> None:
                 name = rng.choice(KEYS)
                 client = usual if usual is not None and rng.random() < 0.5 else rng.choice(clients)
                 await change(name, keys[name], times_ms, client)
-                await one.pass_s(rng.choice((0.002, 0.002, 0.002, 0.07)))
+                await cluster.pass_s(rng.choice((0.002, 0.002, 0.002, 0.07)))
 
         await some(10)
         behind = None
         # Values that will be there for long are replaced by others, through a node that has not heard of
         # them.
         for away, times_ms in zip(rng.sample(range(3), 2), (LONG_MS, SHORT_MS), strict=True):
-            hear = one.deafen(one.names[away])
+            hear = cluster.deafen(cluster.names[away])
             await some(40, rng.choice((TIMES_MS, times_ms, times_ms)), behind)
-            await one.pass_s(rng.choice((0.4, 2.5, 6.0)))
-            for number, name in enumerate(one.names):
+            await cluster.pass_s(rng.choice((0.4, 2.5, 6.0)))
+            for number, name in enumerate(cluster.names):
                 if number != away:
-                    one.node(name).collect()
+                    cluster.node(name).collect()
             hear()
             behind = clients[away]
         await some(rng.choice((0, 20)))
-        await one.settle()
+        await cluster.settle()
         for name, key in keys.items():
-            await check(one, rng.choice(clients), name, key)
+            await check(cluster, rng.choice(clients), name, key)
 
 
 @pytest.mark.sampled

@@ -13,7 +13,7 @@ OPTIONS = {"partitions": 8, "peer_timeout_ms": 60_000, "request_timeout_ms": 60_
 
 
 def test_refused_values_are_freed():
-    async def story(stack):
+    async def scenario(stack):
         nodes = []
         for name in "abcd":
             opening = open_node(name, seeds=nodes[:1], value_bytes_max=2 * len(PAYLOAD), **OPTIONS)
@@ -46,6 +46,6 @@ def test_refused_values_are_freed():
 
     async def main():
         async with AsyncExitStack() as stack:
-            await story(stack)
+            await scenario(stack)
 
     asyncio.run(main())

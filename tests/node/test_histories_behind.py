@@ -14,7 +14,7 @@ import pytest
 
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import command
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 from tests.node.histories import ELEMENTS, KEYS, Words, answers_of, random_write
 
 HISTORIES = 8
@@ -75,9 +75,9 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
     histories = [a_history(rng, number) for number in range(HISTORIES)]
     ways = [rng.choice(("alone", "pipeline", "transaction", "script")) for _ in histories]
 
-    async def story() -> list[tuple[History, list[bytes], list[bytes]]]:
-        async with cluster(3) as one:
-            asked, others = one.connect("n1"), [one.connect("n2"), one.connect("n3")]
+    async def scenario() -> list[tuple[History, list[bytes], list[bytes]]]:
+        async with Cluster(3) as cluster:
+            asked, others = cluster.connect("n1"), [cluster.connect("n2"), cluster.connect("n3")]
 
             async def play(parts: list[list[Words]]) -> None:
                 """The next command of each history in turn."""
@@ -85,11 +85,11 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
                     for part in parts:
                         if step < len(part):
                             await rng.choice(others).call(*part[step])
-                    await one.pass_s(rng.choice((0.002, 0.002, 0.3)))
+                    await cluster.pass_s(rng.choice((0.002, 0.002, 0.3)))
 
             await play([history.first for history in histories])
             if is_behind:
-                hear = one.deafen("n1")
+                hear = cluster.deafen("n1")
             await play([history.missed for history in histories])
             if is_behind:
                 hear()
@@ -99,7 +99,7 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
                 # DEL counts a key that any of R replicas has.
                 counted = zip(history.last, found, strict=True)
                 answers.append([b"" if words[0] == b"DEL" else reply for words, reply in counted])
-            await one.pass_s(0.3)
+            await cluster.pass_s(0.3)
             left = []
             for number in range(HISTORIES):
                 whole = [
@@ -111,7 +111,7 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
                 left.append([await others[0].call(*named(words, number)) for words in whole])
             return list(zip(histories, answers, left, strict=True))
 
-    return run(story())
+    return run(scenario())
 
 
 @pytest.mark.sampled
@@ -134,19 +134,19 @@ def test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_i
 def test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_missed_this(
     old: str, new: str, question: str, answer: bytes
 ) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, other = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, other = cluster.connect("n1"), cluster.connect("n2")
             await other.call(*old.encode().split())
-            await one.pass_s(0.002)
-            hear = one.deafen("n1")
+            await cluster.pass_s(0.002)
+            hear = cluster.deafen("n1")
             await other.call(b"DEL", b"k")
             await other.call(*new.encode().split())
-            await one.pass_s(0.002)
+            await cluster.pass_s(0.002)
             hear()
             assert await client.call(*question.encode().split()) == answer
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("missed", ["SADD k old", "SET k 1", "INCR k", "HSET k old 1"])
@@ -156,24 +156,24 @@ def test_a_write_behind_a_del_in_one_pipeline_stays(missed: str, write: str) -> 
     others answer, when the write behind it is done.
     """
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, other = one.connect("n1"), one.connect("n2")
-            hear = one.deafen("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, other = cluster.connect("n1"), cluster.connect("n2")
+            hear = cluster.deafen("n1")
             await other.call(*missed.encode().split())
-            await one.pass_s(0.002)
+            await cluster.pass_s(0.002)
             hear()
             new = write.encode().split()
             client.send(command(b"DEL", b"k") + command(*new))
             assert await client.wait(2) == [b":1\r\n", b"+OK\r\n" if new[0] == b"SET" else b":1\r\n"]
-            await one.pass_s(0.3)
+            await cluster.pass_s(0.3)
             question = {b"SADD": b"SMEMBERS k", b"HSET": b"HKEYS k", b"SET": b"GET k", b"INCR": b"GET k"}[
                 new[0]
             ]
             held = {b"SET": b"$1\r\n2\r\n", b"INCR": b"$1\r\n1\r\n"}.get(new[0], b"*1\r\n$3\r\nnew\r\n")
             assert await other.call(*question.split()) == held
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.sampled
@@ -199,24 +199,24 @@ def test_a_pipeline_on_one_record_keeps_its_order_at_a_node_that_is_behind(
     asked = [words.encode().split() for words in pipeline.split(";")]
     questions = [b"GET k", b"HGET k f", b"SISMEMBER k m", b"ZSCORE k m"]
 
-    async def story(*, is_behind: bool) -> list[bytes]:
-        async with cluster(3) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(lww=lww))
-            (key,) = one.keys_of(["n1"])
-            client, other = one.connect("n1"), one.connect("n2")
+    async def scenario(*, is_behind: bool) -> list[bytes]:
+        async with Cluster(3) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(lww=lww))
+            (key,) = cluster.keys_of(["n1"])
+            client, other = cluster.connect("n1"), cluster.connect("n2")
 
             def on_key(words: Words) -> Words:
                 return [words[0], key, *words[2:]]
 
             await other.call(*on_key(known.encode().split()))
-            await one.pass_s(0.1)
-            roll_back = one.snapshot("n1")
+            await cluster.pass_s(0.1)
+            roll_back = cluster.snapshot("n1")
             await other.call(*on_key(missed.encode().split()))
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             if is_behind:
                 roll_back()
             replies = await answers_of(client, "pipeline" if is_behind else "alone", [*map(on_key, asked)])
-            await one.pass_s(0.3)
+            await cluster.pass_s(0.3)
             return replies + [await other.call(*on_key(words.split())) for words in questions]
 
-    assert run(story(is_behind=True)) == run(story(is_behind=False))
+    assert run(scenario(is_behind=True)) == run(scenario(is_behind=False))

@@ -24,7 +24,7 @@ from sadik.storage.segment_file import DATA_START, HEADER_BYTES
 from tests import hostile
 from tests.hostile import no_logged_errors
 from tests.kernels.fuzz_resp import command
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 KEYS = [b"key-%d" % number for number in range(12)]
 RECORD = segment.RECORD_HEADER_BYTES
@@ -37,24 +37,24 @@ def directory() -> tuple[SimFiles, dict[bytes, bytes]]:
     sets of ``KEYS`` in it.
     """
 
-    async def story() -> tuple[SimFiles, dict[bytes, bytes]]:
-        async with cluster(3, engine="log") as one:
-            await one.node("n1").bucket_changes.set_properties(b"other", BucketProperties(n=2))
-            client = one.connect("n1")
+    async def scenario() -> tuple[SimFiles, dict[bytes, bytes]]:
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(b"other", BucketProperties(n=2))
+            client = cluster.connect("n1")
             for key in KEYS:
-                assert (await one.set("n1", key, b"value of " + key)).ok
+                assert (await cluster.set("n1", key, b"value of " + key)).ok
                 client.send(command(b"HSET", b"h" + key, b"field", key) + command(b"INCR", b"i" + key))
                 client.send(command(b"ZADD", b"z" + key, b"1", key) + command(b"SADD", b"s" + key, key))
             await client.wait(4 * len(KEYS))
-            await one.isolate("n3")
+            await cluster.isolate("n3")
             for key in KEYS:
-                await one.set("n1", b"hinted " + key, b"value")
-            assert one.hints("n1")
-            held = {key: one.holds("n1", key) for key in KEYS}
-            await one.stop("n1")
-            return one.disks["n1"].fork(), held
+                await cluster.set("n1", b"hinted " + key, b"value")
+            assert cluster.hints("n1")
+            held = {key: cluster.holds("n1", key) for key in KEYS}
+            await cluster.stop("n1")
+            return cluster.disks["n1"].fork(), held
 
-    return run(story())
+    return run(scenario())
 
 
 def rechecked(path: str, data: bytes) -> bytes:
@@ -105,7 +105,7 @@ def spoil_file(rng: random.Random, files: SimFiles) -> bool:
     paths = [path for path in files.paths() if files.content(path)]
     path = rng.choice(paths)
     data = files.content(path)
-    changed = hostile.changed(rng, data, [files.content(one) for one in paths])
+    changed = hostile.changed(rng, data, [files.content(path) for path in paths])
     tells = rng.random() < 0.3 and path.endswith(".segment")
     if not tells:
         changed = rechecked(path, changed)

@@ -32,7 +32,7 @@ from sadik.node.quorums.options import RequestOptions
 from tests import hostile
 from tests.hostile import no_logged_errors
 from tests.kernels.fuzz_resp import command
-from tests.node.cluster import BUCKET, Cluster, NodeClient, cluster, run
+from tests.node.cluster import BUCKET, Cluster, NodeClient, run
 
 SENDER = "n3"
 CHANGED = 0.3
@@ -86,31 +86,31 @@ class Damage:
 class Talk:
     """Has nodes say one another all that there is to say."""
 
-    def __init__(self, one: Cluster, rng: random.Random) -> None:
-        self._cluster = one
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self._cluster = cluster
         self._rng = rng
-        self._clients = {name: one.connect(name) for name in one.names}
+        self._clients = {name: cluster.connect(name) for name in cluster.names}
         self._monitored: list[NodeClient] = []
         self._overviews = {
             name: OverviewService(life.node, clock=life.clock, requests=lambda: (), disk=lambda: None)
-            for name, life in one.lives.items()
+            for name, life in cluster.lives.items()
         }
         self._backups = {
             name: backups_of(life.node, life.server, life.files, life.node.entropy, life.worker)
-            for name, life in one.lives.items()
+            for name, life in cluster.lives.items()
         }
-        for name, life in one.lives.items():
+        for name, life in cluster.lives.items():
             assert life.server is not None
             life.server.pubsub.connect(life.node.peers)
             life.server.monitors.connect(life.node.peers)
             life.server.sentinel.connect(life.node.identity.cluster_id, life.node.peers)
             life.server.sentinel.open(6000 + int(name[1:]))
             Quotas(life.node, life.node.users, Registry())
-            one.connect(name).send(command(b"SUBSCRIBE", b"channel"))
+            cluster.connect(name).send(command(b"SUBSCRIBE", b"channel"))
             # Database 0 must keep its batches.
-            self._monitored.append(one.connect(name))
+            self._monitored.append(cluster.connect(name))
             self._monitored[-1].send(command(b"SADIK.USE", b"monitored"), command(b"MONITOR"))
-        one.connect("n1").send(command(b"CONFIG", b"SET", b"notify-keyspace-events", b"Ex"))
+        cluster.connect("n1").send(command(b"CONFIG", b"SET", b"notify-keyspace-events", b"Ex"))
 
     async def something(self) -> None:
         """One request of a client or an operator; it may fail, as the cluster is not well."""
@@ -210,13 +210,13 @@ async def live_with_it(rng: random.Random) -> Counter[int]:
     """The life of a cluster with such a node; returns which of its messages were changed."""
     zones = ("a", "a", "a", "b", "b")
     seed = rng.randrange(1 << 30)
-    async with cluster(5, zones=zones, spares=1, exchange_interval_ms=1000, seed=seed) as one:
-        talk = Talk(one, rng)
+    async with Cluster(5, zones=zones, spares=1, exchange_interval_ms=1000, seed=seed) as cluster:
+        talk = Talk(cluster, rng)
         # What it holds for others, and their subscribers, it hears of them when they are back.
-        await one.isolate("n2")
+        await cluster.isolate("n2")
         for number in range(30):
-            await one.set(SENDER, b"key-%d" % number, b"v")
-        await one.heal()
+            await cluster.set(SENDER, b"key-%d" % number, b"v")
+        await cluster.heal()
         damage, write = Damage(rng), PeerConnection.write
 
         def changing(wire: PeerConnection, data: bytes) -> None:
@@ -226,8 +226,8 @@ async def live_with_it(rng: random.Random) -> Counter[int]:
             talks = []
             for _ in range(TALKS):
                 talks.append(asyncio.ensure_future(talk.something()))
-                await one.pass_s(0.05)
-            await one.wait_until(lambda: all(one.done() for one in talks), "all have an answer", 60)
+                await cluster.pass_s(0.05)
+            await cluster.wait_until(lambda: all(talk.done() for talk in talks), "all have an answer", 60)
         for ended in talks:
             if not isinstance(ended.exception(), SadikError | None):
                 ended.result()

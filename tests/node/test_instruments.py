@@ -7,34 +7,34 @@ from itertools import pairwise
 from sadik.kernels import quorum
 from sadik.metrics.registry import Registry
 from sadik.node.instruments import REPLICA_SECONDS, CoordinatorInstruments
-from tests.node.cluster import GET, SET, cluster, run
+from tests.node.cluster import GET, SET, Cluster, run
 
 
 def test_batch_counts_by_operations() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             operations = [(GET, b"r%d" % number, b"") for number in range(3)] + [(SET, b"w", b"1")] * 4
-            assert len(await one.answer(one.submit("n1", operations))) == 7
-            await one.settle()
-            instruments = one.node("n1").instruments
+            assert len(await cluster.answer(cluster.submit("n1", operations))) == 7
+            await cluster.settle()
+            instruments = cluster.node("n1").instruments
             assert (instruments.done.value, instruments.missed.value, instruments.refused.value) == (7, 0, 0)
             assert (sum(instruments.read_seconds.counts), sum(instruments.write_seconds.counts)) == (3, 4)
             seconds = instruments.replica_seconds
             assert (sum(seconds[quorum.READ].counts), sum(seconds[quorum.WRITE].counts)) == (6, 8)
 
-    run(story())
+    run(scenario())
 
 
 def test_operations_without_a_quorum_count_as_missed() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            one.delay = lambda: 60.0
-            replies = await one.answer(one.submit("n1", [(SET, b"a", b"1"), (GET, b"b", b"")]))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            cluster.delay = lambda: 60.0
+            replies = await cluster.answer(cluster.submit("n1", [(SET, b"a", b"1"), (GET, b"b", b"")]))
             assert not any(reply.ok for reply in replies)
-            instruments = one.node("n1").instruments
+            instruments = cluster.node("n1").instruments
             assert (instruments.done.value, instruments.missed.value) == (0, 2)
 
-    run(story())
+    run(scenario())
 
 
 def test_replica_times_are_those_of_replicas() -> None:

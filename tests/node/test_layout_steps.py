@@ -12,187 +12,187 @@ from sadik.members import ordering
 from sadik.members.layout import COPYING
 from sadik.members.voting import VOTE_HOLD_MS
 from sadik.node.buckets.registry import BucketProperties
-from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, run
+from tests.node.cluster import BUCKET, GET, SET, Cluster, run
 from tests.node.rebalancing.stories import Writer, change_layout, check_whole, stored_digests
 
 
-def copies(one: Cluster) -> set[int]:
+def copies(cluster: Cluster) -> set[int]:
     """The N of the bucket, as the nodes know it."""
-    return {life.node.buckets.get(BUCKET).properties.n for life in one.lives.values()}
+    return {life.node.buckets.get(BUCKET).properties.n for life in cluster.lives.values()}
 
 
-def part_after_votes(one: Cluster, name: str) -> None:
+def part_after_votes(cluster: Cluster, name: str) -> None:
     """A node loses its links between the votes for its next commit and the news of it."""
-    commits = one.node(name).members.commits
+    commits = cluster.node(name).members.commits
     agree = commits._win_vote
 
     async def agree_and_part(*arguments: object) -> None:
         await agree(*arguments)  # type: ignore[arg-type]
-        one.cut(name)
+        cluster.cut(name)
 
     commits._win_vote = agree_and_part  # type: ignore[method-assign]
 
 
 def test_change_of_copies_can_be_taken_back() -> None:
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=64) as one:
-            writer = Writer(one)
-            await one.pass_s(0.5)
-            for life in one.lives.values():
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=64) as cluster:
+            writer = Writer(cluster)
+            await cluster.pass_s(0.5)
+            for life in cluster.lives.values():
                 life.node.moves.limit(1000)
-            await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
-            await one.pass_s(0.5)
-            await one.node("n3").administration.revert()
-            await one.wait_until(one.is_settled, "it ends", within_s=60)
-            assert copies(one) == {3}
+            await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
+            await cluster.pass_s(0.5)
+            await cluster.node("n3").administration.revert()
+            await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
+            assert copies(cluster) == {3}
             await writer.see_the_end()
             assert writer.failed == []
 
-    run(story())
+    run(scenario())
 
 
 def test_change_of_copies_goes_on_without_the_node_that_began_it() -> None:
-    async def story() -> None:
-        async with cluster(6, engine="log", partitions=64, spares=1) as one:
-            assert (await one.set("n1", b"k", b"v")).ok
-            await one.pass_s(0.5)
-            node = one.node("n6")
+    async def scenario() -> None:
+        async with Cluster(6, engine="log", partitions=64, spares=1) as cluster:
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            await cluster.pass_s(0.5)
+            node = cluster.node("n6")
             await node.members.commits.resize(BUCKET, 3, 5)
-            one.crash("n6")
-            await one.wait_until(one.is_settled, "it ends", within_s=60)
-            assert copies(one) == {5}
+            cluster.crash("n6")
+            await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
+            assert copies(cluster) == {5}
 
-    run(story())
+    run(scenario())
 
 
 def test_other_properties_set_apart_do_not_change_the_copies() -> None:
     """Its data would have to move."""
 
-    async def story() -> None:
-        async with cluster(6, engine="log", partitions=64, spares=1) as one:
-            assert (await one.set("n1", b"k", b"v")).ok
-            await one.pass_s(0.5)
-            await one.isolate("n6")
-            await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
-            layout = one.node("n1").members.state
-            await one.wait_until(lambda: layout.layout.is_settled, "it ends", within_s=60)
-            await one.node("n6").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=1_000_000))
-            await one.heal()
-            await one.pass_s(1)
-            assert copies(one) == {5}
+    async def scenario() -> None:
+        async with Cluster(6, engine="log", partitions=64, spares=1) as cluster:
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            await cluster.pass_s(0.5)
+            await cluster.isolate("n6")
+            await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
+            layout = cluster.node("n1").members.state
+            await cluster.wait_until(lambda: layout.layout.is_settled, "it ends", within_s=60)
+            await cluster.node("n6").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=1_000_000))
+            await cluster.heal()
+            await cluster.pass_s(1)
+            assert copies(cluster) == {5}
 
-    run(story())
+    run(scenario())
 
 
 def test_deletes_are_remembered_until_the_last_node_that_leaves_has_given_back_its_data() -> None:
     """Whoever is alone in the layout need not be alone with its data."""
 
-    async def story() -> None:
-        async with cluster(2, engine="log", partitions=4) as one:
-            assert (await one.set("n2", b"k", b"old")).ok
-            await one.pass_s(0.5)
-            await change_layout(one, {"action": "leave", "node": "n2"})
-            one.cut("n1")
-            state = one.node("n1").members.state
-            await one.wait_until(lambda: state.layout.is_settled, "it ends", within_s=60)
-            assert await one.update("n1", b"k", lambda record: record.delete()) is None
-            await one.wait_until(lambda: not one.node("n1").collect())
-            await one.heal()
-            await one.wait_until(lambda: not one.holds("n2", b"k"))
-            assert one.values("n1", b"k") == []
+    async def scenario() -> None:
+        async with Cluster(2, engine="log", partitions=4) as cluster:
+            assert (await cluster.set("n2", b"k", b"old")).ok
+            await cluster.pass_s(0.5)
+            await change_layout(cluster, {"action": "leave", "node": "n2"})
+            cluster.cut("n1")
+            state = cluster.node("n1").members.state
+            await cluster.wait_until(lambda: state.layout.is_settled, "it ends", within_s=60)
+            assert await cluster.update("n1", b"k", lambda record: record.delete()) is None
+            await cluster.wait_until(lambda: not cluster.node("n1").collect())
+            await cluster.heal()
+            await cluster.wait_until(lambda: not cluster.holds("n2", b"k"))
+            assert cluster.values("n1", b"k") == []
 
-    run(story())
+    run(scenario())
 
 
 def test_what_was_copied_for_one_of_two_layouts_apart_does_not_count_for_the_other() -> None:
     """Both are of one version; all have what the one gives them, but for the node that had made the other."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=16, spares=1) as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
             keys = [b"%d" % number for number in range(300)]
-            replies = await one.answer(one.submit("n1", [(SET, key, key) for key in keys]))
+            replies = await cluster.answer(cluster.submit("n1", [(SET, key, key) for key in keys]))
             assert all(reply.ok for reply in replies)
-            await one.isolate("n1")
-            apart = one.node("n1").administration
+            await cluster.isolate("n1")
+            apart = cluster.node("n1").administration
             plan = await apart.stage({"action": "join", "node": "n5"})
             await apart.commit(plan["version"], force=True)
-            there = one.node("n3")
+            there = cluster.node("n3")
             for capacity in range(50, 10, -1):
                 plan = await there.administration.stage(
                     {"action": "weight", "node": "n2", "capacity": capacity}
                 )
-                if there.members.plan().after.mark < one.node("n1").members.state.layout.mark:
+                if there.members.plan().after.mark < cluster.node("n1").members.state.layout.mark:
                     break
             await there.administration.commit(plan["version"], force=False)
-            await one.pass_s(3)
-            await one.heal()
-            await one.wait_until(one.is_settled, "it ends", within_s=60)
+            await cluster.pass_s(3)
+            await cluster.heal()
+            await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
             assert "n5" in there.members.state.layout.names
-            for name in one.names:
-                owned = {one.digest(key) for key in keys if name in one.preference(key)[:3]}
-                assert owned <= stored_digests(one, name), name
+            for name in cluster.names:
+                owned = {cluster.digest(key) for key in keys if name in cluster.preference(key)[:3]}
+                assert owned <= stored_digests(cluster, name), name
 
-    run(story())
+    run(scenario())
 
 
 def test_layout_is_not_taken_back_once_others_act_by_it_alone() -> None:
     """Who takes it back loses its links between the votes for that and the news of it."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=16, spares=1) as one:
-            members = one.node("n1").members
-            await change_layout(one, {"action": "join", "node": "n5"})
-            part_after_votes(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
+            members = cluster.node("n1").members
+            await change_layout(cluster, {"action": "join", "node": "n5"})
+            part_after_votes(cluster, "n1")
             with pytest.raises(Unavailable):
-                await one.node("n1").administration.revert()
-            others = one.node("n2").members.state
-            await one.wait_until(lambda: others.layout.is_settled, "it ends", within_s=60)
+                await cluster.node("n1").administration.revert()
+            others = cluster.node("n2").members.state
+            await cluster.wait_until(lambda: others.layout.is_settled, "it ends", within_s=60)
             keys = [b"%d" % number for number in range(100)]
-            replies = await one.answer(one.submit("n2", [(SET, key, key) for key in keys]))
+            replies = await cluster.answer(cluster.submit("n2", [(SET, key, key) for key in keys]))
             assert all(reply.ok for reply in replies)
-            await one.heal()
-            replies = await one.answer(one.submit("n2", [(GET, key, b"") for key in keys]))
+            await cluster.heal()
+            replies = await cluster.answer(cluster.submit("n2", [(GET, key, b"") for key in keys]))
             assert [reply.value for reply in replies] == keys
             assert "n5" in members.state.layout.names
 
-    run(story())
+    run(scenario())
 
 
 def test_step_waits_until_every_node_has_the_one_before_on_disk() -> None:
     """Nodes that lose power together would go on by an older one, two steps behind the others."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=16, spares=1) as one:
-            one.lives["n3"].worker.delay_s = 3
-            await change_layout(one, {"action": "join", "node": "n5"})
-            await one.pass_s(2)
-            assert one.node("n1").members.state.layout.step == COPYING
-            await one.wait_until(one.is_settled, "it ends", within_s=60)
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
+            cluster.lives["n3"].worker.delay_s = 3
+            await change_layout(cluster, {"action": "join", "node": "n5"})
+            await cluster.pass_s(2)
+            assert cluster.node("n1").members.state.layout.step == COPYING
+            await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
 
-    run(story())
+    run(scenario())
 
 
 def test_clients_do_not_notice_that_the_orders_of_a_large_layout_take_a_while(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=16, spares=1) as one:
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=16, spares=1) as cluster:
             monkeypatch.setattr(ordering, "AT_ONCE_MAX", 16)
-            for number, life in enumerate(one.lives.values()):
+            for number, life in enumerate(cluster.lives.values()):
 
                 def compute(work: Work, done: Done, after_s: float = number / 10) -> None:
-                    one.loop.call_later(after_s, lambda: (work(), done(None)))
+                    cluster.loop.call_later(after_s, lambda: (work(), done(None)))
 
                 life.node.members._preferences._compute = compute
-            writer = Writer(one)
-            await one.pass_s(0.5)
-            await change_layout(one, {"action": "join", "node": "n5"})
-            await one.wait_until(one.is_settled, within_s=60)
-            await one.pass_s(2)
+            writer = Writer(cluster)
+            await cluster.pass_s(0.5)
+            await change_layout(cluster, {"action": "join", "node": "n5"})
+            await cluster.wait_until(cluster.is_settled, within_s=60)
+            await cluster.pass_s(2)
             await writer.stop()
             assert writer.failed == []
 
-    run(story())
+    run(scenario())
 
 
 SMALL = {
@@ -207,66 +207,66 @@ SMALL = {
 def test_clients_do_not_notice_a_change_of_a_small_cluster(name: str) -> None:
     count, spares, changes = SMALL[name]
 
-    async def story() -> None:
-        async with cluster(count, engine="log", partitions=16, spares=spares) as one:
-            writer = Writer(one)
-            await one.pass_s(0.5)
-            await change_layout(one, *changes)
-            await one.wait_until(one.is_settled, "it ends", within_s=60)
+    async def scenario() -> None:
+        async with Cluster(count, engine="log", partitions=16, spares=spares) as cluster:
+            writer = Writer(cluster)
+            await cluster.pass_s(0.5)
+            await change_layout(cluster, *changes)
+            await cluster.wait_until(cluster.is_settled, "it ends", within_s=60)
             await writer.see_the_end()
             assert writer.failed == []
-            check_whole(one, writer.values)
+            check_whole(cluster, writer.values)
 
-    run(story())
+    run(scenario())
 
 
 def test_copies_stay_where_another_commit_wins_over_their_change() -> None:
-    async def story() -> None:
-        async with cluster(6, engine="log", partitions=16, spares=1) as one:
-            assert (await one.set("n2", b"k", b"v")).ok
-            await one.pass_s(1)
-            part_after_votes(one, "n6")
+    async def scenario() -> None:
+        async with Cluster(6, engine="log", partitions=16, spares=1) as cluster:
+            assert (await cluster.set("n2", b"k", b"v")).ok
+            await cluster.pass_s(1)
+            part_after_votes(cluster, "n6")
             with pytest.raises(Unavailable):
-                await one.node("n6").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
-            await one.pass_s(VOTE_HOLD_MS / 1000)
-            await change_layout(one, {"action": "weight", "node": "n2", "capacity": 50}, by="n2")
-            state = one.node("n2").members.state
-            await one.wait_until(lambda: state.layout.is_settled, "it ends", within_s=60)
-            await one.heal()
-            await one.pass_s(1)
-            assert copies(one) == {3}
+                await cluster.node("n6").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
+            await cluster.pass_s(VOTE_HOLD_MS / 1000)
+            await change_layout(cluster, {"action": "weight", "node": "n2", "capacity": 50}, by="n2")
+            state = cluster.node("n2").members.state
+            await cluster.wait_until(lambda: state.layout.is_settled, "it ends", within_s=60)
+            await cluster.heal()
+            await cluster.pass_s(1)
+            assert copies(cluster) == {3}
 
-    run(story())
+    run(scenario())
 
 
 def test_copies_of_a_bucket_that_is_not_known_here_yet_are_moved_too() -> None:
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=16) as one:
-            *_, stranger = one.preference(b"k", b"new")
-            assert (await one.set(one.preference(b"k", b"new")[0], b"k", b"v", bucket=b"new")).ok
-            assert not one.node(stranger).buckets.get(b"new").stored
-            await one.node(stranger).bucket_changes.set_properties(b"new", BucketProperties(n=5))
-            assert not one.is_settled()
-            await one.wait_until(one.is_settled, within_s=60)
-            assert [one.values(name, b"k", b"new") for name in one.names] == [[b"v"]] * 5
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=16) as cluster:
+            *_, stranger = cluster.preference(b"k", b"new")
+            assert (await cluster.set(cluster.preference(b"k", b"new")[0], b"k", b"v", bucket=b"new")).ok
+            assert not cluster.node(stranger).buckets.get(b"new").stored
+            await cluster.node(stranger).bucket_changes.set_properties(b"new", BucketProperties(n=5))
+            assert not cluster.is_settled()
+            await cluster.wait_until(cluster.is_settled, within_s=60)
+            assert [cluster.values(name, b"k", b"new") for name in cluster.names] == [[b"v"]] * 5
 
-    run(story())
+    run(scenario())
 
 
 def test_copies_do_not_become_fewer_unnoticed_while_nodes_leave() -> None:
     """By the layout to come five copies and three are the same; by the one before they are not."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=16) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
-            assert (await one.set("n1", b"k", b"v")).ok
-            await one.wait_until(one.is_settled, within_s=60)
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=16) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            await cluster.wait_until(cluster.is_settled, within_s=60)
             leave = [{"action": "leave", "node": name} for name in ("n4", "n5")]
-            await change_layout(one, *leave)
+            await change_layout(cluster, *leave)
             with pytest.raises(InvalidRequest, match="rebalancing"):
-                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=3))
+                await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=3))
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -280,28 +280,28 @@ def test_copies_do_not_become_fewer_unnoticed_while_nodes_leave() -> None:
 def test_n_does_not_change_while_the_bucket_moves(count, spares, change) -> None:
     """The old layout has too few nodes for another replica, so the change alone would move nothing."""
 
-    async def story() -> None:
-        async with cluster(count, engine="log", partitions=16, spares=spares) as one:
-            assert (await one.set("n1", b"k", b"v")).ok
-            await change_layout(one, *change)
+    async def scenario() -> None:
+        async with Cluster(count, engine="log", partitions=16, spares=spares) as cluster:
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            await change_layout(cluster, *change)
             with pytest.raises(InvalidRequest, match="rebalancing"):
-                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
+                await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
 
-    run(story())
+    run(scenario())
 
 
 def test_n_changes_during_a_rebalancing_that_leaves_the_bucket_in_place() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log", partitions=16) as one:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", partitions=16) as cluster:
             for bucket in (BUCKET, b"other"):
-                assert (await one.set("n1", b"k", b"v", bucket=bucket)).ok
-            await one.node("n1").bucket_changes.set_properties(b"other", BucketProperties(n=2))
-            assert not one.is_settled()
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
-            await one.wait_until(one.is_settled, within_s=60)
-            assert copies(one) == {5}
+                assert (await cluster.set("n1", b"k", b"v", bucket=bucket)).ok
+            await cluster.node("n1").bucket_changes.set_properties(b"other", BucketProperties(n=2))
+            assert not cluster.is_settled()
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
+            await cluster.wait_until(cluster.is_settled, within_s=60)
+            assert copies(cluster) == {5}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -310,57 +310,60 @@ def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(befo
     """The bucket joins those with N=3 after their copy, or leaves them before it."""
     keys = [b"%d" % number for number in range(300)]
 
-    async def story() -> None:
-        async with cluster(2, engine="log", partitions=16, spares=1) as one:
-            old = one.node("n1")
+    async def scenario() -> None:
+        async with Cluster(2, engine="log", partitions=16, spares=1) as cluster:
+            old = cluster.node("n1")
             await old.bucket_changes.set_properties(BUCKET, BucketProperties(n=before))
             assert all(
-                reply.ok for reply in await one.answer(one.submit("n1", [(SET, it, it) for it in keys]))
+                reply.ok
+                for reply in await cluster.answer(cluster.submit("n1", [(SET, it, it) for it in keys]))
             )
-            fetcher, held = one.node("n2").moves._fetcher, asyncio.Event()
+            fetcher, held = cluster.node("n2").moves._fetcher, asyncio.Event()
             fetch_partitions = fetcher.fetch_partitions
 
             async def change_first(version, n, *arguments):
                 if n == before and not held.is_set():
                     held.set()
                     old.buckets.set_properties(BUCKET, BucketProperties(n=after))
-                    await one.wait_until(lambda: copies(one) == {after})
-                    await one.pass_s(60 if restarts else 2)
+                    await cluster.wait_until(lambda: copies(cluster) == {after})
+                    await cluster.pass_s(60 if restarts else 2)
                 return await fetch_partitions(version, n, *arguments)
 
             fetcher.fetch_partitions = change_first
-            await change_layout(one, {"action": "replace", "node": "n1", "with": "n2"})
+            await change_layout(cluster, {"action": "replace", "node": "n1", "with": "n2"})
             await held.wait()
             if restarts:
-                await one.wait_until(lambda: copies(one) == {after})
-                await one.stop("n2")
-                await one.restart("n2")
-            await one.wait_until(lambda: one.node("n2").members.view.layout.step != COPYING, within_s=60)
-            assert [key for key in keys if not one.values("n2", key)] == []
+                await cluster.wait_until(lambda: copies(cluster) == {after})
+                await cluster.stop("n2")
+                await cluster.restart("n2")
+            await cluster.wait_until(
+                lambda: cluster.node("n2").members.view.layout.step != COPYING, within_s=60
+            )
+            assert [key for key in keys if not cluster.values("n2", key)] == []
 
-    run(story())
+    run(scenario())
 
 
 def test_a_repair_covers_a_bucket_whose_n_changes_meanwhile() -> None:
     """Two nodes can hold no further replica, so the layout stays, but the keys get other Merkle trees."""
 
-    async def story() -> None:
-        async with cluster(2, partitions=16) as one:
-            hear = one.deafen("n1")
-            assert (await one.set("n2", b"k", b"v", w=1)).ok
-            await one.pass_s(1)
+    async def scenario() -> None:
+        async with Cluster(2, partitions=16) as cluster:
+            hear = cluster.deafen("n1")
+            assert (await cluster.set("n2", b"k", b"v", w=1)).ok
+            await cluster.pass_s(1)
             hear()
-            node = one.node("n1")
+            node = cluster.node("n1")
             pause = node.exchange._pause
 
             async def change_first():
                 node.exchange._pause = pause
                 await node.bucket_changes.set_properties(BUCKET, BucketProperties(n=4))
-                await one.pass_s(3)
+                await cluster.pass_s(3)
 
             node.exchange._pause = change_first
             assert await node.exchange.compare_with_live(30_000)
-            assert copies(one) == {4}
-            assert one.values("n1", b"k") == [b"v"]
+            assert copies(cluster) == {4}
+            assert cluster.values("n1", b"k") == [b"v"]
 
-    run(story())
+    run(scenario())

@@ -14,7 +14,7 @@ from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.resp_node import DIRECTORY, HandWorker, configuration, start_world
 from tests.clocks import HandClock
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_failed_sync_is_told_at_the_end_although_it_was_long_ago() -> None:
@@ -23,7 +23,7 @@ def test_failed_sync_is_told_at_the_end_although_it_was_long_ago() -> None:
     the syncs tells at its stop, and everything is closed and the lock given back all the same.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         files, clock = SimFiles(), HandClock(EPOCH_MS)
 
         async def life(seed: int, *, fails: bool) -> None:
@@ -43,7 +43,7 @@ def test_failed_sync_is_told_at_the_end_although_it_was_long_ago() -> None:
             await life(1, fails=True)
         await life(2, fails=False)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_failed_sync_of_hints_ends_the_node_all_the_same() -> None:
@@ -52,22 +52,22 @@ def test_a_failed_sync_of_hints_ends_the_node_all_the_same() -> None:
     Cure: every part is ended, and the failure is told after that.
     """
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            await one.kill("n3")
-            assert (await one.set("n1", b"k", b"v")).ok
-            disk = one.lives["n1"].disk
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.kill("n3")
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            disk = cluster.lives["n1"].disk
             disk.inject(Fault("sync", errno.EIO, path="*/hints/*"))
             with pytest.raises(StorageFailed, match="sync failed"):
-                await one.stop("n1")
+                await cluster.stop("n1")
             disk.clear_faults()
             disk.power_cut(random.Random(1), keep="none")
-            await one.pass_s(3.0)
-            assert not one.failures
-            await one.restart("n1", files=disk)
-            assert one.values("n1", b"k") == [b"v"]
+            await cluster.pass_s(3.0)
+            assert not cluster.failures
+            await cluster.restart("n1", files=disk)
+            assert cluster.values("n1", b"k") == [b"v"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_damaged_system_value_is_told_with_its_directory_and_what_to_do() -> None:
@@ -75,7 +75,7 @@ def test_a_damaged_system_value_is_told_with_its_directory_and_what_to_do() -> N
     node adds both, each time anew: it gives the directory back.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         files, clock = SimFiles(), HandClock(EPOCH_MS)
         life = partial(start_world, files=files, clock=clock, worker=HandWorker(), seed=1)
         world = await life(configuration(node_id="n7"))
@@ -97,13 +97,13 @@ def test_a_damaged_system_value_is_told_with_its_directory_and_what_to_do() -> N
             assert str(caught.value).startswith(f"{DIRECTORY}: a system value is unreadable")
             assert f"move {DIRECTORY} away and start with --node-id n7 and a seed node" in str(caught.value)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_node_that_misses_a_part_of_its_directory_mends_it_or_says_so() -> None:
     """Without its birth record, or without the engine's files: it began anew, or refused what was its own."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         files, clock = SimFiles(), HandClock(EPOCH_MS)
         life = partial(start_world, clock=clock, worker=HandWorker(), seed=1)
 
@@ -146,13 +146,13 @@ def test_a_node_that_misses_a_part_of_its_directory_mends_it_or_says_so() -> Non
         with pytest.raises(WrongFormat, match="of node 'n8'"):
             await start(files)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_lone_node_starts_again_once_its_operator_accepts_the_loss() -> None:
     """In doubt about its system table it does not start, and there is no other node to compare with."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         files, clock = SimFiles(), HandClock(EPOCH_MS)
         life = partial(start_world, files=files, clock=clock, worker=HandWorker(), seed=1)
         world = await life(configuration(node_id="n7"))
@@ -173,4 +173,4 @@ def test_a_lone_node_starts_again_once_its_operator_accepts_the_loss() -> None:
             await world.server.stop(0)
             await world.node.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -54,7 +54,7 @@ def test_records_are_stored_under_digests_of_the_hash(hashes):
     """``SET`` and ``HSET`` run in kernels, and ``APPEND`` and ``RPUSH`` in handlers."""
     hashes(repeat("sha256"))
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             client = await plain_client(nodes)
             for words in (
@@ -67,7 +67,7 @@ def test_records_are_stored_under_digests_of_the_hash(hashes):
             await nodes.pass_s(0.01)
             return nodes.node("n2").engine.scan(b"", b"\xff" * 16, 100, 1 << 20)
 
-    records = run(story())
+    records = run(scenario())
     assert len(records) == 6
     for record in records:
         key = record.name[:5]
@@ -79,7 +79,7 @@ def test_records_are_stored_under_digests_of_the_hash(hashes):
 def test_exchange_mends_keys_and_elements(hashes):
     hashes(repeat("sha256"))
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             client = await plain_client(nodes)
             await nodes.cut_off("n3")
@@ -89,14 +89,14 @@ def test_exchange_mends_keys_and_elements(hashes):
             await nodes.repair("n3")
             assert nodes.local_replica("n3") == nodes.local_replica("n1")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("properties", ["{}", '{"tags": true}', '{"slots": true}'])
 def test_client_finds_the_replicas_of_a_key(hashes, properties):
     hashes(repeat("sha256"))
 
-    async def story():
+    async def scenario():
         async with serving(5, "plain") as nodes:
             client = await plain_client(nodes)
             await client("SADIK.BUCKET", "SET", properties)
@@ -105,7 +105,7 @@ def test_client_finds_the_replicas_of_a_key(hashes, properties):
                 found = routes.primaries_of(b"b", key, digest.address_digest(b"b", key))
                 assert [routes.nodes[one].node for one in found] == nodes.preference(key, b"b")[:3]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")

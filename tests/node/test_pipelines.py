@@ -7,7 +7,7 @@ import random
 import pytest
 
 from tests.api.resp_node import OK, array, bulk, command
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 KEYS = [b"a", b"b", b"c", b"d"]
 SECONDS = b"1000"
@@ -51,9 +51,9 @@ class Model:
             case b"GET":
                 return bulk(value)
             case b"MGET":
-                return array([bulk(self.values.get(one)) for one in words[1:]])
+                return array([bulk(self.values.get(word)) for word in words[1:]])
             case b"EXISTS":
-                return b":%d\r\n" % sum(one in self.values for one in words[1:])
+                return b":%d\r\n" % sum(word in self.values for word in words[1:])
             case b"STRLEN":
                 return b":%d\r\n" % len(value or b"")
             case b"TYPE":
@@ -81,7 +81,7 @@ def drawn(rng: random.Random) -> list[bytes]:
     return rng.choice(
         [
             *([b"SET", key, value], [b"SET", key, value, b"EX", SECONDS], [b"SETEX", key, SECONDS, value]),
-            [b"MSET", *(word for one in keys for word in (one, value + one))],
+            [b"MSET", *(word for key in keys for word in (key, value + key))],
             *([b"DEL", *keys], [b"UNLINK", key], [b"GET", key], [b"GET", key], [b"MGET", *keys]),
             *([b"EXISTS", *keys], [b"STRLEN", key], [b"TYPE", key], [b"TTL", key]),
             *([b"GETRANGE", key, b"1", b"2"], [b"APPEND", key, value], [b"SETNX", key, value]),
@@ -93,18 +93,18 @@ def drawn(rng: random.Random) -> list[bytes]:
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_pipeline_answers_as_a_dict(nodes: int, seed: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(seed)
-        async with cluster(nodes) as one:
+        async with Cluster(nodes) as cluster:
             model = Model()
-            for name in one.names * 4 if nodes == 1 else one.names:
-                client = one.connect(name)
+            for name in cluster.names * 4 if nodes == 1 else cluster.names:
+                client = cluster.connect(name)
                 commands = [drawn(rng) for _ in range(150)]
                 client.send(b"".join(command(*words) for words in commands))
                 replies = await client.wait(len(commands))
                 for number, (words, reply) in enumerate(zip(commands, replies, strict=True)):
                     assert reply == model.answer(words), (name, number, words)
                 # The next node may be behind for a moment.
-                await one.settle()
+                await cluster.settle()
 
-    run(story())
+    run(scenario())

@@ -13,7 +13,7 @@ from sadik.config import NodeConfig
 from sadik.errors import InvalidRequest
 from sadik.hashing import Ring
 from sadik.members.placements import Placement
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 TOKENS = {"action": "placement", "placement": "tokens", "vnodes": 4}
 
@@ -38,32 +38,32 @@ def test_wrong_options_are_refused(options, text):
 
 
 def test_a_changed_placement_outlasts_a_restart_with_other_options(caplog):
-    async def story():
-        async with cluster(4, engine="log") as one:
-            await commit(one, TOKENS)
-            await commit(one, {"action": "placement", "vnodes": 2})
-            one.configs["n1"] = replace(one.configs["n1"], placement="copysets")
-            one.crash("n1")
+    async def scenario():
+        async with Cluster(4, engine="log") as cluster:
+            await commit(cluster, TOKENS)
+            await commit(cluster, {"action": "placement", "vnodes": 2})
+            cluster.configs["n1"] = replace(cluster.configs["n1"], placement="copysets")
+            cluster.crash("n1")
             with caplog.at_level(logging.WARNING, "sadik.members"):
-                await one.restart("n1")
-            assert one.node("n1").members.state.layout.placement == Placement("tokens", 2)
+                await cluster.restart("n1")
+            assert cluster.node("n1").members.state.layout.placement == Placement("tokens", 2)
 
-    run(story())
+    run(scenario())
     assert "placement is tokens with 2 vnodes, not copysets with 3 vnodes" in caplog.text
 
 
 def test_documents_show_the_tokens_of_the_ring():
-    async def story():
-        async with cluster(4) as one:
-            operator = one.node("n2").administration
+    async def scenario():
+        async with Cluster(4) as cluster:
+            operator = cluster.node("n2").administration
             assert (await operator.tokens())["tokens"] == ""
-            await commit(one, TOKENS)
+            await commit(cluster, TOKENS)
             assert [node["tokens"] for node in operator.layout()["nodes"]] == [4] * 4
-            document, ring = await operator.tokens(), Ring.from_nodes(one.names, 4)
+            document, ring = await operator.tokens(), Ring.from_nodes(cluster.names, 4)
             assert np.frombuffer(base64.b64decode(document["tokens"]), "<u8").tolist() == ring.tokens.tolist()
             assert np.frombuffer(base64.b64decode(document["owners"]), "<u2").tolist() == ring.owners.tolist()
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -77,10 +77,10 @@ def test_documents_show_the_tokens_of_the_ring():
     ],
 )
 def test_a_wrong_change_is_not_staged(change, text):
-    async def story():
-        async with cluster(1) as one:
+    async def scenario():
+        async with Cluster(1) as cluster:
             with pytest.raises(InvalidRequest, match=text):
-                await one.node("n1").administration.stage(change)
-            assert one.node("n1").members.state.staged == ()
+                await cluster.node("n1").administration.stage(change)
+            assert cluster.node("n1").members.state.staged == ()
 
-    run(story())
+    run(scenario())

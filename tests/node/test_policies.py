@@ -97,12 +97,12 @@ def test_the_methods_of_a_simulator_policy_share_one_copy():
 
 @pytest.mark.deep
 def test_an_experiment_gives_each_node_its_own_instance_of_a_named_policy(package):
-    async def story(bed):
+    async def scenario(bed):
         return [sorted(machine.node.policies.failure_detector.intervals_ms) for machine in bed.nodes]
 
     default, phi = experiment_of(values_of(["failure_detector=default,phi"]), None).settings.values()
     assert default.policies() == Policies()
-    assert on_cluster(phi, story, "1") == [["n2", "n3"], ["n1", "n3"], ["n1", "n2"]]
+    assert on_cluster(phi, scenario, "1") == [["n2", "n3"], ["n1", "n3"], ["n1", "n2"]]
 
 
 async def detection_s(bed):
@@ -135,11 +135,11 @@ def test_the_base_detector_changes_nothing_and_a_trusting_one_leaves_the_link_ti
 def test_a_faulty_detector_falls_back_to_the_default(methods):
     times_s = []
 
-    async def story(bed):
+    async def scenario(bed):
         times_s.append(await detection_s(bed))
 
     with pytest.raises((KeyError, InvalidRequest), match=r"a bug|suspicion returned the invalid result"):
-        with_detector(story, Detector(**methods))
+        with_detector(scenario, Detector(**methods))
     assert times_s[0] < 1
 
 
@@ -149,7 +149,7 @@ def test_heartbeats_are_regular_under_load_and_exclude_the_nodes_own_pause():
         def on_heartbeat(self, node, now_ms):
             self.times_ms += [now_ms] * (node == "n2")
 
-    async def story(bed):
+    async def scenario(bed):
         await bed.load(Mixed(), per_s=100, seconds=1, clients=3)
         bed.nodes[0].pause()
         await bed.sleep(1)
@@ -157,7 +157,7 @@ def test_heartbeats_are_regular_under_load_and_exclude_the_nodes_own_pause():
         await bed.sleep(2)
         return bed.nodes[0].node.policies.failure_detector.times_ms
 
-    times_ms = with_detector(story, Recording(times_ms=[]), link=Constant(1))
+    times_ms = with_detector(scenario, Recording(times_ms=[]), link=Constant(1))
     assert len(times_ms) > 25
     intervals_ms = sorted(later - earlier for earlier, later in pairwise(times_ms))
     assert intervals_ms[1:-1] == pytest.approx([100] * (len(intervals_ms) - 2), abs=5)
@@ -168,7 +168,7 @@ def test_heartbeats_are_regular_under_load_and_exclude_the_nodes_own_pause():
 def test_increments_keep_one_order_under_a_detector_that_suspects_everybody():
     replies, demoted = [], set()
 
-    async def story(bed):
+    async def scenario(bed):
         async def increment(client, rng):
             replies.append(await client.ask(b"count", b"INCR", b"count"))
             demoted.update(bed.demoted())
@@ -178,7 +178,7 @@ def test_increments_keep_one_order_under_a_detector_that_suspects_everybody():
         return int(await bed.client().ask(b"count", b"GET", b"count"))
 
     link = Mixture((0.98, Exponential(0.5)), (0.02, Constant(120)))
-    total = with_detector(story, Detector(suspicion=lambda *_: math.inf), link=link)
+    total = with_detector(scenario, Detector(suspicion=lambda *_: math.inf), link=link)
     numbers = [reply for reply in replies if isinstance(reply, int)]
     assert len(demoted) > 1
     assert 200 < len(numbers) == len(set(numbers)) <= total <= len(replies)
@@ -188,7 +188,7 @@ def read_stale_keys(select, left, reader=0):
     """Read keys that are stale on n3, and append those that remain stale to ``left``."""
     keys = [b"old", b"new", b"deleted", b"expiring", b"counter"]
 
-    async def story(bed):
+    async def scenario(bed):
         client = bed.client(node=0)
         await client.fill([b"old", b"deleted"])
         await bed.sleep(1)
@@ -207,7 +207,7 @@ def read_stale_keys(select, left, reader=0):
         return sum(counter.value for node in bed.nodes for counter in node.node.instruments.repaired.values())
 
     shape = steady(nodes=3, hint_age_ms=1000, exchange_interval_ms=0)
-    return measure(story, shape, policies=Policies(read_repair=Repairer(select)))
+    return measure(scenario, shape, policies=Policies(read_repair=Repairer(select)))
 
 
 @pytest.mark.deep

@@ -18,7 +18,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.runtime.files import UNLIMITED
 from tests.api.random_scripts import RandomScripts
 from tests.api.resp_node import command
-from tests.node.cluster import BUCKET, Cluster, NodeClient, cluster, replace_steps, run
+from tests.node.cluster import BUCKET, Cluster, NodeClient, replace_steps, run
 from tests.node.histories import ELEMENTS, KEYS, random_write
 
 pytest.importorskip("lupa.lua51")
@@ -45,22 +45,22 @@ def without_quorum(one: Cluster) -> Callable[[], None]:
     return lambda: None
 
 
-def full(one: Cluster) -> Callable[[], None]:
+def full(cluster: Cluster) -> Callable[[], None]:
     """No disk takes another byte."""
-    for life in one.lives.values():
+    for life in cluster.lives.values():
         life.disk.capacity_bytes = 0
 
     def end() -> None:
-        for life in one.lives.values():
+        for life in cluster.lives.values():
             life.disk.capacity_bytes = UNLIMITED
 
     return end
 
 
-def too_late(one: Cluster) -> Callable[[], None]:
+def too_late(cluster: Cluster) -> Callable[[], None]:
     """The deadline passes between the last command and the commit."""
     restores = []
-    for life in one.lives.values():
+    for life in cluster.lives.values():
         coordinator = life.node
         commit = coordinator.replication_of(BUCKET).commit
         restores.append(replace_steps(coordinator, commit=partial(_late, commit)))
@@ -76,7 +76,7 @@ def _late(commit: Any, transaction: Any, options: Any, deadline_ns: int, *rest: 
     return commit(transaction, options, 0, *rest)
 
 
-async def seen(one: Cluster) -> dict[str, list[bytes]]:
+async def seen(cluster: Cluster) -> dict[str, list[bytes]]:
     """All that clients can read, through each node."""
     questions = [[b"DBSIZE"], [b"EVAL", READ, b"3", *ALL_KEYS], [b"EXISTS", *ALL_KEYS]]
     for key in ALL_KEYS:
@@ -88,8 +88,8 @@ async def seen(one: Cluster) -> dict[str, list[bytes]]:
         for name in (b"SMISMEMBER", b"HMGET", b"ZMSCORE"):
             questions.append([name, key, *ELEMENTS])
     found = {}
-    for name in one.lives:
-        client = one.connect(name)
+    for name in cluster.lives:
+        client = cluster.connect(name)
         found[name] = [await client.call(*words) for words in questions]
         for words in ([b"KEYS", b"*"], [b"SCAN", b"0", b"COUNT", b"100"]):
             found[name].append(b" ".join(sorted((await client.call(*words)).split(b"\r\n"))))
@@ -115,32 +115,32 @@ async def tried(
     before = len(client.replies())
     if way == "transaction":
         words = [[b"MULTI"], *words, [b"EXEC"]]
-    client.send(b"".join(command(*one) for one in words))
+    client.send(b"".join(command(*word) for word in words))
     return way, (await client.wait(before + len(words)))[before:]
 
 
 async def story(refuse: Refuse, seed: int) -> None:
     rng = random.Random(seed)
-    async with cluster(3, engine="log", seed=seed) as one:
+    async with Cluster(3, engine="log", seed=seed) as cluster:
         if refuse is without_quorum:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(pw=3))
-            await one.pass_s(0.2)
-        client, kind = one.connect("n1"), rng.choice(list(WHOLE))
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(pw=3))
+            await cluster.pass_s(0.2)
+        client, kind = cluster.connect("n1"), rng.choice(list(WHOLE))
         for _ in range(rng.randint(0, 12)):
             await client.call(*random_write(rng, kind))
-        await one.pass_s(0.3)
+        await cluster.pass_s(0.3)
         if refuse is without_quorum:
-            one.crash("n3")
-            await one.wait_until(lambda: not one.sees("n1", "n3") and not one.sees("n2", "n3"))
-        before = await seen(one)
+            cluster.crash("n3")
+            await cluster.wait_until(lambda: not cluster.sees("n1", "n3") and not cluster.sees("n2", "n3"))
+        before = await seen(cluster)
         for _ in range(2):
-            end = refuse(one)
+            end = refuse(cluster)
             # Plain commands have no commit that could be late: a batch takes them.
             ways = WAYS if refuse is not too_late else WAYS[:3]
-            clients = [one.connect(rng.choice(list(one.lives))) for _ in range(6)]
+            clients = [cluster.connect(rng.choice(list(cluster.lives))) for _ in range(6)]
             done = [await tried(rng, client, ways, kind) for client in clients]
             end()
-            after = await seen(one)
+            after = await seen(cluster)
             assert after == before, (
                 done,
                 [

@@ -14,7 +14,7 @@ import pytest
 
 from sadik.sim.runtime.files import UNLIMITED
 from tests.api.resp_node import command
-from tests.node.cluster import BUCKET, NodeClient, cluster, run
+from tests.node.cluster import BUCKET, Cluster, NodeClient, run
 
 KINDS = {
     b"set": ([b"SADD", b"K", b"M"], b"SCARD", [b"SMEMBERS", b"K"]),
@@ -38,10 +38,10 @@ async def story(seed: int) -> None:
     rng = random.Random(seed)
     done: dict[bytes, set[bytes]] = {kind: set() for kind in KINDS}
     unknown: dict[bytes, set[bytes]] = {kind: set() for kind in KINDS}
-    async with cluster(3, engine="log", seed=seed, limits={"request_timeout_ms": 400}) as one:
-        clients = [one.connect(name) for name in one.names]
+    async with Cluster(3, engine="log", seed=seed, limits={"request_timeout_ms": 400}) as cluster:
+        clients = [cluster.connect(name) for name in cluster.names]
         r, w = rng.choice((1, 2, 3)), rng.choice((2, 3))
-        for life in one.lives.values():
+        for life in cluster.lives.values():
             buckets = life.node.buckets
             properties = msgspec.structs.replace(buckets.get(BUCKET).properties, r=r, w=w)
             buckets.set_properties(BUCKET, properties)
@@ -57,12 +57,12 @@ async def story(seed: int) -> None:
 
         for number in range(60):
             if rng.random() < 0.1:
-                one.network.heal()
+                cluster.network.heal()
                 if rng.random() < 0.7:
-                    one.cut(rng.choice(one.names))
-                for life in one.lives.values():
+                    cluster.cut(rng.choice(cluster.names))
+                for life in cluster.lives.values():
                     life.disk.capacity_bytes = 0 if rng.random() < 0.2 else UNLIMITED
-                await one.pass_s(rng.choice((0, 0.02, 0.6)))
+                await cluster.pass_s(rng.choice((0, 0.02, 0.6)))
             client, kind = rng.choice(clients), rng.choice(list(KINDS))
             many = [b"m%d-%d" % (number, place) for place in range(rng.choice((1, 1, 4)))]
             asked = [filled(KINDS[kind][0], kind, member) for member in many]
@@ -84,9 +84,9 @@ async def story(seed: int) -> None:
                     unknown[kind].add(member)
             if rng.random() < 0.3:
                 await look(client, kind, final=False)
-        for life in one.lives.values():
+        for life in cluster.lives.values():
             life.disk.capacity_bytes = UNLIMITED
-        await one.settle()
+        await cluster.settle()
         for kind in KINDS:
             for client in clients:
                 await look(client, kind, final=True)

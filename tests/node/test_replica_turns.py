@@ -7,7 +7,7 @@ from sadik.comms.transport import Frame
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica
 from sadik.node.data.items import WRITE, encode_items
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def served(node, kind, payloads):
@@ -31,32 +31,35 @@ def item(key, version_set):
 
 
 def test_a_bad_set_or_packet_fails_its_own_message_alone() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", b"k", b"v", w=3)).ok
-            good = one.holds("n1", b"k")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", b"k", b"v", w=3)).ok
+            good = cluster.holds("n1", b"k")
             known, new = (encode_items([item(key, good)], WRITE) for key in (b"k", b"new"))
             mixed = encode_items([item(b"other", good), item(b"bad", b"no version set")], WRITE)
             half = bytes((replica.MERGED, replica.INVALID))
-            assert served(one.node("n1"), Kind.SETS, [known, mixed, new]) == {0: b"", 1: half, 2: b""}
-            assert one.holds("n1", b"new") == one.holds("n1", b"other") == good
-            assert served(one.node("n1"), Kind.SETS, [b"\1", new]) == {0: bytes((replica.INVALID,)), 1: b""}
+            assert served(cluster.node("n1"), Kind.SETS, [known, mixed, new]) == {0: b"", 1: half, 2: b""}
+            assert cluster.holds("n1", b"new") == cluster.holds("n1", b"other") == good
+            assert served(cluster.node("n1"), Kind.SETS, [b"\1", new]) == {
+                0: bytes((replica.INVALID,)),
+                1: b"",
+            }
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_gets_the_sets_that_differ_and_a_malformed_one_no_reply() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", b"k", b"v", w=3)).ok
-            held = one.holds("n1", b"k")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", b"k", b"v", w=3)).ok
+            held = cluster.holds("n1", b"k")
             # A batch that has not run has the fingerprints of absent keys.
             stored, absent = (
                 packets.encode_reads(columns.Batch.of_sets([item(key, held)]), bytes(4))
                 for key in (b"k", b"none")
             )
-            replies = served(one.node("n1"), Kind.READS, [absent, b"\1", stored])
+            replies = served(cluster.node("n1"), Kind.READS, [absent, b"\1", stored])
             assert (list(replies), replies[0]) == ([0, 2], b"")
             assert packets.decode_differences(replies[2], 1) == [(0, replica.DIFFERENT, held)]
 
-    run(story())
+    run(scenario())

@@ -8,7 +8,7 @@ from sadik.errors import InvalidRequest, QuorumMissed
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
 from tests.api.resp_node import OK
-from tests.node.cluster import BUCKET, Cluster, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 from tests.node.store import record_of
 
 ZONES = ("ams", "ams", "ams", "fra", "fra", "nyc")
@@ -16,88 +16,92 @@ AMS, FAR = ("n1", "n2", "n3"), ("n4", "n5", "n6")
 KEYS = [b"key-%d" % number for number in range(60)]
 
 
-def placed(one: Cluster, key: bytes) -> list[str]:
+def placed(cluster: Cluster, key: bytes) -> list[str]:
     """The site of each node that holds a key."""
-    return sorted(ZONES[one.names.index(name)] for name in one.names if one.holds(name, key))
+    return sorted(ZONES[cluster.names.index(name)] for name in cluster.names if cluster.holds(name, key))
 
 
-async def cut_off(one: Cluster) -> None:
+async def cut_off(cluster: Cluster) -> None:
     for name in AMS:
-        await one.isolate(name, *FAR)
+        await cluster.isolate(name, *FAR)
 
 
 def test_a_bucket_says_how_many_copies_each_site_has() -> None:
     """The data that there is moves, as for any change of N; and back."""
 
-    async def story() -> None:
-        async with cluster(6, zones=ZONES) as one:
+    async def scenario() -> None:
+        async with Cluster(6, zones=ZONES) as cluster:
             for key in KEYS:
-                assert (await one.set("n4", key, b"v")).ok
-            coordinator = one.node("n1")
+                assert (await cluster.set("n4", key, b"v")).ok
+            coordinator = cluster.node("n1")
             for n, sites in (
                 ("ams=2,fra=1", ["ams", "ams", "fra"]),
                 ("nyc=1", ["nyc"]),
                 (3, ["ams", "fra", "nyc"]),
             ):
                 await coordinator.bucket_changes.set_properties(BUCKET, BucketProperties(n=n))
-                await one.wait_until(lambda sites=sites: all(placed(one, key) == sites for key in KEYS), 60)
+                await cluster.wait_until(
+                    lambda sites=sites: all(placed(cluster, key) == sites for key in KEYS), 60
+                )
                 for key in KEYS:
-                    assert (await one.get("n6", key)).value == b"v"
-                await one.wait_until(one.is_settled, 60)
+                    assert (await cluster.get("n6", key)).value == b"v"
+                await cluster.wait_until(cluster.is_settled, 60)
                 for key in KEYS[:10]:
                     told = (await coordinator.keyspace.explain(BUCKET, key)).replicas
                     primaries = {replica.node for replica in told if replica.role == "primary"}
-                    assert primaries == {name for name in one.names if one.holds(name, key)}
+                    assert primaries == {name for name in cluster.names if cluster.holds(name, key)}
                     assert {replica.role for replica in told} <= {"primary", "fallback"}
             with pytest.raises(
                 InvalidRequest, match="no node of the layout is in zone rom; there are ams, fra, nyc"
             ):
                 await coordinator.bucket_changes.set_properties(BUCKET, BucketProperties(n="rom=1"))
 
-    run(story())
+    run(scenario())
 
 
 def test_a_site_that_is_cut_off_goes_on_with_its_own_quorums() -> None:
     """Both sides take writes; once they are together again all replicas have both."""
 
-    async def story() -> None:
-        async with cluster(6, zones=ZONES) as one:
+    async def scenario() -> None:
+        async with Cluster(6, zones=ZONES) as cluster:
             properties = BucketProperties(n="ams=2,fra=2,nyc=1", r="local", w="local")
-            await one.node("n1").bucket_changes.set_properties(BUCKET, properties)
-            await one.wait_until(
-                lambda: all(one.node(name).buckets.get(BUCKET).properties == properties for name in one.names)
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, properties)
+            await cluster.wait_until(
+                lambda: all(
+                    cluster.node(name).buckets.get(BUCKET).properties == properties for name in cluster.names
+                )
             )
-            await cut_off(one)
+            await cut_off(cluster)
             for name in ("n1", "n4"):
                 for key in KEYS:
-                    assert (await one.set(name, name.encode() + key, b"v")).ok
-                    assert (await one.get(name, name.encode() + key)).value == b"v"
+                    assert (await cluster.set(name, name.encode() + key, b"v")).ok
+                    assert (await cluster.get(name, name.encode() + key)).value == b"v"
             for name in ("n2", "n5"):
                 with pytest.raises(
                     QuorumMissed, match=r"replicas in site .* can be reached; nothing was done"
                 ):
-                    await one.plain(name).write(
+                    await cluster.plain(name).write(
                         BUCKET, b"k", b"v", context=None, metadata=b"", options=RequestOptions(w="each")
                     )
-            await one.heal()
-            await one.wait_until(one.equal, 60)
+            await cluster.heal()
+            await cluster.wait_until(cluster.equal, 60)
             for key in KEYS:
-                assert (await one.get("n1", b"n4" + key)).value == b"v"
-                assert (await one.get("n6", b"n1" + key)).value == b"v"
+                assert (await cluster.get("n1", b"n4" + key)).value == b"v"
+                assert (await cluster.get("n6", b"n1" + key)).value == b"v"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_connection_chooses_its_quorums() -> None:
     """Also where another node coordinates the command."""
 
-    async def story() -> None:
-        async with cluster(6, zones=ZONES) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(6, zones=ZONES) as cluster:
+            client = cluster.connect("n1")
             assert await client.call(b"SADIK.QUORUM", b"w", b"each", b"R", b"Local") == OK
             for key in KEYS:
                 assert await client.call(b"SET", key, b"v") == OK
-            await cut_off(one)
+            await cut_off(cluster)
             for key in KEYS:
                 assert await client.call(b"GET", key) == b"$1\r\nv\r\n"
                 assert (await client.call(b"SET", key, b"w")).startswith(
@@ -109,38 +113,38 @@ def test_a_connection_chooses_its_quorums() -> None:
                 b"-ERR option w must be a positive whole number, local or each"
             )
 
-    run(story())
+    run(scenario())
 
 
 def test_reads_leave_far_replicas_alone_until_near_ones_are_silent() -> None:
     """A quorum of near replicas is one."""
 
-    async def story() -> None:
-        async with cluster(6, zones=ZONES) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
+    async def scenario() -> None:
+        async with Cluster(6, zones=ZONES) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
             for key in KEYS:
-                assert (await one.set("n1", key, b"v")).ok
-            await one.wait_until(
-                lambda: all(placed(one, key) == ["ams"] * 3 + ["fra"] * 2 for key in KEYS), 60
+                assert (await cluster.set("n1", key, b"v")).ok
+            await cluster.wait_until(
+                lambda: all(placed(cluster, key) == ["ams"] * 3 + ["fra"] * 2 for key in KEYS), 60
             )
-            read = {name: one.node(name).instruments.reads_served.value for name in FAR}
+            read = {name: cluster.node(name).instruments.reads_served.value for name in FAR}
             for key in KEYS:
-                assert (await one.get("n1", key)).value == b"v"
-            assert {name: one.node(name).instruments.reads_served.value for name in FAR} == read
+                assert (await cluster.get("n1", key)).value == b"v"
+            assert {name: cluster.node(name).instruments.reads_served.value for name in FAR} == read
             for name in ("n2", "n3"):
-                one.cut(name, "n1")
+                cluster.cut(name, "n1")
             for key in KEYS:
-                assert (await one.get("n1", key)).value == b"v"
-            assert sum(one.node(name).instruments.reads_served.value for name in FAR) > sum(read.values())
+                assert (await cluster.get("n1", key)).value == b"v"
+            assert sum(cluster.node(name).instruments.reads_served.value for name in FAR) > sum(read.values())
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_prefers_a_remote_primary_to_a_local_fallback() -> None:
     """Only the quorums of primaries intersect."""
 
-    async def story() -> None:
-        async with cluster(6, zones=ZONES) as nodes:
+    async def scenario() -> None:
+        async with Cluster(6, zones=ZONES) as nodes:
             keys = [key for key in KEYS if {*nodes.preference(key)[:3]} == {"n1", "n4", "n6"}]
             await nodes.isolate("n1", "n6")
             await nodes.pass_s(1)
@@ -151,4 +155,4 @@ def test_a_read_prefers_a_remote_primary_to_a_local_fallback() -> None:
                     nodes.node(name).store.commit([record])
             assert {(await nodes.get("n1", key)).value for key in keys} == {b"v"}
 
-    run(story())
+    run(scenario())

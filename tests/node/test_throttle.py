@@ -96,10 +96,10 @@ def test_an_idle_node_belongs_to_background_work() -> None:
 
 
 def test_several_tasks_do_not_take_each_other_for_clients() -> None:
-    def story(world: World) -> Coroutine[None, None, float]:
+    def scenario(world: World) -> Coroutine[None, None, float]:
         return world.share(*(world.work(Throttle(world.controller), 1) for _ in range(3)))
 
-    assert run(story) > 0.95
+    assert run(scenario) > 0.95
 
 
 def test_busy_clients_leave_less_and_never_nothing() -> None:
@@ -185,8 +185,8 @@ def test_time_waited_for_others_is_rest() -> None:
 
 @pytest.mark.parametrize(("every_ms", "least", "most"), [(50, 0.7, 1), (2, 0.05, 0.11)])
 def test_catch_up_work_is_bounded_only_under_many_requests(every_ms: int, least: float, most: float) -> None:
-    def story(world: World) -> Coroutine[None, None, float]:
+    def scenario(world: World) -> Coroutine[None, None, float]:
         throttle = Throttle(world.controller, busy_share_max=0.1)
         return world.share(world.work(throttle, 1), world.serve(every_ms, 0.1))
 
-    assert least < run(story) < most
+    assert least < run(scenario) < most

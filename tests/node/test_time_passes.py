@@ -25,7 +25,7 @@ from sadik.api.http import HttpServer
 from sadik.metrics.registry import Registry
 from sadik.sim.runtime.outside import SeededEntropy
 from tests.api.resp_node import FakeTransport, bulk, command
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 MORTAL, FOREVER, NOTHING = b"key-m", b"key-f", b"key-n"
 HOURS = 3_600_000
@@ -86,12 +86,12 @@ class _Received:
 class Asking:
     """One who asks the nodes of a cluster, all clocks of which stand still at ``now_ms``."""
 
-    def __init__(self, one: Cluster, rng: random.Random) -> None:
-        self._one = one
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self._one = cluster
         self._rng = rng
-        self._clients = {name: one.connect(name) for name in one.names}
+        self._clients = {name: cluster.connect(name) for name in cluster.names}
         self._http: dict[str, HttpServer] = {}
-        for name, life in one.lives.items():
+        for name, life in cluster.lives.items():
             assert life.server is not None
             self._http[name] = HttpServer(
                 life.node,
@@ -103,7 +103,7 @@ class Asking:
                 logins=life.server.logins,
                 backups=backups_of(life.node, life.server, life.disk, SeededEntropy(1), life.worker),
             )
-        self.now_ms = one.lives["n1"].clock.wall_ms()
+        self.now_ms = cluster.lives["n1"].clock.wall_ms()
 
     def hold(self) -> None:
         for life in self._one.lives.values():
@@ -183,15 +183,15 @@ def sum_of(past: Sequence[str]) -> int:
     return total
 
 
-async def collect(one: Cluster, hours: int, but: str) -> None:
+async def collect(cluster: Cluster, hours: int, but: str) -> None:
     """Let all nodes collect but one, which has no time for that. Nothing is forgotten before data has moved
     to its nodes, and these were compared.
     """
-    await one.wait_until(lambda: all(life.node.moves.is_over() for life in one.lives.values()))
-    await one.repair()
+    await cluster.wait_until(lambda: all(life.node.moves.is_over() for life in cluster.lives.values()))
+    await cluster.repair()
     for quarter in range(1, 4 * hours + 1):
-        one.set_clocks(quarter / 4)
-        for name, life in one.lives.items():
+        cluster.set_clocks(quarter / 4)
+        for name, life in cluster.lives.items():
             if name != but:
                 life.node.collect()
 
@@ -201,25 +201,25 @@ async def story(seed: int) -> None:
     kind = list(PASTS)[seed % len(PASTS)]
     # The least after which totals might become one by mistake, and the time after which they do.
     hours = (0, 30, 24 * 20)[min(seed // len(PASTS), 2)]
-    async with cluster(rng.choice((3, 5)), seed=seed, limits=LIMITS) as one:
-        asking = Asking(one, rng)
+    async with Cluster(rng.choice((3, 5)), seed=seed, limits=LIMITS) as cluster:
+        asking = Asking(cluster, rng)
         past = [*rng.choices(PASTS[kind], k=rng.randint(0, 5)), LAST[kind]]
         for step in past:
             asking.now_ms += rng.choice((0, 1, 50))
             for key in (MORTAL, FOREVER):
-                reply = await asking.call(rng.choice(one.names), *words(step, key))
+                reply = await asking.call(rng.choice(cluster.names), *words(step, key))
                 assert not reply.startswith(b"-"), (step, reply)
         ends_ms = asking.now_ms + rng.choice((5, 700, 5000, HOURS // 2))
         end = rng.choice(
             ([b"PEXPIREAT", MORTAL, b"%d" % ends_ms], [b"PEXPIRE", MORTAL, b"%d" % (ends_ms - asking.now_ms)])
         )
-        assert await asking.call(rng.choice(one.names), *end) == b":1\r\n"
-        await one.pass_s(0.05)
+        assert await asking.call(rng.choice(cluster.names), *end) == b":1\r\n"
+        await cluster.pass_s(0.05)
 
         async def compare(dead: bool) -> None:
             for way in WAYS:
                 for question in rng.sample(QUESTIONS[kind] + ANY, 4 if way in WAYS[:4] else 1):
-                    name = rng.choice(one.names)
+                    name = rng.choice(cluster.names)
                     found = [
                         await asking.ask(name, way, kind, question, key) for key in (MORTAL, FOREVER, NOTHING)
                     ]
@@ -235,20 +235,20 @@ async def story(seed: int) -> None:
             asking.now_ms = ends_ms + after_ms
             await compare(dead=after_ms >= 0)
             left = b":%d\r\n" % (-after_ms if after_ms < 0 else -2)
-            assert await asking.call(rng.choice(one.names), b"PTTL", MORTAL) == left
+            assert await asking.call(rng.choice(cluster.names), b"PTTL", MORTAL) == left
         if hours:
-            await collect(one, hours, but=rng.choice(one.names))
-            assert max(life.node.store.horizon for life in one.lives.values()) > 0
+            await collect(cluster, hours, but=rng.choice(cluster.names))
+            assert max(life.node.store.horizon for life in cluster.lives.values()) > 0
             # The nodes measure each other's clocks again.
-            await one.pass_s(3)
-            asking.now_ms = one.lives["n1"].clock.wall_ms()
+            await cluster.pass_s(3)
+            asking.now_ms = cluster.lives["n1"].clock.wall_ms()
             await compare(dead=True)
-        for name, key in product(one.names, (MORTAL, NOTHING, FOREVER)):
+        for name, key in product(cluster.names, (MORTAL, NOTHING, FOREVER)):
             reply = await asking.call(name, *words(LAST[kind], key))
             assert not reply.startswith(b"-"), reply
         if kind == "counter":
             assert (await asking.call(name, b"GET", FOREVER)).split()[1] == b"%d" % (
-                sum_of(past) + 3 * len(one.names)
+                sum_of(past) + 3 * len(cluster.names)
             )
             known.clear()
         await compare(dead=True)

@@ -9,7 +9,7 @@ import pytest
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import bulk, command
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 from tests.node.faults import put_behind, recent_stamp
 
 ERROR = b"-ERR value is not an integer or out of range\r\n"
@@ -22,47 +22,47 @@ def number(value: int) -> bytes:
 def test_a_counter_that_only_others_know_is_deleted() -> None:
     """DEL answered 1, and the counter lived on."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, other = one.connect("n1"), one.connect("n2")
-            put_behind(one, b"k", typed.increment(b"", 0, 7, recent_stamp(one), 5 * 10**17))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, other = cluster.connect("n1"), cluster.connect("n2")
+            put_behind(cluster, b"k", typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17))
             assert await client.call(b"DEL", b"k") == number(1)
             assert await other.call(b"GET", b"k") == bulk(None)
-            put_behind(one, b"l", typed.increment(b"", 0, 7, recent_stamp(one), 5 * 10**17))
+            put_behind(cluster, b"l", typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17))
             client.send(command(b"DEL", b"l") + command(b"INCR", b"l") * 2)
             assert (await client.wait(4))[1:] == [number(1), number(1), number(2)]
             assert await other.call(b"GET", b"l") == bulk(b"2")
 
-    run(story())
+    run(scenario())
 
 
 def test_increments_of_a_pipeline_count_from_the_value_that_others_know() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
-            put_behind(one, b"k", versions.event(b"", (), 7, recent_stamp(one), payload=b"41"))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
+            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_stamp(cluster), payload=b"41"))
             client.send(command(b"INCR", b"k") * 3 + command(b"DECRBY", b"k", b"10"))
             assert await client.wait(4) == [number(42), number(43), number(44), number(34)]
 
-    run(story())
+    run(scenario())
 
 
 def test_no_text_comes_as_a_sum() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
-            put_behind(one, b"k", versions.event(b"", (), 7, recent_stamp(one), payload=b"text"))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
+            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_stamp(cluster), payload=b"text"))
             client.send(command(b"INCR", b"k") * 2)
             assert await client.wait(2) == [ERROR] * 2
             assert await client.call(b"GET", b"k") == bulk(b"text")
 
-    run(story())
+    run(scenario())
 
 
 def test_pipelines_at_all_nodes_lose_no_increment_and_each_sees_it_rise() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            clients = [one.connect(name) for name in one.names * 2]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            clients = [cluster.connect(name) for name in cluster.names * 2]
             for client in clients:
                 client.send(command(b"INCR", b"k") * 30)
             for client in clients:
@@ -70,7 +70,7 @@ def test_pipelines_at_all_nodes_lose_no_increment_and_each_sees_it_rise() -> Non
                 assert sums == sorted(set(sums))
             assert await clients[0].call(b"GET", b"k") == bulk(b"180")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -91,13 +91,13 @@ def test_a_pipeline_that_knows_less_is_answered_as_by_who_knows_all(seed: int) -
         )
 
     async def answers(*knowing: str) -> list[bytes]:
-        async with cluster(3) as one:
-            plain = versions.event(b"", (), 7, recent_stamp(one), payload=b"41")
-            added = typed.increment(b"", 0, 8, recent_stamp(one), 5 * 10**17)
+        async with Cluster(3) as cluster:
+            plain = versions.event(b"", (), 7, recent_stamp(cluster), payload=b"41")
+            added = typed.increment(b"", 0, 8, recent_stamp(cluster), 5 * 10**17)
             for key, stored in {b"a": plain, b"b": added, b"c": versions.merge(plain, added)}.items():
                 for name in knowing:
-                    one.put(name, key, stored)
-            client = one.connect("n1")
+                    cluster.put(name, key, stored)
+            client = cluster.connect("n1")
             client.send(b"".join(command(*words) for words in lines))
             return await client.wait(len(lines))
 
@@ -110,74 +110,74 @@ WRONG = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n
 def test_no_collection_is_made_of_what_others_know_as_something_else() -> None:
     """HSET hid an acknowledged string for good where its node had not heard of it."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, other = one.connect("n1"), one.connect("n2")
-            text = versions.event(b"", (), 7, recent_stamp(one), payload=b"text")
-            put_behind(one, b"text", text)
-            put_behind(one, b"sum", typed.increment(b"", 0, 7, recent_stamp(one), 5 * 10**17))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, other = cluster.connect("n1"), cluster.connect("n2")
+            text = versions.event(b"", (), 7, recent_stamp(cluster), payload=b"text")
+            put_behind(cluster, b"text", text)
+            put_behind(cluster, b"sum", typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17))
             assert await client.call(b"HSET", b"text", b"f", b"1") == WRONG
             assert await client.call(b"SADD", b"sum", b"m") == WRONG
             for one_client in (client, other):
                 assert await one_client.call(b"GET", b"text") == bulk(b"text")
                 assert await one_client.call(b"GET", b"sum") == bulk(b"5")
-            await one.settle()
+            await cluster.settle()
             assert await other.call(b"GET", b"text") == bulk(b"text")
 
-    run(story())
+    run(scenario())
 
 
 def test_what_was_taken_for_a_collection_is_a_value_again_in_all_sites() -> None:
     """Far replicas have heard of the collection, and no read asks them: nothing else would tell them."""
 
-    async def story() -> None:
-        async with cluster(5, zones=("ams", "ams", "ams", "fra", "fra")) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
-            await one.wait_until(one.is_settled, within_s=60)
-            for name in one.names[1:]:
-                one.put(name, b"k", versions.event(b"", (), 7, recent_stamp(one), payload=b"text"))
-            assert await one.connect("n1").call(b"HSET", b"k", b"f", b"1") == WRONG
-            await one.pass_s(2)
-            assert one.equal()
-            assert one.values("n1", b"k") == [b"text"]
+    async def scenario() -> None:
+        async with Cluster(5, zones=("ams", "ams", "ams", "fra", "fra")) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
+            await cluster.wait_until(cluster.is_settled, within_s=60)
+            for name in cluster.names[1:]:
+                cluster.put(name, b"k", versions.event(b"", (), 7, recent_stamp(cluster), payload=b"text"))
+            assert await cluster.connect("n1").call(b"HSET", b"k", b"f", b"1") == WRONG
+            await cluster.pass_s(2)
+            assert cluster.equal()
+            assert cluster.values("n1", b"k") == [b"text"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_field_set_where_the_hash_is_unknown_leaves_its_expiry() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, other = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, other = cluster.connect("n1"), cluster.connect("n2")
             await other.call(b"HSET", b"h", b"f", b"1")
             await other.call(b"EXPIRE", b"h", b"100")
-            await one.pass_s(0.1)
-            one.put("n1", b"h", b"")
+            await cluster.pass_s(0.1)
+            cluster.put("n1", b"h", b"")
             assert await client.call(b"HSET", b"h", b"g", b"2") == number(1)
-            await one.settle()
+            await cluster.settle()
             for one_client in (client, other):
                 assert 50 < int((await one_client.call(b"TTL", b"h"))[1:]) <= 100
                 assert await one_client.call(b"HLEN", b"h") == number(2)
 
-    run(story())
+    run(scenario())
 
 
 def test_collections_that_change_while_they_are_copied_or_renamed() -> None:
     """RENAME met a key that was no collection any more, and failed with an internal error."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            clients = [one.connect(name) for name in one.names]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            clients = [cluster.connect(name) for name in cluster.names]
             for pause in range(12):
                 await clients[0].call(b"DEL", b"k", b"new")
                 await clients[0].call(b"SADD", b"k", b"a", b"b")
-                await one.pass_s(0.05)
+                await cluster.pass_s(0.05)
                 counts = [len(client.replies()) for client in clients]
                 clients[0].send(command(b"RENAME", b"k", b"new"))
                 clients[2].send(command(b"COPY", b"k", b"other", b"REPLACE"))
-                await one.turns(pause * 3)
+                await cluster.turns(pause * 3)
                 clients[1].send(command(b"SET", b"k", b"text"))
                 for client, count in zip(clients, counts, strict=True):
                     reply = (await client.wait(count + 1))[-1]
                     assert b"internal error" not in reply
 
-    run(story())
+    run(scenario())

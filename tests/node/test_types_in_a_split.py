@@ -7,19 +7,21 @@ import pytest
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
 from tests.api.resp_node import bulk
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 
-async def split(one: Cluster) -> None:
+async def split(cluster: Cluster) -> None:
     """n1 alone, n2 and n3 together; each side may write."""
-    await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(r=1, w=1))
-    await one.wait_until(lambda: all(one.node(n).buckets.properties(b"0").w == 1 for n in one.names))
-    await one.isolate("n1", "n2", "n3")
+    await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(r=1, w=1))
+    await cluster.wait_until(
+        lambda: all(cluster.node(n).buckets.properties(b"0").w == 1 for n in cluster.names)
+    )
+    await cluster.isolate("n1", "n2", "n3")
 
 
-async def everywhere(one: Cluster, *words: bytes) -> object:
+async def everywhere(cluster: Cluster, *words: bytes) -> object:
     """The answer of all nodes."""
-    replies = [decode(await one.connect(name).call(*words)) for name in one.names]
+    replies = [decode(await cluster.connect(name).call(*words)) for name in cluster.names]
     assert all(reply == replies[0] for reply in replies), replies
     return replies[0]
 
@@ -36,95 +38,95 @@ READS = {b"SADD": [b"SMEMBERS"], b"HSET": [b"HKEYS"], b"ZADD": [b"ZRANGE"]}
 def test_what_was_added_after_a_delete_stays(add: bytes) -> None:
     """Elements that are older than the DEL are gone, also those that it has not seen."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             read = [*READS[add], b"k", *([b"0", b"-1"] if add == b"ZADD" else [])]
-            await one.connect("n1").call(add, b"k", *ADDS[add](b"old"))
-            await one.settle()
-            await split(one)
-            here, there = one.connect("n1"), one.connect("n2")
+            await cluster.connect("n1").call(add, b"k", *ADDS[add](b"old"))
+            await cluster.settle()
+            await split(cluster)
+            here, there = cluster.connect("n1"), cluster.connect("n2")
             await there.call(add, b"k", *ADDS[add](b"before"))
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             assert await here.call(b"DEL", b"k") == b":1\r\n"
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             await there.call(add, b"k", *ADDS[add](b"after"))
-            await one.heal()
-            await one.settle()
-            await one.collect(0.25)
-            assert await everywhere(one, *read) == [b"after"]
-            await one.settle()
-            assert await everywhere(one, b"DBSIZE") == 1
+            await cluster.heal()
+            await cluster.settle()
+            await cluster.collect(0.25)
+            assert await everywhere(cluster, *read) == [b"after"]
+            await cluster.settle()
+            assert await everywhere(cluster, b"DBSIZE") == 1
             # It is a collection like any other.
             assert await here.call(add, b"k", *ADDS[add](b"new")) == b":1\r\n"
-            assert sorted(await everywhere(one, *read)) == [b"after", b"new"]
+            assert sorted(await everywhere(cluster, *read)) == [b"after", b"new"]
             assert await there.call(b"DEL", b"k") == b":1\r\n"
-            await one.collect(0.5)
-            assert await everywhere(one, b"EXISTS", b"k") == 0
+            await cluster.collect(0.5)
+            assert await everywhere(cluster, b"EXISTS", b"k") == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_what_has_replaced_a_collection_stays() -> None:
     """Elements that are newer than the SET do not bring it back, nor does a type give way to an old one."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            here, there = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            here, there = cluster.connect("n1"), cluster.connect("n2")
             for key in (b"text", b"hash"):
                 await here.call(b"SADD", key, b"old")
-            await one.settle()
-            await split(one)
+            await cluster.settle()
+            await split(cluster)
             await here.call(b"SET", b"text", b"v")
             await here.call(b"DEL", b"hash")
             await here.call(b"HSET", b"hash", b"f", b"v")
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             for key in (b"text", b"hash"):
                 await there.call(b"SADD", key, b"after")
-            await one.heal()
-            await one.settle()
-            await one.collect(0.25)
-            assert await everywhere(one, b"GET", b"text") == b"v"
-            assert await everywhere(one, b"HGETALL", b"hash") == [b"f", b"v"]
+            await cluster.heal()
+            await cluster.settle()
+            await cluster.collect(0.25)
+            assert await everywhere(cluster, b"GET", b"text") == b"v"
+            assert await everywhere(cluster, b"HGETALL", b"hash") == [b"f", b"v"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_remove_of_all_elements_leaves_what_it_has_not_seen() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            here, there = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            here, there = cluster.connect("n1"), cluster.connect("n2")
             await here.call(b"SADD", b"s", b"old")
-            await one.settle()
-            await split(one)
+            await cluster.settle()
+            await split(cluster)
             await there.call(b"SADD", b"s", b"before")
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             await here.call(b"SREM", b"s", b"old")
-            await one.heal()
-            await one.settle()
-            assert await everywhere(one, b"SMEMBERS", b"s") == [b"before"]
+            await cluster.heal()
+            await cluster.settle()
+            assert await everywhere(cluster, b"SMEMBERS", b"s") == [b"before"]
 
-    run(story())
+    run(scenario())
 
 
 def test_increments_that_go_on_with_a_deleted_counter_are_gone() -> None:
     """A node adds to the total that it has begun before."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            here, there, (key,) = one.connect("n1"), one.connect("n2"), one.keys_of(["n2"])
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            here, there, (key,) = cluster.connect("n1"), cluster.connect("n2"), cluster.keys_of(["n2"])
             await there.call(b"INCRBY", key, b"10")
-            await one.settle()
-            await split(one)
+            await cluster.settle()
+            await split(cluster)
             await here.call(b"DEL", key)
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             await there.call(b"INCRBY", key, b"100")
-            await one.heal()
-            await one.settle()
-            assert await everywhere(one, b"EXISTS", key) == 0
+            await cluster.heal()
+            await cluster.settle()
+            assert await everywhere(cluster, b"EXISTS", key) == 0
             assert await there.call(b"INCRBY", key, b"5") == b":5\r\n"
             assert await here.call(b"GET", key) == bulk(b"5")
 
-    run(story())
+    run(scenario())
 
 
 FAR = b"9000000000"
@@ -133,33 +135,33 @@ FAR = b"9000000000"
 @pytest.mark.parametrize("expires_first", [True, False])
 @pytest.mark.parametrize("add", ADDS)
 def test_an_expiry_counts_for_a_collection_that_begins_twice(add: bytes, expires_first: bool) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await split(one)
-            here, there = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await split(cluster)
+            here, there = cluster.connect("n1"), cluster.connect("n2")
             await here.call(add, b"k", *ADDS[add](b"here"))
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             if not expires_first:
                 await there.call(add, b"k", *ADDS[add](b"there"))
-                await one.pass_s(1)
+                await cluster.pass_s(1)
             assert await here.call(b"PEXPIRE", b"k", FAR) == b":1\r\n"
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             if expires_first:
                 await there.call(add, b"k", *ADDS[add](b"there"))
-            await one.heal()
-            await one.settle()
-            await one.collect(0.25)
+            await cluster.heal()
+            await cluster.settle()
+            await cluster.collect(0.25)
             # What was added on the other side goes on with it.
             await there.call(add, b"k", *ADDS[add](b"later"))
-            for name in one.names:
-                client = one.connect(name)
+            for name in cluster.names:
+                client = cluster.connect(name)
                 assert decode(await client.call(b"PTTL", b"k")) > 8_000_000_000
                 read = [*READS[add], b"k", *([b"0", b"-1"] if add == b"ZADD" else [])]
                 assert sorted(decode(await client.call(*read))) == [b"here", b"later", b"there"]
             assert await here.call(b"PERSIST", b"k") == b":1\r\n"
-            assert await everywhere(one, b"PTTL", b"k") == -1
+            assert await everywhere(cluster, b"PTTL", b"k") == -1
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("expires_first", [True, False])
@@ -171,61 +173,61 @@ def test_an_expiry_takes_nothing_from_other_writes(
 ) -> None:
     """An EXPIRE writes a string again: what clients have written meanwhile is newer."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.connect("n1").call(b"SET", b"k", b"5")
-            await one.settle()
-            await split(one)
-            here, there = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.connect("n1").call(b"SET", b"k", b"5")
+            await cluster.settle()
+            await split(cluster)
+            here, there = cluster.connect("n1"), cluster.connect("n2")
             if not expires_first:
                 await there.call(*write.split())
-                await one.pass_s(60)
+                await cluster.pass_s(60)
             assert await here.call(b"PEXPIRE", b"k", FAR) == b":1\r\n"
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             if expires_first:
                 await there.call(*write.split())
-            await one.heal()
-            await one.settle()
-            assert await everywhere(one, b"GET", b"k") == shown
+            await cluster.heal()
+            await cluster.settle()
+            assert await everywhere(cluster, b"GET", b"k") == shown
             assert decode(await here.call(b"PTTL", b"k")) > 8_000_000_000 * keeps_expiry - 2
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("exists", [True, False])
 def test_both_sides_push_and_pop_and_the_jobs_stand_in_the_order_of_time(exists: bool) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            here, there = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            here, there = cluster.connect("n1"), cluster.connect("n2")
             if exists:
                 await here.call(b"RPUSH", b"q", b"old")
-                await one.settle()
-            await split(one)
+                await cluster.settle()
+            await split(cluster)
             for client, job in ((here, b"a"), (there, b"b"), (there, b"c"), (here, b"d")):
                 await client.call(b"RPUSH", b"q", job)
-                await one.pass_s(0.1)
+                await cluster.pass_s(0.1)
             if exists:
                 assert [await client.call(b"LPOP", b"q") for client in (here, there)] == [bulk(b"old")] * 2
-            await one.heal()
-            await one.settle()
-            assert await everywhere(one, b"LRANGE", b"q", b"0", b"-1") == [b"a", b"b", b"c", b"d"]
+            await cluster.heal()
+            await cluster.settle()
+            assert await everywhere(cluster, b"LRANGE", b"q", b"0", b"-1") == [b"a", b"b", b"c", b"d"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_counter_that_starts_just_after_the_other_sides_reset_keeps_its_increments() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await split(one)
-            await one.pass_s(3)
-            assert await one.connect("n2").call(b"SET", b"k", b"100") == b"+OK\r\n"
-            await one.pass_s(0.01)
-            assert await one.connect("n1").call(b"INCR", b"k") == b":1\r\n"
-            await one.heal()
-            await one.settle()
-            assert await everywhere(one, b"GET", b"k") == b"101"
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await split(cluster)
+            await cluster.pass_s(3)
+            assert await cluster.connect("n2").call(b"SET", b"k", b"100") == b"+OK\r\n"
+            await cluster.pass_s(0.01)
+            assert await cluster.connect("n1").call(b"INCR", b"k") == b":1\r\n"
+            await cluster.heal()
+            await cluster.settle()
+            assert await everywhere(cluster, b"GET", b"k") == b"101"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("wait_s", [0.1, 1, 5])
@@ -233,37 +235,37 @@ def test_a_counter_that_starts_just_after_the_other_sides_reset_keeps_its_increm
 def test_the_ttl_of_a_new_counter_renews_no_expired_increments(first, wait_s):
     """The split heals before or after the other side has removed them."""
 
-    async def story():
-        async with cluster(3) as one:
-            await split(one)
-            here, there = one.connect("n1"), one.connect("n2")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await split(cluster)
+            here, there = cluster.connect("n1"), cluster.connect("n2")
             for command in first:
                 await there.call(*command.encode().split())
-            await one.pass_s(0.5 + wait_s)
+            await cluster.pass_s(0.5 + wait_s)
             assert decode(await there.call(b"GET", b"k")) is None
             await here.call(b"INCR", b"k")
             await here.call(b"EXPIRE", b"k", b"600")
-            await one.heal()
-            await one.settle()
-            assert await everywhere(one, b"GET", b"k") == b"1"
+            await cluster.heal()
+            await cluster.settle()
+            assert await everywhere(cluster, b"GET", b"k") == b"1"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("wait_s", [0.1, 5])
 def test_a_counter_that_began_before_an_unseen_expiry_is_renewed_by_its_own_ttl(wait_s):
-    async def story():
-        async with cluster(3) as one:
-            await split(one)
-            here, there = one.connect("n1"), one.connect("n2")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await split(cluster)
+            here, there = cluster.connect("n1"), cluster.connect("n2")
             await there.call(b"SET", b"k", b"10", b"PX", b"2000")
             await there.call(b"INCR", b"k")
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             await here.call(b"INCRBY", b"k", b"100")
-            await one.pass_s(1 + wait_s)
+            await cluster.pass_s(1 + wait_s)
             await here.call(b"EXPIRE", b"k", b"600")
-            await one.heal()
-            await one.settle()
-            assert await everywhere(one, b"GET", b"k") in (b"100", b"101")
+            await cluster.heal()
+            await cluster.settle()
+            assert await everywhere(cluster, b"GET", b"k") in (b"100", b"101")
 
-    run(story())
+    run(scenario())

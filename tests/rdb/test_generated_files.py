@@ -42,7 +42,7 @@ def test_any_keys_in_any_order_come_back(seed: int, version: str, count: int) ->
     target = TARGETS[version]
     keys = KeySource(random.Random(seed), target[1]).keys(count)
     assert list(RdbReader(io.BytesIO(file_of(keys, *target)))) == keys
-    assert [decode_payload(encode_payload(one.value, *target)) for one in keys] == [one.value for one in keys]
+    assert [decode_payload(encode_payload(key.value, *target)) for key in keys] == [key.value for key in keys]
 
 
 @pytest.mark.parametrize("version", ["redis-7.2", "redis-8"])
@@ -111,11 +111,11 @@ def check_value(call: Any, key: bytes, value: RdbValue) -> None:
 def by_address(keys: Iterable[RdbKey]) -> dict[tuple[int, bytes], Any]:
     """Keys in a form that does not depend on the order in which a server keeps them."""
     return {
-        (one.db, one.key): (
-            set(one.value.members) if isinstance(one.value, RdbSet) else one.value,
-            one.expires_at_ms,
+        (key.db, key.key): (
+            set(key.value.members) if isinstance(key.value, RdbSet) else key.value,
+            key.expires_at_ms,
         )
-        for one in keys
+        for key in keys
     }
 
 
@@ -123,11 +123,11 @@ def check_server(version: str, directory: Path, keys: list[RdbKey], *target: Any
     """The server loads the file and the payloads, and Sadik reads the file that the server writes."""
     (directory / "dump.rdb").write_bytes(file_of(keys, *target))
     with server(version, directory) as call:
-        for one in keys:
-            call("SELECT", one.db)
-            check_value(call, one.key, one.value)
-            call("RESTORE", "the copy", 0, encode_payload(one.value, *target))
-            check_value(call, b"the copy", one.value)
+        for key in keys:
+            call("SELECT", key.db)
+            check_value(call, key.key, key.value)
+            call("RESTORE", "the copy", 0, encode_payload(key.value, *target))
+            check_value(call, b"the copy", key.value)
             call("DEL", "the copy")
         call("SAVE")
     with open(directory / "dump.rdb", "rb") as file:

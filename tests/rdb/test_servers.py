@@ -30,14 +30,14 @@ def test_all_keys_come_back_by_file_by_payload_and_by_commands(version, tmp_path
         before, without_times = contents(call, version), contents(call, version, with_times=False)
         first, *keys = saved(call, tmp_path)
         assert first == RdbKey(0, b"first", b"database")
-        for one in keys:
-            payload = encode_payload(decode_payload(call("DUMP", one.key)), *TARGETS[version])
-            call("RESTORE", one.key, one.expires_at_ms or 0, payload, "ABSTTL", "REPLACE")
+        for key in keys:
+            payload = encode_payload(decode_payload(call("DUMP", key.key)), *TARGETS[version])
+            call("RESTORE", key.key, key.expires_at_ms or 0, payload, "ABSTTL", "REPLACE")
         assert contents(call, version) == before
-        for one in keys:
-            if version == "redis-6" and one.key in (b"stream", b"emptied", b"unused"):
+        for key in keys:
+            if version == "redis-6" and key.key in (b"stream", b"emptied", b"unused"):
                 continue
-            for words in commands_of(one.key, one.value, one.expires_at_ms):
+            for words in commands_of(key.key, key.value, key.expires_at_ms):
                 assert len(words) < 1100
                 call(*words)
         assert contents(call, version, with_times=False) == without_times
@@ -89,7 +89,7 @@ def test_fuzzed_input_is_refused_or_gives_a_value_that_can_be_written(version, t
         call("CONFIG", "SET", "rdbcompression", "no")
         payloads = [call("DUMP", key) for key in sorted(call("KEYS", "*"))]
     rng, accepted = random.Random(1), 0
-    for payload in rng.choices(payloads, [len(one) for one in payloads], k=6000):
+    for payload in rng.choices(payloads, [len(payload) for payload in payloads], k=6000):
         damaged = signed(mutated(payload[:-10], rng), payload[-10])
         try:
             value = decode_payload(damaged)

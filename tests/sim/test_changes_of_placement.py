@@ -29,5 +29,5 @@ def test_nothing_is_lost_while_nodes_and_the_placement_change(profile, placement
 def test_the_profile_begins_with_each_placement_and_changes_to_each():
     plans = [draw_plan(seed, "placements") for seed in range(30)]
     assert {plan.shape.chosen_placement for plan in plans} == set(PROFILES["placements"].placements)
-    wanted = {one.placement for plan in plans for one in plan.rearrangements}
+    wanted = {rearrangement.placement for plan in plans for rearrangement in plan.rearrangements}
     assert wanted == {"", "balanced", "tokens", "copysets"}

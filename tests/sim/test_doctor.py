@@ -93,7 +93,7 @@ async def full_memory(operator):
     ],
 )
 def test_a_refusal_is_reported_before_a_request_has_failed(cause, finding):
-    async def story(operator):
+    async def scenario(operator):
         assert await operator.write()
         assert await operator.doctor() == ""
         await cause(operator)
@@ -102,11 +102,11 @@ def test_a_refusal_is_reported_before_a_request_has_failed(cause, finding):
         assert finding in found
         assert not await operator.write()
 
-    operate(story)
+    operate(scenario)
 
 
 def test_a_full_quota_of_a_user_is_reported_without_the_name():
-    async def story(operator):
+    async def scenario(operator):
         assert await operator.write()
         user = {
             "action": "add",
@@ -120,21 +120,21 @@ def test_a_full_quota_of_a_user_is_reported_without_the_name():
         assert found.startswith("error: 1 user cannot add data")
         assert " ann" not in found
 
-    operate(story)
+    operate(scenario)
 
 
 def test_a_full_table_of_buckets_is_reported(monkeypatch):
-    async def story(operator):
+    async def scenario(operator):
         assert await operator.write()
         monkeypatch.setattr(registry, "BUCKETS_MAX", len(operator.nodes["n1"].node.buckets.by_name))
         assert (await operator.doctor()).startswith("error: Writes to new buckets are rejected")
         assert not await operator.write(bucket="new")
 
-    operate(story)
+    operate(scenario)
 
 
 def test_rejected_connections_are_reported():
-    async def story(operator):
+    async def scenario(operator):
         node = operator.nodes["n1"]
         node.serving.resp.limits = replace(node.serving.resp.limits, connections_max=1)
         streams = [await asyncio.open_connection(node.address.host, node.address.port) for _ in range(2)]
@@ -143,39 +143,39 @@ def test_rejected_connections_are_reported():
         for _, writer in streams:
             writer.close()
 
-    operate(story)
+    operate(scenario)
 
 
 def test_a_log_with_unknown_losses_is_reported(monkeypatch):
-    async def story(operator):
+    async def scenario(operator):
         monkeypatch.setattr(type(operator.nodes["n1"].node.engine), "in_doubt", True)
         assert "Node n1 has lost records whose keys are unknown" in await operator.doctor()
 
-    operate(story)
+    operate(scenario)
 
 
 def test_missing_quorums_are_an_error_at_a_node_outside_the_layout():
-    async def story(operator):
+    async def scenario(operator):
         operator.nodes["n1"].kill()
         assert (await operator.doctor("n2")).startswith("error: No key can be read or written")
         assert not await operator.write("n2")
 
-    operate(story, spares=1)
+    operate(scenario, spares=1)
 
 
 @pytest.mark.parametrize("await_layout", [False, True])
 def test_a_wiped_founder_without_seeds_rejoins_its_cluster(await_layout):
-    async def story(operator):
+    async def scenario(operator):
         assert await operator.write("n2")
         await operator.start_empty("n1", seed_nodes=(), await_layout=await_layout)
         assert await until(operator.cluster.is_ready, 20_000)
         assert (await operator.ask("GET", "/v1/kv/app/key")).ok
 
-    operate(story, 3)
+    operate(scenario, 3)
 
 
 def test_a_founder_that_missed_its_cluster_reports_the_peers_that_dial_it():
-    async def story(operator):
+    async def scenario(operator):
         network, founder = operator.cluster.network, operator.nodes["n1"]
         paths = [(operator.nodes[name].host, founder.host) for name in ("n2", "n3")]
         for path in paths:
@@ -194,12 +194,12 @@ def test_a_founder_that_missed_its_cluster_reports_the_peers_that_dial_it():
         await asyncio.sleep(30)
         assert await operator.doctor() == ""
 
-    operate(story, 3)
+    operate(scenario, 3)
 
 
 @pytest.mark.parametrize("step", [COPYING, SWITCHED], ids=["copying", "switched"])
 def test_a_forced_revert_ends_a_rebalancing_whose_majority_is_lost(step):
-    async def story(operator):
+    async def scenario(operator):
         state = operator.nodes["n1"].node.members.state
         assert await operator.write()
         committing = asyncio.ensure_future(operator.commit("join", "n2", "n3"))
@@ -221,4 +221,4 @@ def test_a_forced_revert_ends_a_rebalancing_whose_majority_is_lost(step):
         assert (await operator.ask("GET", "/v1/kv/app/key")).ok
         assert await operator.write()
 
-    operate(story, spares=2)
+    operate(scenario, spares=2)

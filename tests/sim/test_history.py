@@ -87,7 +87,7 @@ def test_an_operation_sent_and_never_answered_is_unknown_and_the_last_line_count
     """A harness writes an operation when it sends it, and again when it is answered."""
     sent = Operation(0, 1, 1, 1, b"k", "write", "n1", 1.0)
     done = Operation(0, 1, 1, 1, b"k", "write", "n1", 1.0, 2.0, "done")
-    assert [one.outcome for one in decode_lines([encode_line(sent)]).operations] == ["unknown"]
+    assert [operation.outcome for operation in decode_lines([encode_line(sent)]).operations] == ["unknown"]
     assert decode_lines([encode_line(sent), encode_line(done)]).operations == [done]
 
 

@@ -11,17 +11,17 @@ from sadik.errors import SadikError
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import OK, bulk, command
-from tests.node.cluster import SET, Cluster, cluster, run
+from tests.node.cluster import SET, Cluster, run
 
 KEY = b"k"
 
 
-async def fall_behind(one: Cluster, name: str) -> None:
+async def fall_behind(cluster: Cluster, name: str) -> None:
     """A node has an old value, and all others one that was acknowledged since."""
-    assert (await one.set("n2", KEY, b"old", w=3)).ok
-    old = one.holds(name, KEY)
-    assert (await one.set("n2", KEY, b"new!", w=3)).ok
-    one.put(name, KEY, old)
+    assert (await cluster.set("n2", KEY, b"old", w=3)).ok
+    old = cluster.holds(name, KEY)
+    assert (await cluster.set("n2", KEY, b"new!", w=3)).ok
+    cluster.put(name, KEY, old)
 
 
 # Updates through a coordinator that is behind.
@@ -40,95 +40,95 @@ async def fall_behind(one: Cluster, name: str) -> None:
         ((b"GETEX", KEY, b"EX", b"1000"), bulk(b"new!"), [b"new!"]),
         ((b"PEXPIRE", KEY, b"1000000"), b":1\r\n", [b"new!"]),
     ],
-    ids=lambda one: one[0].decode() if isinstance(one, tuple) else "",
+    ids=lambda cluster: cluster[0].decode() if isinstance(cluster, tuple) else "",
 )
 def test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value(
     words: tuple[bytes, ...], reply: bytes, left: list[bytes]
 ) -> None:
     """The first primary coordinates updates. An update of its older value would replace the newest one."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            first = one.preference(KEY)[0]
-            await fall_behind(one, first)
-            assert await one.connect(first).call(*words) == reply
-            await one.settle()
-            assert [one.values(name, KEY) for name in one.names] == [left] * 3
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            first = cluster.preference(KEY)[0]
+            await fall_behind(cluster, first)
+            assert await cluster.connect(first).call(*words) == reply
+            await cluster.settle()
+            assert [cluster.values(name, KEY) for name in cluster.names] == [left] * 3
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("later_ms", [0, 0.5, 1, 1.5, 2, 3, 5])
 def test_a_set_that_comes_while_an_update_reads_is_not_lost(later_ms: float) -> None:
     """Both have one coordinator, which mints both dots: the later one covers the earlier one's."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            (key,) = one.keys_of(["n1"])
-            assert (await one.set("n1", key, b"old", w=3)).ok
-            appending, setting = one.connect("n1"), one.connect("n1")
-            one.delay = lambda: 0.001
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            (key,) = cluster.keys_of(["n1"])
+            assert (await cluster.set("n1", key, b"old", w=3)).ok
+            appending, setting = cluster.connect("n1"), cluster.connect("n1")
+            cluster.delay = lambda: 0.001
             appending.send(command(b"APPEND", key, b"x"))
             await asyncio.sleep(later_ms / 1000)
             setting.send(command(b"SET", key, b"new!"))
             assert await setting.wait(1) == [OK]
             (length,) = await appending.wait(1)
-            await one.settle()
+            await cluster.settle()
             expected = {b":4\r\n": b"new!", b":5\r\n": b"new!x"}[length]
-            assert [one.values(name, key) for name in one.names] == [[expected]] * 3
+            assert [cluster.values(name, key) for name in cluster.names] == [[expected]] * 3
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("later_ms", [0, 5, 15, 25])
 def test_an_update_that_comes_while_another_one_asks_follows_it(later_ms: float) -> None:
     """The other replicas have what the second one has read, and its own replica does not any more."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            (key,) = one.keys_of(["n1"])
-            assert (await one.set("n1", key, b"old", w=3)).ok
-            first, second = one.connect("n1"), one.connect("n1")
-            one.delay = lambda: 0.01
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            (key,) = cluster.keys_of(["n1"])
+            assert (await cluster.set("n1", key, b"old", w=3)).ok
+            first, second = cluster.connect("n1"), cluster.connect("n1")
+            cluster.delay = lambda: 0.01
             first.send(command(b"GETSET", key, b"first"))
             await asyncio.sleep(later_ms / 1000)
             second.send(command(b"GETSET", key, b"second"))
             assert [*await first.wait(1), *await second.wait(1)] == [bulk(b"old"), bulk(b"first")]
-            await one.settle()
-            assert [one.values(name, key) for name in one.names] == [[b"second"]] * 3
+            await cluster.settle()
+            assert [cluster.values(name, key) for name in cluster.names] == [[b"second"]] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_a_script_asks_for_a_key_that_it_finds_in_its_second_run() -> None:
     """One key has the name of another, and the coordinator has missed the last write of both."""
     pytest.importorskip("lupa.lua51")
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            first = one.preference(KEY)[0]
-            await fall_behind(one, first)
-            assert (await one.set("n2", b"new!", b"found", w=3)).ok
-            one.put(first, b"new!", b"")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            first = cluster.preference(KEY)[0]
+            await fall_behind(cluster, first)
+            assert (await cluster.set("n2", b"new!", b"found", w=3)).ok
+            cluster.put(first, b"new!", b"")
             script = b"return redis.call('GET', redis.call('GET', KEYS[1]))"
-            assert await one.connect(first).call(b"EVAL", script, b"1", KEY) == bulk(b"found")
+            assert await cluster.connect(first).call(b"EVAL", script, b"1", KEY) == bulk(b"found")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_del_finds_a_key_that_its_coordinator_has_missed() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            first = one.preference(KEY)[0]
-            assert (await one.set("n2", KEY, b"v", w=3)).ok
-            one.put(first, KEY, b"")
-            client = one.connect(first)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            first = cluster.preference(KEY)[0]
+            assert (await cluster.set("n2", KEY, b"v", w=3)).ok
+            cluster.put(first, KEY, b"")
+            client = cluster.connect(first)
             client.send(command(b"MULTI"), command(b"DEL", KEY), command(b"EXEC"))
             assert (await client.wait(3))[2] == b"*1\r\n:1\r\n"
-            await one.settle()
-            assert [one.values(name, KEY) for name in one.names] == [[]] * 3
+            await cluster.settle()
+            assert [cluster.values(name, KEY) for name in cluster.names] == [[]] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
@@ -136,38 +136,38 @@ def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
     same actor would claim to have seen all that this one wrote.
     """
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", KEY, b"rotten", w=3)).ok
-            one.put("n2", KEY, b"")
-            one.engines["n1"].spoil(one.digest(KEY))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", KEY, b"rotten", w=3)).ok
+            cluster.put("n2", KEY, b"")
+            cluster.engines["n1"].spoil(cluster.digest(KEY))
             # Too long for a mend by the third node to come before the next write.
-            one.delay = lambda: 0.01
-            beside = one.submit("n2", [(SET, KEY, b"beside")])
+            cluster.delay = lambda: 0.01
+            beside = cluster.submit("n2", [(SET, KEY, b"beside")])
             await asyncio.sleep(0.012)
-            assert one.values("n1", KEY) == [b"beside"]
-            assert (await one.set("n1", KEY, b"after")).ok
-            assert (await one.answer(beside))[0].ok
-            await one.settle()
-            assert [one.values(name, KEY) for name in one.names] == [[b"after", b"rotten"]] * 3
+            assert cluster.values("n1", KEY) == [b"beside"]
+            assert (await cluster.set("n1", KEY, b"after")).ok
+            assert (await cluster.answer(beside))[0].ok
+            await cluster.settle()
+            assert [cluster.values(name, KEY) for name in cluster.names] == [[b"after", b"rotten"]] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_a_fallback_replaces_nothing_that_it_has_handed_over() -> None:
     """All primaries are out of reach twice. By the second time it has nothing of what it wrote before."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            preference = one.preference(KEY)
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            preference = cluster.preference(KEY)
             for turn in range(2):
                 for holder in preference[:3]:
-                    await one.isolate(holder, *preference[3:])
-                assert (await one.set(preference[3], KEY, b"%d" % turn)).ok
-                await one.settle()
-            assert [one.values(name, KEY) for name in preference[:3]] == [[b"1", b"0"]] * 3
+                    await cluster.isolate(holder, *preference[3:])
+                assert (await cluster.set(preference[3], KEY, b"%d" % turn)).ok
+                await cluster.settle()
+            assert [cluster.values(name, KEY) for name in preference[:3]] == [[b"1", b"0"]] * 3
 
-    run(story())
+    run(scenario())
 
 
 # Whose answers count.
@@ -176,19 +176,19 @@ def test_a_fallback_replaces_nothing_that_it_has_handed_over() -> None:
 def test_a_read_through_a_node_without_the_key_asks_two_that_have_it() -> None:
     """Its own copy is empty and no vote: with the answer of a replica that is behind it would make R."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            *holders, _, why_not_written = one.preference(KEY)
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            *holders, _, why_not_written = cluster.preference(KEY)
             for behind in holders:
-                assert (await one.set(why_not_written, KEY, b"old", w=3)).ok
-                old = one.holds(behind, KEY)
-                assert (await one.set(why_not_written, KEY, b"new!", w=3)).ok
-                one.put(behind, KEY, old)
-                record = await one.read(why_not_written, KEY)
+                assert (await cluster.set(why_not_written, KEY, b"old", w=3)).ok
+                old = cluster.holds(behind, KEY)
+                assert (await cluster.set(why_not_written, KEY, b"new!", w=3)).ok
+                cluster.put(behind, KEY, old)
+                record = await cluster.read(why_not_written, KEY)
                 assert not isinstance(record, SadikError)
                 assert record.payload == b"new!"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_fallback_is_no_primary() -> None:
@@ -196,38 +196,38 @@ def test_a_fallback_is_no_primary() -> None:
     and not PW.
     """
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            first, second, third, *_ = one.preference(KEY)
-            await one.isolate(third)
-            one.cut(first, second)
-            reply = await one.set(first, KEY, b"v", w=2, pw=2)
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            first, second, third, *_ = cluster.preference(KEY)
+            await cluster.isolate(third)
+            cluster.cut(first, second)
+            reply = await cluster.set(first, KEY, b"v", w=2, pw=2)
             assert reply.unknown
             assert "1 of 2 primaries" in str(reply.error)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_run_is_answered_when_all_its_coordinators_have_answered(seed: int) -> None:
     """A client's pipeline goes to several nodes, which take their time."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(seed)
-        async with cluster(6) as one:
+        async with Cluster(6) as cluster:
             keys = [b"key-%d" % number for number in range(40)]
-            client = one.connect("n1")
-            one.delay = lambda: rng.expovariate(500)
+            client = cluster.connect("n1")
+            cluster.delay = lambda: rng.expovariate(500)
             for turn in range(3):
                 client.send(*[command(b"SET", key, b"%d" % turn) for key in keys])
                 assert set((await client.wait(2 * turn * 40 + 40))[-40:]) == {OK}
                 for key in keys:
-                    holders = one.preference(key)[:3]
-                    assert sum(b"%d" % turn in one.values(name, key) for name in holders) >= 2
+                    holders = cluster.preference(key)[:3]
+                    assert sum(b"%d" % turn in cluster.values(name, key) for name in holders) >= 2
                 client.send(*[command(b"GET", key) for key in keys])
                 assert set((await client.wait(2 * turn * 40 + 80))[-40:]) == {bulk(b"%d" % turn)}
 
-    run(story())
+    run(scenario())
 
 
 # Hints that are gone.
@@ -237,14 +237,14 @@ def test_a_run_is_answered_when_all_its_coordinators_have_answered(seed: int) ->
 def test_once_its_hints_are_gone_a_node_has_all_that_it_missed(count: int) -> None:
     """Before any comparison of replicas: there is none here that could mend what a hint left out."""
 
-    async def story() -> None:
-        async with cluster(count, exchange_interval_ms=0) as one:
+    async def scenario() -> None:
+        async with Cluster(count, exchange_interval_ms=0) as cluster:
             keys = [b"key-%d" % number for number in range(40)]
-            away, *others = one.names
-            clients = [one.connect(name) for name in others]
+            away, *others = cluster.names
+            clients = [cluster.connect(name) for name in others]
             for key in keys:
-                assert (await one.set(others[0], key, b"before", w=3)).ok
-            await one.isolate(away)
+                assert (await cluster.set(others[0], key, b"before", w=3)).ok
+            await cluster.isolate(away)
             for turn in range(3):
                 for number, key in enumerate(keys):
                     client = clients[(number + turn) % len(clients)]
@@ -258,47 +258,51 @@ def test_once_its_hints_are_gone_a_node_has_all_that_it_missed(count: int) -> No
                     client.send(command(*words[(number + turn) % len(words)]))
                 if turn == 1:
                     # More is written while the first hints are on their way.
-                    one.network.heal()
+                    cluster.network.heal()
             for client in clients:
                 replies = await client.wait(3 * len(keys) // len(clients))
                 assert not [reply for reply in replies if reply.startswith(b"-")]
-            await one.heal()
-            await one.wait_until(
-                lambda: one.no_hints() and not any(len(one.node(name).batches) for name in one.names)
+            await cluster.heal()
+            await cluster.wait_until(
+                lambda: (
+                    cluster.no_hints() and not any(len(cluster.node(name).batches) for name in cluster.names)
+                )
             )
-            assert one.differences() == []
+            assert cluster.differences() == []
 
-    run(story())
+    run(scenario())
 
 
 def test_what_comes_to_a_hint_while_it_is_delivered_is_delivered_too() -> None:
     """The owner is cut off from one of two nodes that write, and not from the one that stands in for it."""
 
-    async def story() -> None:
-        async with cluster(4, exchange_interval_ms=0) as one:
+    async def scenario() -> None:
+        async with Cluster(4, exchange_interval_ms=0) as cluster:
             owner, writer = "n3", "n1"
-            keys = [key for key in one.keys_of([], 60) if {owner, writer} <= set(one.preference(key)[:3])]
-            await one.isolate(writer, owner)
+            keys = [
+                key for key in cluster.keys_of([], 60) if {owner, writer} <= set(cluster.preference(key)[:3])
+            ]
+            await cluster.isolate(writer, owner)
             # Hints are looked for four times a second: so a delivery takes a good part of that.
-            one.delay = lambda: 0.02
-            client = one.connect(writer)
+            cluster.delay = lambda: 0.02
+            client = cluster.connect(writer)
             for turn in range(4):
                 for key in keys:
                     client.send(command(b"SET", key, b"%d" % turn))
                     await asyncio.sleep(0.005)
             assert set(await client.wait(4 * len(keys))) == {OK}
-            await one.wait_until(one.no_hints)
-            assert one.differences() == []
+            await cluster.wait_until(cluster.no_hints)
+            assert cluster.differences() == []
 
-    run(story())
+    run(scenario())
 
 
 # Expiry.
 
 
-def expiries(one: Cluster, key: bytes) -> set[int]:
+def expiries(cluster: Cluster, key: bytes) -> set[int]:
     """When the values of a key expire, by any node that has it; -1 for never."""
-    sets = [one.holds(name, key) for name in one.names]
+    sets = [cluster.holds(name, key) for name in cluster.names]
     return {value.expires_at_ms for held in sets if held for value in versions.decode(held)[1]}
 
 
@@ -306,9 +310,9 @@ def expiries(one: Cluster, key: bytes) -> set[int]:
 def test_a_plain_set_after_one_with_an_expiry_stays(count: int) -> None:
     """Batches follow each other in the same arrays, whose places must not keep what was there before."""
 
-    async def story() -> None:
-        async with cluster(count) as one:
-            clients = [one.connect(name) for name in one.names]
+    async def scenario() -> None:
+        async with Cluster(count) as cluster:
+            clients = [cluster.connect(name) for name in cluster.names]
             keys = [b"key-%d" % number for number in range(30)]
             for turn in range(6):
                 # All, none, and every third one.
@@ -319,22 +323,22 @@ def test_a_plain_set_after_one_with_an_expiry_stays(count: int) -> None:
                 for number, client in enumerate(clients):
                     asked = (turn + 1) * len(range(number, len(keys), count))
                     assert set(await client.wait(asked)) == {OK}
-                await one.wait_until(one.equal)
+                await cluster.wait_until(cluster.equal)
                 for number, key in enumerate(keys):
-                    assert (expiries(one, key) == {-1}) is not mortal[number]
+                    assert (expiries(cluster, key) == {-1}) is not mortal[number]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_value_beside_those_of_a_mortal_bucket_stays() -> None:
     """The bucket's time to live is its own, in the same batch and in the next one."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.node("n1").bucket_changes.set_properties(b"short", BucketProperties(ttl_ms=100_000))
-            buckets = [one.node(name).buckets for name in one.names]
-            await one.wait_until(lambda: all(known.get(b"short").properties.ttl_ms for known in buckets))
-            short, plain = one.connect("n1"), one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(b"short", BucketProperties(ttl_ms=100_000))
+            buckets = [cluster.node(name).buckets for name in cluster.names]
+            await cluster.wait_until(lambda: all(known.get(b"short").properties.ttl_ms for known in buckets))
+            short, plain = cluster.connect("n1"), cluster.connect("n1")
             assert await short.call(b"SADIK.USE", b"short") == OK
             for turn in range(3):
                 short.send(*[command(b"SET", b"s%d" % number, b"v") for number in range(10)])
@@ -344,31 +348,31 @@ def test_a_value_beside_those_of_a_mortal_bucket_stays() -> None:
                 plain.send(command(b"SET", b"alone", b"v"))
                 await plain.wait(10 * (turn + 1) + 1)
                 plain._taken.pop()
-                assert all(expiries(one, key) == {-1} for key in (b"p0", b"p9", b"alone"))
+                assert all(expiries(cluster, key) == {-1} for key in (b"p0", b"p9", b"alone"))
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("newest_expires", [True, False])
 def test_collection_changes_nothing_of_what_is_shown(newest_expires: bool) -> None:
     """An expired value hides its older living siblings from GET. Once it was taken out these would rise."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
             for number in range(2):
                 options = [b"TTL_MS", b"1000"] if newest_expires is bool(number) else []
                 await client.call(b"SADIK.PUT", KEY, b"", b"%d" % number, *options)
-            await one.pass_s(2)
+            await cluster.pass_s(2)
             shown = bulk(None) if newest_expires else bulk(b"1")
             for hours in (0, 1, 24, 300):
-                await one.collect(hours)
-                for name in one.names:
-                    assert await one.connect(name).call(b"GET", KEY) == shown
-                    assert (b"0" if newest_expires else b"1") in one.values(name, KEY)
-                await one.repair()
+                await cluster.collect(hours)
+                for name in cluster.names:
+                    assert await cluster.connect(name).call(b"GET", KEY) == shown
+                    assert (b"0" if newest_expires else b"1") in cluster.values(name, KEY)
+                await cluster.repair()
 
-    run(story())
+    run(scenario())
 
 
 # Deletes.
@@ -377,23 +381,23 @@ def test_collection_changes_nothing_of_what_is_shown(newest_expires: bool) -> No
 def test_a_delete_is_remembered_as_long_as_a_replica_has_the_old_value() -> None:
     """Past the horizon, with all nodes up and no hint waiting: who missed it was compared with nobody yet."""
 
-    async def story() -> None:
-        async with cluster(3, exchange_interval_ms=0) as one:
-            assert (await one.set("n1", KEY, b"old", w=3)).ok
-            old = one.holds("n3", KEY)
-            assert await one.connect("n1").call(b"DEL", KEY) == b":1\r\n"
-            await one.wait_until(lambda: one.values("n3", KEY) == [])
-            one.lose("n3", KEY)
-            one.put("n3", KEY, old)
+    async def scenario() -> None:
+        async with Cluster(3, exchange_interval_ms=0) as cluster:
+            assert (await cluster.set("n1", KEY, b"old", w=3)).ok
+            old = cluster.holds("n3", KEY)
+            assert await cluster.connect("n1").call(b"DEL", KEY) == b":1\r\n"
+            await cluster.wait_until(lambda: cluster.values("n3", KEY) == [])
+            cluster.lose("n3", KEY)
+            cluster.put("n3", KEY, old)
             for days in (9, 11, 30):
-                await one.collect(24 * days)
-                assert all(versions.is_dead(one.holds(name, KEY)) for name in ("n1", "n2"))
-            await one.repair()
-            for name in one.names:
-                assert one.values(name, KEY) == []
-                assert await one.connect(name).call(b"GET", KEY) == bulk(None)
+                await cluster.collect(24 * days)
+                assert all(versions.is_dead(cluster.holds(name, KEY)) for name in ("n1", "n2"))
+            await cluster.repair()
+            for name in cluster.names:
+                assert cluster.values(name, KEY) == []
+                assert await cluster.connect(name).call(b"GET", KEY) == bulk(None)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_delete_is_remembered_until_the_last_node_has_heard_of_it() -> None:
@@ -401,18 +405,18 @@ def test_a_delete_is_remembered_until_the_last_node_has_heard_of_it() -> None:
     hour.
     """
 
-    async def story() -> None:
-        async with cluster(3, exchange_interval_ms=3_600_000) as one:
-            await one.delete_behind("n3", KEY)
-            await one.collect(24 * 11)
-            await one.heal()
+    async def scenario() -> None:
+        async with Cluster(3, exchange_interval_ms=3_600_000) as cluster:
+            await cluster.delete_behind("n3", KEY)
+            await cluster.collect(24 * 11)
+            await cluster.heal()
             for _ in range(5):
-                await one.pass_s(1)
-                await one.collect(24 * 11)
-            await one.repair()
-            assert [one.values(name, KEY) for name in one.names] == [[]] * 3
+                await cluster.pass_s(1)
+                await cluster.collect(24 * 11)
+            await cluster.repair()
+            assert [cluster.values(name, KEY) for name in cluster.names] == [[]] * 3
 
-    run(story())
+    run(scenario())
 
 
 # Flushes.
@@ -423,11 +427,11 @@ def test_a_delete_is_remembered_until_the_last_node_has_heard_of_it() -> None:
 def test_a_flush_parts_what_came_before_from_what_comes_after(ahead_ms: int, writer_ms: int) -> None:
     """Within the same millisecond, whosever clock is ahead."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            one.lives["n1"].clock.offset_ms = ahead_ms
-            one.lives["n2"].clock.offset_ms = writer_ms
-            flusher, writer, other = (one.connect(name) for name in one.names)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            cluster.lives["n1"].clock.offset_ms = ahead_ms
+            cluster.lives["n2"].clock.offset_ms = writer_ms
+            flusher, writer, other = (cluster.connect(name) for name in cluster.names)
             for turn in range(5):
                 assert await writer.call(b"SET", b"before", b"v") == OK
                 assert await flusher.call(b"FLUSHDB") == OK
@@ -435,10 +439,10 @@ def test_a_flush_parts_what_came_before_from_what_comes_after(ahead_ms: int, wri
                     assert await client.call(b"GET", b"before") == bulk(None)
                     assert await client.call(b"SET", b"after", b"%d" % turn) == OK
                     assert await other.call(b"GET", b"after") == bulk(b"%d" % turn)
-            await one.settle()
-            assert all(one.values(name, b"after") == [b"4"] for name in one.names)
+            await cluster.settle()
+            assert all(cluster.values(name, b"after") == [b"4"] for name in cluster.names)
 
-    run(story())
+    run(scenario())
 
 
 # Properties of a bucket.
@@ -448,14 +452,14 @@ def test_a_flush_parts_what_came_before_from_what_comes_after(ahead_ms: int, wri
 def test_no_acknowledged_write_is_lost_while_a_buckets_properties_change(seed: int) -> None:
     """Quorums, more copies, the last writer wins: nodes hear of each change at different times."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(seed)
-        async with cluster(5, exchange_interval_ms=1000) as one:
-            one.delay = lambda: rng.expovariate(1000)
+        async with Cluster(5, exchange_interval_ms=1000) as cluster:
+            cluster.delay = lambda: rng.expovariate(1000)
             keys = [b"key-%d" % number for number in range(12)]
-            clients = {name: one.connect(name) for name in one.names}
+            clients = {name: cluster.connect(name) for name in cluster.names}
             acknowledged: dict[bytes, bytes] = {}
-            asked = dict.fromkeys(one.names, 0)
+            asked = dict.fromkeys(cluster.names, 0)
             changes: list[asyncio.Task[None]] = []
             n = 3
             for number in range(150):
@@ -465,11 +469,11 @@ def test_no_acknowledged_write_is_lost_while_a_buckets_properties_change(seed: i
                     w = rng.randint(n - r + 1, n)
                     ttl_ms = rng.choice((None, 10_000_000))
                     properties = BucketProperties(n=n, r=r, w=w, lww=rng.random() < 0.5, ttl_ms=ttl_ms)
-                    node = one.node(rng.choice(one.names))
+                    node = cluster.node(rng.choice(cluster.names))
                     changes.append(
                         asyncio.ensure_future(node.bucket_changes.set_properties(b"0", properties))
                     )
-                key, value, name = rng.choice(keys), b"%d" % number, rng.choice(one.names)
+                key, value, name = rng.choice(keys), b"%d" % number, rng.choice(cluster.names)
                 clients[name].send(command(b"SET", key, value))
                 asked[name] += 1
                 assert (await clients[name].wait(asked[name]))[-1] == OK
@@ -478,52 +482,52 @@ def test_no_acknowledged_write_is_lost_while_a_buckets_properties_change(seed: i
             for outcome in await asyncio.gather(*changes, return_exceptions=True):
                 # Another N has to wait until the data of the last one has moved.
                 assert outcome is None or "wait until" in str(outcome) or "rebalancing" in str(outcome)
-            await one.wait_until(one.is_settled, within_s=60)
-            (n,) = {buckets_of(one, name).n for name in one.names}
-            await one.wait_until(one.no_hints, within_s=60)
-            await one.repair()
-            await one.repair()
+            await cluster.wait_until(cluster.is_settled, within_s=60)
+            (n,) = {buckets_of(cluster, name).n for name in cluster.names}
+            await cluster.wait_until(cluster.no_hints, within_s=60)
+            await cluster.repair()
+            await cluster.repair()
             for key, value in acknowledged.items():
-                holders = one.preference(key)[:n]
-                assert [value in one.values(name, key) for name in holders] == [True] * n
-                assert await one.connect(rng.choice(one.names)).call(b"GET", key) == bulk(value)
+                holders = cluster.preference(key)[:n]
+                assert [value in cluster.values(name, key) for name in holders] == [True] * n
+                assert await cluster.connect(rng.choice(cluster.names)).call(b"GET", key) == bulk(value)
 
-    run(story())
+    run(scenario())
 
 
-def buckets_of(one: Cluster, name: str) -> BucketProperties:
-    return one.node(name).buckets.get(b"0").properties
+def buckets_of(cluster: Cluster, name: str) -> BucketProperties:
+    return cluster.node(name).buckets.get(b"0").properties
 
 
 def test_a_bucket_asks_for_the_quorums_that_it_was_given_last() -> None:
     """W nodes acknowledge from the change on, in batches that follow each other, too."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
             # So whoever is not waited for does not have it yet.
-            one.delay = lambda: 0.01
+            cluster.delay = lambda: 0.01
             for turn, w in enumerate((1, 3, 1, 2, 3)):
-                await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(w=w))
+                await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(w=w))
                 client.send(command(b"SET", KEY, b"%d" % turn))
                 assert (await client.wait(turn + 1))[-1] == OK
-                assert sum(b"%d" % turn in one.values(name, KEY) for name in one.names) >= w
+                assert sum(b"%d" % turn in cluster.values(name, KEY) for name in cluster.names) >= w
 
-    run(story())
+    run(scenario())
 
 
 def test_new_copies_count_from_the_next_write_on() -> None:
     """N was raised: five nodes are asked, and three acknowledge."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            client = cluster.connect("n1")
             assert await client.call(b"SET", KEY, b"before") == OK
-            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=5))
-            await one.wait_until(lambda: {buckets_of(one, name).n for name in one.names} == {5})
+            await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=5))
+            await cluster.wait_until(lambda: {buckets_of(cluster, name).n for name in cluster.names} == {5})
             assert await client.call(b"SET", KEY, b"after") == OK
-            assert sum(b"after" in one.values(name, KEY) for name in one.names) >= 3
-            await one.pass_s(0.1)
-            assert [one.values(name, KEY) for name in one.names] == [[b"after"]] * 5
+            assert sum(b"after" in cluster.values(name, KEY) for name in cluster.names) >= 3
+            await cluster.pass_s(0.1)
+            assert [cluster.values(name, KEY) for name in cluster.names] == [[b"after"]] * 5
 
-    run(story())
+    run(scenario())

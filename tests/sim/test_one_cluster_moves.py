@@ -9,14 +9,14 @@ import pytest
 
 from sadik.members.layout import COPYING, SWITCHED
 from tests.api.resp_node import OK, bulk, command
-from tests.node.cluster import GET, SET, Cluster, cluster, run
+from tests.node.cluster import GET, SET, Cluster, run
 
 KEY = b"k"
 
 
-async def replace(one: Cluster, by: str, *pairs: tuple[str, str]) -> None:
+async def replace(cluster: Cluster, by: str, *pairs: tuple[str, str]) -> None:
     """Each first node gives its place to the second one, all of them at once."""
-    operator = one.node(by).administration
+    operator = cluster.node(by).administration
     for node, other in pairs:
         plan = await operator.stage({"action": "replace", "node": node, "with": other})
     await operator.commit(plan["version"], force=False)
@@ -27,15 +27,15 @@ async def replace(one: Cluster, by: str, *pairs: tuple[str, str]) -> None:
 def test_each_read_shows_the_last_write_while_two_of_three_replicas_change(seed: int) -> None:
     """Whoever is asked, and whenever it has heard of a step."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(seed)
-        async with cluster(5, spares=2, peers={"gossip_interval_ms": 500}) as one:
-            one.delay = lambda: rng.expovariate(200)
-            clients = {name: one.connect(name) for name in one.names}
-            asked = dict.fromkeys(one.names, 0)
+        async with Cluster(5, spares=2, peers={"gossip_interval_ms": 500}) as cluster:
+            cluster.delay = lambda: rng.expovariate(200)
+            clients = {name: cluster.connect(name) for name in cluster.names}
+            asked = dict.fromkeys(cluster.names, 0)
 
             async def ask(*words: bytes) -> bytes:
-                name = rng.choice(one.names)
+                name = rng.choice(cluster.names)
                 clients[name].send(command(*words))
                 asked[name] += 1
                 return (await clients[name].wait(asked[name]))[-1]
@@ -43,30 +43,30 @@ def test_each_read_shows_the_last_write_while_two_of_three_replicas_change(seed:
             keys = [b"key-%d" % number for number in range(10)]
             for key in keys:
                 assert await ask(b"SET", key, b"old") == OK
-            await replace(one, "n3", ("n1", "n4"), ("n2", "n5"))
+            await replace(cluster, "n3", ("n1", "n4"), ("n2", "n5"))
             last = dict.fromkeys(keys, b"old")
             turn = 0
-            while not one.is_settled() or turn < 100:
+            while not cluster.is_settled() or turn < 100:
                 turn += 1
                 key = rng.choice(keys)
                 if turn % 3:
                     last[key] = b"%d" % turn
                     assert await ask(b"SET", key, last[key]) == OK
                 assert await ask(b"GET", key) == bulk(last[key])
-            assert {*one.preference(keys[0])} == {"n3", "n4", "n5"}
+            assert {*cluster.preference(keys[0])} == {"n3", "n4", "n5"}
 
-    run(story())
+    run(scenario())
 
 
-async def read_all(one: Cluster, keys: list[bytes]) -> list[set[bytes | None]]:
+async def read_all(cluster: Cluster, keys: list[bytes]) -> list[set[bytes | None]]:
     """What each node of the new layout shows, from the moment when it is asked for these keys until data has
     moved.
     """
-    await one.wait_until(lambda: one.node("n3").members.state.layout.step > COPYING, within_s=60)
+    await cluster.wait_until(lambda: cluster.node("n3").members.state.layout.step > COPYING, within_s=60)
     found: list[set[bytes | None]] = [set(), set(), set()]
-    while not one.is_settled():
+    while not cluster.is_settled():
         for values, name in zip(found, ("n3", "n4", "n5"), strict=True):
-            reads = await one.answer(one.submit(name, [(GET, key, b"") for key in keys]))
+            reads = await cluster.answer(cluster.submit(name, [(GET, key, b"") for key in keys]))
             values.update(reply.value for reply in reads)
     return found
 
@@ -74,101 +74,103 @@ async def read_all(one: Cluster, keys: list[bytes]) -> list[set[bytes | None]]:
 def test_new_replicas_have_what_one_old_one_had_missed() -> None:
     """They fetch their keys from it, among others: two of three replicas would know nothing of these."""
 
-    async def story() -> None:
-        async with cluster(5, spares=2) as one:
+    async def scenario() -> None:
+        async with Cluster(5, spares=2) as cluster:
             keys = [b"key-%d" % number for number in range(60)]
             for key in keys:
-                assert (await one.set("n1", key, b"v", w=3)).ok
-                one.put("n3", key, b"")
-            one.delay = lambda: 0.01
-            await replace(one, "n3", ("n1", "n4"), ("n2", "n5"))
-            assert await read_all(one, keys) == [{b"v"}] * 3
+                assert (await cluster.set("n1", key, b"v", w=3)).ok
+                cluster.put("n3", key, b"")
+            cluster.delay = lambda: 0.01
+            await replace(cluster, "n3", ("n1", "n4"), ("n2", "n5"))
+            assert await read_all(cluster, keys) == [{b"v"}] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_what_was_written_while_a_page_was_under_way_stays() -> None:
     """The new replica hears of the write, and of the older value after that."""
 
-    async def story() -> None:
-        async with cluster(5, spares=2) as one:
+    async def scenario() -> None:
+        async with Cluster(5, spares=2) as cluster:
             keys = [b"key-%d" % number for number in range(500)]
-            before = one.submit("n1", [(SET, key, b"old") for key in keys])
-            assert all(reply.ok for reply in await one.answer(before))
-            one.delay = lambda: 0.01
-            await replace(one, "n3", ("n1", "n4"), ("n2", "n5"))
+            before = cluster.submit("n1", [(SET, key, b"old") for key in keys])
+            assert all(reply.ok for reply in await cluster.answer(before))
+            cluster.delay = lambda: 0.01
+            await replace(cluster, "n3", ("n1", "n4"), ("n2", "n5"))
             writes = []
             for key in keys:
-                writes.append(one.submit("n3", [(SET, key, b"new")]))
+                writes.append(cluster.submit("n3", [(SET, key, b"new")]))
                 await asyncio.sleep(0.001)
-            assert one.node("n3").members.state.layout.step == COPYING
+            assert cluster.node("n3").members.state.layout.step == COPYING
             for write in writes:
-                assert (await one.answer(write))[0].ok
-            assert await read_all(one, keys) == [{b"new"}] * 3
+                assert (await cluster.answer(write))[0].ok
+            assert await read_all(cluster, keys) == [{b"new"}] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_what_a_dead_node_alone_knows_is_handed_over_when_it_comes_back() -> None:
     """It was replaced meanwhile. What it gives back others must have first."""
 
-    async def story() -> None:
-        async with cluster(4, spares=1, engine="log") as one:
-            assert (await one.set("n1", KEY, b"v", w=3)).ok
-            alone = one.holds("n1", KEY)
-            one.crash("n1")
+    async def scenario() -> None:
+        async with Cluster(4, spares=1, engine="log") as cluster:
+            assert (await cluster.set("n1", KEY, b"v", w=3)).ok
+            alone = cluster.holds("n1", KEY)
+            cluster.crash("n1")
             for name in ("n2", "n3"):
-                one.put(name, KEY, b"")
-            await replace(one, "n2", ("n1", "n4"))
-            await one.wait_until(one.is_settled)
-            assert not one.holds("n4", KEY)
-            await one.restart("n1")
-            await one.wait_until(lambda: not one.holds("n1", KEY), "it is given back", within_s=100)
-            assert alone in [one.holds(name, KEY) for name in ("n2", "n3", "n4")]
+                cluster.put(name, KEY, b"")
+            await replace(cluster, "n2", ("n1", "n4"))
+            await cluster.wait_until(cluster.is_settled)
+            assert not cluster.holds("n4", KEY)
+            await cluster.restart("n1")
+            await cluster.wait_until(lambda: not cluster.holds("n1", KEY), "it is given back", within_s=100)
+            assert alone in [cluster.holds(name, KEY) for name in ("n2", "n3", "n4")]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_gets_a_key_back_replaces_nothing_that_it_has_handed_over() -> None:
     """What it wrote before is on a node that is down: a later write must not claim to have seen it."""
 
-    async def story() -> None:
-        async with cluster(4, spares=1, engine="log") as one:
-            assert (await one.set("n1", KEY, b"before", w=3)).ok
-            await replace(one, "n2", ("n1", "n4"))
-            await one.wait_until(lambda: one.is_settled() and not one.holds("n1", KEY), within_s=100)
-            one.crash("n2")
+    async def scenario() -> None:
+        async with Cluster(4, spares=1, engine="log") as cluster:
+            assert (await cluster.set("n1", KEY, b"before", w=3)).ok
+            await replace(cluster, "n2", ("n1", "n4"))
+            await cluster.wait_until(
+                lambda: cluster.is_settled() and not cluster.holds("n1", KEY), within_s=100
+            )
+            cluster.crash("n2")
             for name in ("n3", "n4"):
-                one.put(name, KEY, b"")
-            await replace(one, "n3", ("n4", "n1"))
-            await one.wait_until(one.is_settled)
-            assert (await one.set("n1", KEY, b"after")).ok
-            await one.restart("n2")
-            await one.wait_until(one.no_hints)
-            await one.repair()
-            assert sorted(one.values("n1", KEY)) == [b"after", b"before"]
+                cluster.put(name, KEY, b"")
+            await replace(cluster, "n3", ("n4", "n1"))
+            await cluster.wait_until(cluster.is_settled)
+            assert (await cluster.set("n1", KEY, b"after")).ok
+            await cluster.restart("n2")
+            await cluster.wait_until(cluster.no_hints)
+            await cluster.repair()
+            assert sorted(cluster.values("n1", KEY)) == [b"after", b"before"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_delete_is_remembered_until_the_last_old_replica_has_given_back() -> None:
     """It is cut off for eleven days, while another node takes its place. Deletes are remembered for ten."""
 
-    async def story() -> None:
-        async with cluster(4, spares=1) as one:
-            await one.delete_behind("n1", KEY)
-            await replace(one, "n2", ("n1", "n4"))
+    async def scenario() -> None:
+        async with Cluster(4, spares=1) as cluster:
+            await cluster.delete_behind("n1", KEY)
+            await replace(cluster, "n2", ("n1", "n4"))
             others = ("n2", "n3", "n4")
-            layouts = [one.node(name).members.state for name in others]
-            await one.wait_until(lambda: all(state.layout.is_settled for state in layouts), within_s=60)
-            await one.repair(*others)
-            await one.collect(24 * 11)
-            await one.heal()
-            await one.wait_until(lambda: not one.holds("n1", KEY), "it is given back", within_s=100)
-            await one.repair()
-            assert [one.values(name, KEY) for name in one.names] == [[]] * 4
+            layouts = [cluster.node(name).members.state for name in others]
+            await cluster.wait_until(lambda: all(state.layout.is_settled for state in layouts), within_s=60)
+            await cluster.repair(*others)
+            await cluster.collect(24 * 11)
+            await cluster.heal()
+            await cluster.wait_until(lambda: not cluster.holds("n1", KEY), "it is given back", within_s=100)
+            await cluster.repair()
+            assert [cluster.values(name, KEY) for name in cluster.names] == [[]] * 4
 
-    run(story())
+    run(scenario())
 
 
 def test_a_layout_waits_for_requests_that_began_before_it() -> None:
@@ -176,55 +178,55 @@ def test_a_layout_waits_for_requests_that_began_before_it() -> None:
     say that it acts by the new layout, and no data is copied.
     """
 
-    async def story() -> None:
-        async with cluster(4, spares=1, peers={"peer_timeout_ms": 5000}) as one:
-            old = one.node("n1").members.state.layout
-            one.cut("n3", "n2")
-            write = one.submit("n3", [(SET, KEY, b"v")])
-            await replace(one, "n1", ("n2", "n4"))
-            batches, members = one.node("n3").batches, one.node("n3").members
-            await one.wait_until(lambda: members.state.layout != old)
+    async def scenario() -> None:
+        async with Cluster(4, spares=1, peers={"peer_timeout_ms": 5000}) as cluster:
+            old = cluster.node("n1").members.state.layout
+            cluster.cut("n3", "n2")
+            write = cluster.submit("n3", [(SET, KEY, b"v")])
+            await replace(cluster, "n1", ("n2", "n4"))
+            batches, members = cluster.node("n3").batches, cluster.node("n3").members
+            await cluster.wait_until(lambda: members.state.layout != old)
             while len(batches):
-                report = one.node("n1").members.reports.get(members.me)
+                report = cluster.node("n1").members.reports.get(members.me)
                 assert report is None or report.mark <= old.mark
-                assert not one.holds("n4", KEY)
-                await one.pass_s(0.01)
+                assert not cluster.holds("n4", KEY)
+                await cluster.pass_s(0.01)
             assert write.done
-            one.network.heal()
-            await one.wait_until(one.is_settled, within_s=60)
+            cluster.network.heal()
+            await cluster.wait_until(cluster.is_settled, within_s=60)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("step", [COPYING, SWITCHED])
 def test_a_layout_takes_no_step_that_a_node_does_not_follow(step: int) -> None:
     """As if a request that began by the step before went on and on."""
 
-    async def story() -> None:
-        async with cluster(4, spares=1) as one:
-            node = one.node("n3")
+    async def scenario() -> None:
+        async with Cluster(4, spares=1) as cluster:
+            node = cluster.node("n3")
             node.moves._oldest_view = lambda: (
                 0 if node.members.state.layout.step == step else node.members.view.number
             )
-            await replace(one, "n1", ("n2", "n4"))
-            await one.pass_s(5)
-            assert {one.node(name).members.state.layout.step for name in one.names} == {step}
+            await replace(cluster, "n1", ("n2", "n4"))
+            await cluster.pass_s(5)
+            assert {cluster.node(name).members.state.layout.step for name in cluster.names} == {step}
             node.moves._oldest_view = node.batches.oldest_view
-            await one.wait_until(one.is_settled, within_s=60)
+            await cluster.wait_until(cluster.is_settled, within_s=60)
 
-    run(story())
+    run(scenario())
 
 
 def test_hints_for_a_node_that_was_replaced_go_to_who_has_its_keys() -> None:
     """It is dead, and keeps nobody from being done with them."""
 
-    async def story() -> None:
-        async with cluster(4, spares=1) as one:
-            await one.kill("n1")
-            assert (await one.set("n2", KEY, b"v")).ok
-            assert not one.no_hints()
-            await replace(one, "n2", ("n1", "n4"))
-            await one.wait_until(lambda: one.is_settled() and one.no_hints(), within_s=60)
-            assert one.values("n4", KEY) == [b"v"]
+    async def scenario() -> None:
+        async with Cluster(4, spares=1) as cluster:
+            await cluster.kill("n1")
+            assert (await cluster.set("n2", KEY, b"v")).ok
+            assert not cluster.no_hints()
+            await replace(cluster, "n2", ("n1", "n4"))
+            await cluster.wait_until(lambda: cluster.is_settled() and cluster.no_hints(), within_s=60)
+            assert cluster.values("n4", KEY) == [b"v"]
 
-    run(story())
+    run(scenario())

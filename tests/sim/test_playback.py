@@ -11,7 +11,7 @@ from sadik.sim.testbed import Testbed, measure, recording, steady
 def played(*requests: Traced, **quorums: int) -> Load:
     """On three nodes that are 10 ms apart. Client number i asks node number i."""
 
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         await bed.set_properties(**quorums)
         told = Load()
         await fill(bed.client(), requests)
@@ -22,13 +22,13 @@ def played(*requests: Traced, **quorums: int) -> Load:
         return told
 
     shape = steady(nodes=3, sync="interval", slots=False)
-    return measure(story, shape, link=Constant(10), client_link=Constant(0.1))
+    return measure(scenario, shape, link=Constant(10), client_link=Constant(0.1))
 
 
 def test_a_request_does_not_wait_for_earlier_ones_of_its_client() -> None:
     with recording() as runs:
         told = played(*(Traced(0.004 * number, b"k", "get", 0, 0) for number in range(20)))
-    starts = [one.start_ms for one in runs[0].operations]
+    starts = [operation.start_ms for operation in runs[0].operations]
     assert 75 < starts[-1] - starts[0] < 77
     assert min(told.reads.times_ms) > 20
     assert len(told.reads.times_ms) == 20
@@ -40,10 +40,12 @@ def test_keys_exist_beforehand_unless_their_first_request_missed() -> None:
             Traced(0, b"hit", "get", 40, 0), Traced(0, b"miss", "get", 0, 0), Traced(0, b"new", "add", 9, 0)
         )
     reads = {
-        one.key: [len(seen.value) for seen in one.values] for one in runs[0].operations if not one.writes
+        operation.key: [len(seen.value) for seen in operation.values]
+        for operation in runs[0].operations
+        if not operation.writes
     }
     assert reads == {b"hit": [40], b"miss": []}
-    assert [one.key for one in runs[0].operations if one.writes] == [b"hit", b"new"]
+    assert [operation.key for operation in runs[0].operations if operation.writes] == [b"hit", b"new"]
 
 
 def test_a_cas_replaces_what_its_client_has_read() -> None:
@@ -61,7 +63,7 @@ def test_a_read_is_stale_if_it_misses_a_delete_and_not_if_it_shows_one() -> None
     # The writer is a client of the key's coordinator, which takes all deletes.
     steps = [(0, "delete", 1), (0.005, "get", 2), (0.1, "get", 2), (0.2, "set", 1), (0.205, "get", 2)]
     told = played(*(Traced(at_s, b"k", word, 10, client) for at_s, word, client in steps), r=1, w=1)
-    assert [one.behind for one in told.reads.samples] == [1, 0, 1]
+    assert [sample.behind for sample in told.reads.samples] == [1, 0, 1]
 
 
 def test_an_update_waits_for_the_read_quorum() -> None:

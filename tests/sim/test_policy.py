@@ -32,11 +32,11 @@ class Other(Policy):
 
 
 def test_the_plain_policy_is_sadiks_and_another_one_gathers_nothing() -> None:
-    async def story(bed: Testbed) -> list[float]:
+    async def scenario(bed: Testbed) -> list[float]:
         return (await bed.load(Mixed(reads=1), per_s=300, seconds=0.5, clients=60)).reads.times_ms
 
     none, plain, other = (
-        measure(story, steady(nodes=3), link=Constant(5), policy=policy)
+        measure(scenario, steady(nodes=3), link=Constant(5), policy=policy)
         for policy in (None, Policy(), Other())
     )
     assert none == plain
@@ -45,12 +45,12 @@ def test_the_plain_policy_is_sadiks_and_another_one_gathers_nothing() -> None:
 
 
 def test_a_client_asks_the_replica_that_its_policy_chooses() -> None:
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         return await bed.load(Mixed(), per_s=50, seconds=1, clients=2, through="layout")
 
-    assert list(measure(story, steady(nodes=3), policy=Other()).reads.by_node()) == ["n2"]
+    assert list(measure(scenario, steady(nodes=3), policy=Other()).reads.by_node()) == ["n2"]
     with pytest.raises(InvalidRequest, match="the policy chose 'n2', which is not one of"):
-        measure(story, steady(nodes=5), policy=Other())
+        measure(scenario, steady(nodes=5), policy=Other())
 
 
 def test_the_base_class_returns_a_replica_but_only_an_override_replaces_the_clients_choice() -> None:
@@ -62,13 +62,13 @@ def test_the_base_class_returns_a_replica_but_only_an_override_replaces_the_clie
         def choose(self, replicas: Sequence[str]) -> None:
             return None
 
-    async def story(bed: Testbed) -> list[str]:
+    async def scenario(bed: Testbed) -> list[str]:
         load = await bed.load(Mixed(reads=1, keys=1), per_s=100, seconds=0.3, clients=6, through="layout")
         return list(load.reads.by_node())
 
     assert Delegating().choose(["b", "a"]) == "b"
     none, base, abstaining, delegating = (
-        measure(story, steady(nodes=3), policy=policy)
+        measure(scenario, steady(nodes=3), policy=policy)
         for policy in (None, Policy(), Abstaining(), Delegating())
     )
     assert none == base == abstaining
@@ -77,7 +77,7 @@ def test_the_base_class_returns_a_replica_but_only_an_override_replaces_the_clie
 
 @pytest.mark.parametrize(("policy", "behind"), [(Policy(), 0), (Other(), 1)])
 def test_reads_repair_if_the_policy_says_so(policy: Policy, behind: int) -> None:
-    async def story(bed: Testbed) -> int:
+    async def scenario(bed: Testbed) -> int:
         client = bed.client(node=0)
         bed.nodes[2].kill()
         await client.set(b"cart")
@@ -90,7 +90,7 @@ def test_reads_repair_if_the_policy_says_so(policy: Policy, behind: int) -> None
         return len(bed.differing([b"cart"]))
 
     shape = steady(nodes=3, hint_age_ms=1000, exchange_interval_ms=86_400_000)
-    assert measure(story, shape, policy=policy) == behind
+    assert measure(scenario, shape, policy=policy) == behind
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_reads_repair_if_the_policy_says_so(policy: Policy, behind: int) -> None
 def test_a_reader_resolves_siblings_if_the_policy_says_so(
     policy: Policy, siblings: dict[int, int], writes: int
 ) -> None:
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         client = bed.client(told := Load())
         for _ in range(3):
             await client.put(b"cart", b"")
@@ -107,12 +107,12 @@ def test_a_reader_resolves_siblings_if_the_policy_says_so(
             await client.read(b"cart")
         return told
 
-    told = measure(story, steady(nodes=3), policy=policy)
+    told = measure(scenario, steady(nodes=3), policy=policy)
     assert (told.reads.siblings, told.writes.count) == (siblings, writes)
 
 
 def test_reads_are_hedged_if_the_policy_says_so() -> None:
-    async def story(bed: Testbed) -> float:
+    async def scenario(bed: Testbed) -> float:
         async def stand_still() -> None:
             await bed.sleep(1)
             bed.nodes[0].pause()
@@ -123,5 +123,5 @@ def test_reads_are_hedged_if_the_policy_says_so() -> None:
         await bed.load(Mixed(reads=1), per_s=500, seconds=1.5, clients=40)
         return sum(node.node.instruments.hedged.value for node in bed.nodes)
 
-    plain, other = (measure(story, steady(nodes=5), policy=policy) for policy in (Policy(), Other()))
+    plain, other = (measure(scenario, steady(nodes=5), policy=policy) for policy in (Policy(), Other()))
     assert plain > 0 == other

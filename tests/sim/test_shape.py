@@ -20,9 +20,9 @@ def test_a_shipped_shape_has_the_intervals_of_a_node_that_nobody_has_configured(
 def test_machines_differ_in_name_address_and_zone() -> None:
     shape = Shape(nodes=4, spares=1, zones=2)
     configs = [shape.config(number) for number in range(5)]
-    assert [str(one.node_id) for one in configs] == shape.names == ["n1", "n2", "n3", "n4", "n5"]
-    assert [one.zone for one in configs] == ["z0", "z1", "z0", "z1", "z0"]
-    assert len({one.peer for one in configs}) == 5
+    assert [str(config.node_id) for config in configs] == shape.names == ["n1", "n2", "n3", "n4", "n5"]
+    assert [config.zone for config in configs] == ["z0", "z1", "z0", "z1", "z0"]
+    assert len({config.peer for config in configs}) == 5
 
 
 def test_seeds_are_the_first_machine_or_all_others() -> None:

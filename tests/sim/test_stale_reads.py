@@ -16,13 +16,13 @@ from sadik.sim.testbed import Testbed, measure, steady
 def loaded(sync: int, **quorum: int) -> tuple[Load, list[CoordinatorInstruments]]:
     """Three nodes 10 ms apart, clients that write what others read, and a disk that takes 3 ms."""
 
-    async def story(bed: Testbed) -> Any:
+    async def scenario(bed: Testbed) -> Any:
         await bed.set_properties(**quorum)
         load = await bed.load(Mixed(keys=5), per_s=300, seconds=4)
         return load, [node.node.instruments for node in bed.nodes]
 
     shape = steady(nodes=3, sync="always" if sync else "interval")
-    return measure(story, shape, link=Constant(10), client_link=Constant(0.1), sync=Constant(sync))
+    return measure(scenario, shape, link=Constant(10), client_link=Constant(0.1), sync=Constant(sync))
 
 
 def test_nodes_know_about_how_many_reads_were_stale() -> None:
@@ -36,14 +36,14 @@ def test_nodes_know_about_how_many_reads_were_stale() -> None:
 def test_a_later_write_of_a_hot_key_hides_no_stale_read() -> None:
     """Sites are 40 ms apart, so most late answers also bring a write that began after the read."""
 
-    async def story(bed: Testbed) -> tuple[int, float]:
+    async def scenario(bed: Testbed) -> tuple[int, float]:
         await bed.set_properties(r=1, w=1)
         load = await bed.load(Mixed(keys=2), per_s=200, seconds=3)
         await bed.sleep(1)
         return load.reads.stale, sum(node.node.instruments.stale_reads.value for node in bed.nodes)
 
     shape = steady(nodes=3, sync="interval")
-    seen, told = measure(story, shape, link=Constant(40), client_link=Constant(0.05))
+    seen, told = measure(scenario, shape, link=Constant(40), client_link=Constant(0.05))
     assert seen > 100
     assert told == pytest.approx(seen, rel=0.1)
 

@@ -19,39 +19,39 @@ FAR = [[Constant(0.5), Constant(40)], [Constant(40), Constant(0.5)]]
 def test_a_request_takes_the_hops_and_syncs_that_it_waits_for() -> None:
     """To the node and back 2 ms, to the others and back 2 ms, and 5 ms for the sync of a write."""
 
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         return await bed.load(Mixed(), per_s=5, seconds=40)
 
-    load = measure(story, steady(nodes=3), link=Constant(1), sync=Constant(5))
+    load = measure(scenario, steady(nodes=3), link=Constant(1), sync=Constant(5))
     assert load.reads.quantile_ms(0.5) == pytest.approx(4, abs=0.1)
     assert load.writes.quantile_ms(0.5) == pytest.approx(9, abs=0.1)
     assert load.reads.failed == load.writes.failed == load.reads.stale == 0
 
 
 def test_one_seed_gives_one_result() -> None:
-    async def story(bed: Testbed) -> list[float]:
+    async def scenario(bed: Testbed) -> list[float]:
         return (await bed.load(Mixed(), per_s=200, seconds=1)).reads.times_ms
 
     one, again, other = (
-        measure(story, steady(nodes=3), link=Exponential(1), seed=seed) for seed in (1, 1, 2)
+        measure(scenario, steady(nodes=3), link=Exponential(1), seed=seed) for seed in (1, 1, 2)
     )
     assert one == again != other
 
 
 def test_reads_of_one_replica_may_be_stale_and_those_of_a_majority_are_not() -> None:
-    async def story(bed: Testbed) -> list[int]:
+    async def scenario(bed: Testbed) -> list[int]:
         await bed.set_properties(b"weak", r=1, w=1)
         act = Mixed(keys=3)
         loads = [await bed.load(act, per_s=300, seconds=4, bucket=bucket) for bucket in (b"weak", b"0")]
         return [load.reads.stale for load in loads]
 
-    weak, strict = measure(story, steady(nodes=3, sync="never"), link=Exponential(10))
+    weak, strict = measure(scenario, steady(nodes=3, sync="never"), link=Exponential(10))
     assert weak > 5
     assert strict == 0
 
 
 def test_a_site_that_is_cut_off_serves_what_its_quorum_allows() -> None:
-    async def story(bed: Testbed) -> tuple[float, ...]:
+    async def scenario(bed: Testbed) -> tuple[float, ...]:
         await bed.set_properties(b"near", r=1, w=1)
         before = bed.traffic_bytes()
         bed.cut([1])
@@ -66,21 +66,21 @@ def test_a_site_that_is_cut_off_serves_what_its_quorum_allows() -> None:
         assert gained[0, 1] > 1000 < gained[1, 0]
         return near.writes.failed_share, far.writes.failed_share, again.writes.failed_share
 
-    near, far, again = measure(story, steady(nodes=3, zones=2, sync="never"), link=FAR)
+    near, far, again = measure(scenario, steady(nodes=3, zones=2, sync="never"), link=FAR)
     assert (near, again) == (0, 0)
     assert far == 1
 
 
 def test_a_matrix_of_links_has_a_place_for_each_pair_of_sites() -> None:
-    async def story(bed: Testbed) -> None:
+    async def scenario(bed: Testbed) -> None:
         raise AssertionError
 
     with pytest.raises(InvalidRequest, match="3 rows of 3 latencies"):
-        measure(story, steady(nodes=3, zones=3), link=FAR)
+        measure(scenario, steady(nodes=3, zones=3), link=FAR)
 
 
 def test_a_slow_node_shows_by_node_and_over_time() -> None:
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         async def fault() -> None:
             await bed.sleep(2)
             bed.slow(bed.nodes[0], link_ms=10, disk_ms=30)
@@ -91,7 +91,7 @@ def test_a_slow_node_shows_by_node_and_over_time() -> None:
         bed.meanwhile(fault())
         return await bed.load(Mixed(reads=0), per_s=20, seconds=6)
 
-    writes = measure(story, steady(nodes=3), link=Constant(1), sync=Constant(1)).writes
+    writes = measure(scenario, steady(nodes=3), link=Constant(1), sync=Constant(1)).writes
     medians = {
         node: [round(part.quantile_ms(0.5)) for part in own.over_time(2).values()]
         for node, own in writes.by_node().items()
@@ -101,7 +101,7 @@ def test_a_slow_node_shows_by_node_and_over_time() -> None:
 
 
 def test_a_one_way_cut_stops_one_direction() -> None:
-    async def story(bed: Testbed) -> list[bool]:
+    async def scenario(bed: Testbed) -> list[bool]:
         await bed.set_properties(r=1, w=1)
         clients = [bed.client(node=number) for number in (0, 1)]
         bed.cut_one_way(bed.nodes[:1], bed.nodes)
@@ -110,11 +110,11 @@ def test_a_one_way_cut_stops_one_direction() -> None:
         await bed.sleep(0.1)
         return [await client.get(b"%d" % (1 - number)) is not None for number, client in enumerate(clients)]
 
-    assert measure(story, steady(nodes=3), link=Constant(1)) == [True, False]
+    assert measure(scenario, steady(nodes=3), link=Constant(1)) == [True, False]
 
 
 def test_an_error_of_a_fault_ends_the_load() -> None:
-    async def story(bed: Testbed) -> None:
+    async def scenario(bed: Testbed) -> None:
         async def fault() -> None:
             bed.slow(bed.nodes[7])
 
@@ -122,11 +122,11 @@ def test_an_error_of_a_fault_ends_the_load() -> None:
         await bed.load(Mixed(), per_s=1, seconds=1, clients=1)
 
     with pytest.raises(IndexError):
-        measure(story, steady(nodes=3))
+        measure(scenario, steady(nodes=3))
 
 
 def three_sites(far_ms: float) -> list[list[Constant]]:
-    return [[Constant(0.25 if one == other else far_ms / 2) for other in range(3)] for one in range(3)]
+    return [[Constant(0.25 if number == other else far_ms / 2) for other in range(3)] for number in range(3)]
 
 
 @pytest.mark.parametrize("through", ["node", "balancer"])
@@ -136,11 +136,11 @@ def test_a_request_does_not_wait_for_an_earlier_one_of_its_client(
 ) -> None:
     """Reads need one copy, which is at home. Writes need all three sites."""
 
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         await bed.set_properties(r=1, w=3)
         return await bed.load(Mixed(), per_s=100, seconds=4, clients=clients, site=0, through=through)
 
-    load = measure(story, steady(nodes=3, zones=3, sync="never"), link=three_sites(far_ms))
+    load = measure(scenario, steady(nodes=3, zones=3, sync="never"), link=three_sites(far_ms))
     home_ms = 0.5 if through == "node" else 1
     assert load.reads.failed == load.writes.failed == 0
     assert load.reads.quantile_ms(0.95) == pytest.approx(home_ms, abs=0.05)
@@ -149,11 +149,11 @@ def test_a_request_does_not_wait_for_an_earlier_one_of_its_client(
 
 
 def test_a_client_that_knows_the_layout_does_not_wait_for_connections_to_far_nodes() -> None:
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         await bed.set_properties(r=1, w=3)
         return await bed.load(Mixed(), per_s=50, seconds=4, clients=5, site=0, through="layout")
 
-    load = measure(story, steady(nodes=3, zones=3, sync="never"), link=three_sites(100))
+    load = measure(scenario, steady(nodes=3, zones=3, sync="never"), link=three_sites(100))
     assert load.reads.quantile_ms(0.9) < 5, "reads go to the fastest replica"
     assert max(load.writes.times_ms) == pytest.approx(200, abs=1)
 
@@ -168,7 +168,7 @@ def test_nodes_have_the_defaults_of_real_ones() -> None:
 def test_requests_to_a_node_that_stands_still_are_timed_from_when_they_were_due() -> None:
     """Most of them need a new connection, and the node does not greet it during the pause."""
 
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         async def stop() -> None:
             await bed.sleep(0.5)
             bed.nodes[0].pause()
@@ -178,8 +178,8 @@ def test_requests_to_a_node_that_stands_still_are_timed_from_when_they_were_due(
         bed.meanwhile(stop())
         return await bed.load(Mixed(reads=1), per_s=100, seconds=1.4, clients=1)
 
-    reads = measure(story, steady(nodes=1), link=Constant(0.25)).reads
-    held = [one for one in reads.samples if one.due_s > 0.5]
+    reads = measure(scenario, steady(nodes=1), link=Constant(0.25)).reads
+    held = [sample for sample in reads.samples if sample.due_s > 0.5]
     assert len(held) > 60
     assert [one.time_ms for one in held] == pytest.approx([1000 * (1.5 - one.due_s) for one in held], abs=5)
 
@@ -188,7 +188,7 @@ def test_the_latency_of_answers_changes_neither_the_requests_nor_their_times() -
     def asked(link_ms: float) -> list[tuple[float, float]]:
         found: list[tuple[float, float]] = []
 
-        async def story(bed: Testbed) -> None:
+        async def scenario(bed: Testbed) -> None:
             async def act(client: Client, rng: Chances) -> None:
                 began_s = bed.now_s
                 await client.get(b"key")
@@ -196,21 +196,21 @@ def test_the_latency_of_answers_changes_neither_the_requests_nor_their_times() -
 
             await bed.load(act, per_s=100, seconds=1, clients=2, name="same")
 
-        measure(story, steady(nodes=3), link=Constant(link_ms))
+        measure(scenario, steady(nodes=3), link=Constant(link_ms))
         return [(round(at_s - min(found)[0], 6), drawn) for at_s, drawn in sorted(found)]
 
     assert asked(0.1) == asked(50)
 
 
 def test_requests_at_the_same_time_are_those_of_different_clients_in_a_history() -> None:
-    async def story(bed: Testbed) -> None:
+    async def scenario(bed: Testbed) -> None:
         await bed.load(Mixed(), per_s=200, seconds=1, clients=1)
         await bed.client().get(b"key")
 
     with recording() as histories:
-        measure(story, steady(nodes=3), link=Constant(10))
+        measure(scenario, steady(nodes=3), link=Constant(10))
     ended_ms: dict[int, float] = {}
-    for one in histories[0].operations:
-        assert one.start_ms >= ended_ms.get(one.client, 0)
-        ended_ms[one.client] = one.end_ms
+    for operation in histories[0].operations:
+        assert operation.start_ms >= ended_ms.get(operation.client, 0)
+        ended_ms[operation.client] = operation.end_ms
     assert len(ended_ms) > 5

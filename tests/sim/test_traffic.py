@@ -59,7 +59,7 @@ def test_e_is_refused_with_its_reason():
 def test_a_load_follows_its_rate():
     assert [Day(60)(time_s) for time_s in (0, 30, 60)] == pytest.approx([0.2, 1, 0.2])
 
-    async def story(bed):
+    async def scenario(bed):
         return await bed.load(Mixed(reads=1), per_s=100, seconds=4, clients=5, rate=Bursts(2, 1, quiet=0))
 
-    assert list(measure(story, steady(nodes=3)).reads.over_time(1)) == [0, 2]
+    assert list(measure(scenario, steady(nodes=3)).reads.over_time(1)) == [0, 2]

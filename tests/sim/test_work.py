@@ -55,7 +55,7 @@ def test_a_lone_request_takes_the_sum_of_its_costs(costs: Costs | None, nodes: i
 def test_a_full_node_does_what_its_processor_allows(costs: Costs, per_s: float) -> None:
     """Ten clients form two batches that take turns."""
 
-    async def story(bed: Testbed) -> float:
+    async def scenario(bed: Testbed) -> float:
         async def read_on(client: Client) -> None:
             for _ in range(100):
                 await client.get(b"key")
@@ -65,23 +65,23 @@ def test_a_full_node_does_what_its_processor_allows(costs: Costs, per_s: float) 
         assert bed.processors["n1"].busy_s == pytest.approx(bed.now_s - began_s, rel=0.05)
         return told.reads.count / (bed.now_s - began_s)
 
-    assert 0.75 * per_s < run(story, costs) <= per_s
+    assert 0.75 * per_s < run(scenario, costs) <= per_s
 
 
 def test_a_slow_processor_is_a_fault_that_ends() -> None:
-    async def story(bed: Testbed) -> list[float]:
+    async def scenario(bed: Testbed) -> list[float]:
         bed.slow(bed.nodes[0], work=5)
         slow_ms = await lone_write_ms(bed)
         bed.slow(bed.nodes[0])
         return [slow_ms, await lone_write_ms(bed)]
 
-    assert run(story, Costs(operation_us=1000)) == pytest.approx([5, 1], abs=0.05)
+    assert run(scenario, Costs(operation_us=1000)) == pytest.approx([5, 1], abs=0.05)
     with pytest.raises(InvalidRequest, match="a cluster with CPU costs"):
-        run(story, None)
+        run(scenario, None)
 
 
 def test_the_end_of_work_ends_no_pause_and_a_restart_forgets_the_work() -> None:
-    async def story(bed: Testbed) -> float:
+    async def scenario(bed: Testbed) -> float:
         node, client = bed.nodes[0], bed.client()
         await client.open()
         bed.meanwhile(client.get(b"key"))
@@ -99,16 +99,16 @@ def test_the_end_of_work_ends_no_pause_and_a_restart_forgets_the_work() -> None:
         await bed.cluster.wait_until(bed.cluster.is_ready, "the node is ready", 10)
         return await lone_write_ms(bed)
 
-    assert run(story, Costs(operation_us=100_000)) == pytest.approx(100, abs=0.05)
+    assert run(scenario, Costs(operation_us=100_000)) == pytest.approx(100, abs=0.05)
 
 
 def test_the_replicas_of_a_hot_key_are_busier_than_other_nodes() -> None:
-    async def story(bed: Testbed) -> tuple[list[str], list[str]]:
+    async def scenario(bed: Testbed) -> tuple[list[str], list[str]]:
         await bed.load(Mixed(reads=0, keys=1), per_s=200, seconds=1, clients=10)
         busy = [name for name, one in bed.processors.items() if one.busy_s > 0.1]
         return busy, sorted(bed.cluster.preference(b"key 0")[:3])
 
-    busy, replicas = run(story, Costs(operation_us=1000, replica_us=1000), 5)
+    busy, replicas = run(scenario, Costs(operation_us=1000, replica_us=1000), 5)
     assert busy == replicas
 
 

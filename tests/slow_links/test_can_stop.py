@@ -31,7 +31,7 @@ async def isolate(sites, names, *, is_cut=True):
     [({"nodes": 3}, {"w": 3}), ({"nodes": 5}, {"pw": 3}), ({"nodes": 3, "zones": 3}, {"w": "each"})],
 )
 def test_a_permanent_refusal_comes_only_after_all_that_can_improve(shape, properties):
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(**properties)
         await asyncio.sleep(4)
         assert await verdict(sites, "n1") == "never"
@@ -40,7 +40,7 @@ def test_a_permanent_refusal_comes_only_after_all_that_can_improve(shape, proper
         await isolate(sites, ["n3"], is_cut=False)
         assert await verdict(sites, "n1") == "never"
 
-    at_distance(1, story, **shape)
+    at_distance(1, scenario, **shape)
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
@@ -51,7 +51,7 @@ def test_stop_hooks_wait_until_all_running_nodes_are_terminating(nodes):
         await asyncio.sleep(3)
         return {await verdict(sites, name, "?terminating=1") for name in names}
 
-    async def story(sites):
+    async def scenario(sites):
         gone, *running = sites.names
         await isolate(sites, [gone])
         assert await hooks(sites, running[1:]) == {"not yet"}
@@ -60,4 +60,4 @@ def test_stop_hooks_wait_until_all_running_nodes_are_terminating(nodes):
         assert await hooks(sites, running[1:]) == {"not yet"}, "an announcement expires"
         assert (await sites.request("n2", "GET", "/v1/can-stop?node=n3&terminating=1")).status == 400
 
-    at_distance(1, story, nodes=nodes)
+    at_distance(1, scenario, nodes=nodes)

@@ -238,7 +238,7 @@ async def faults_at(
 def test_commands_with_keys(round_trip_ms: int, bucket: str) -> None:
     stated = by_name(WITH_KEYS) if bucket == "plain" else IN_EXACT_BUCKETS
 
-    async def story(sites: Sites) -> dict[str, str]:
+    async def scenario(sites: Sites) -> dict[str, str]:
         client = await sites.connect("n1")
         if bucket == "exact":
             await send_all(client, commands_in("SADIK.BUCKET SET '{\"consistent\": true}'"))
@@ -246,7 +246,7 @@ def test_commands_with_keys(round_trip_ms: int, bucket: str) -> None:
         node = await far_from_the_coordinator(sites)
         return await faults_at(sites, node, lambda words: stated.get(name_of(words), 2 * (bucket != "plain")))
 
-    check(at_distance(round_trip_ms, story))
+    check(at_distance(round_trip_ms, scenario))
 
 
 def within_a_site(words: list[bytes]) -> int:
@@ -263,7 +263,7 @@ async def make_local(sites: Sites, copies: int, **more: str) -> None:
 @pytest.mark.deep
 @pytest.mark.parametrize(("size", "copies"), [(1, 1), (2, 1), (2, 2), (3, 2), (3, 3)])
 def test_no_command_with_keys_waits_for_another_site_with_local_quorums(size: int, copies: int) -> None:
-    async def story(sites: Sites) -> dict[str, str]:
+    async def scenario(sites: Sites) -> dict[str, str]:
         await make_local(sites, copies)
         faults = {}
         # The tags share a slot. So each node has another role: coordinator, replica, or neither.
@@ -271,13 +271,13 @@ def test_no_command_with_keys_waits_for_another_site_with_local_quorums(size: in
             faults |= await faults_at(sites, node, within_a_site, tag)
         return faults
 
-    check(at_distance(200, story, nodes=2 * size, zones=2))
+    check(at_distance(200, scenario, nodes=2 * size, zones=2))
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize(("size", "copies"), [(1, 1), (2, 2), (3, 2)])
 def test_a_command_on_one_key_takes_no_round_trip_at_home_and_one_elsewhere(size: int, copies: int) -> None:
-    async def story(sites: Sites) -> dict[str, str]:
+    async def scenario(sites: Sites) -> dict[str, str]:
         await make_local(sites, copies, home="z1")
         tags, faults = tags_of_one_slot(), {}
         for node in sites.at("z1")[:2]:
@@ -286,7 +286,7 @@ def test_a_command_on_one_key_takes_no_round_trip_at_home_and_one_elsewhere(size
             faults |= await faults_at(sites, node, lambda words: 1, next(tags))
         return faults
 
-    check(at_distance(200, story, nodes=2 * size, zones=2))
+    check(at_distance(200, scenario, nodes=2 * size, zones=2))
 
 
 def tags_of_one_slot() -> Iterator[str]:
@@ -297,7 +297,7 @@ def tags_of_one_slot() -> Iterator[str]:
 @pytest.mark.deep
 @pytest.mark.parametrize("round_trip_ms", ROUND_TRIPS_MS)
 def test_other_commands(round_trip_ms: int) -> None:
-    async def story(sites: Sites) -> dict[str, str]:
+    async def scenario(sites: Sites) -> dict[str, str]:
         faults = {}
         for case, most in other_cases():
             client = await sites.connect("n2", as_cluster=case.startswith(_OF_CLUSTER_CLIENTS))
@@ -308,4 +308,4 @@ def test_other_commands(round_trip_ms: int) -> None:
             client.close()
         return faults
 
-    check(at_distance(round_trip_ms, story))
+    check(at_distance(round_trip_ms, scenario))

@@ -37,7 +37,7 @@ async def returned(sites, names=()):
 
 @pytest.mark.parametrize(("fault", "nodes"), [("cut", 6), ("pause", 4), ("kill", 4)])
 def test_the_stand_in_serves_all_sites_until_the_home_has_caught_up(fault, nodes):
-    async def story(sites):
+    async def scenario(sites):
         worker = await lose_home(sites, fault)
         with backlog():
             strike(sites, sites.at("z0"), fault, is_over=True)
@@ -57,12 +57,12 @@ def test_the_stand_in_serves_all_sites_until_the_home_has_caught_up(fault, nodes
         await worker.check(*sites.names)
         assert (await sites.counted((await sites.connect("n1"))("INCR", "ids"))) == (1, 0)
 
-    across(story, nodes)
+    across(scenario, nodes)
 
 
 @pytest.mark.parametrize(("count", "zones"), [(2, 2), (1, 3)])
 def test_both_sides_keep_their_writes_while_links_heal_one_by_one(count, zones):
-    async def story(sites):
+    async def scenario(sites):
         workers = [await lose_home(sites, "cut", count, zones), await Worker(sites, "n1").write()]
         home = sites.at("z0")
         with backlog():
@@ -75,11 +75,11 @@ def test_both_sides_keep_their_writes_while_links_heal_one_by_one(count, zones):
                 await worker.check(*sites.names)
         await returned(sites)
 
-    across(story, count * zones, zones)
+    across(scenario, count * zones, zones)
 
 
 def test_only_the_next_site_by_name_succeeds_a_lost_home():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)
         strike(sites, ["n1"], "kill")
         await asyncio.sleep(3)
@@ -87,11 +87,11 @@ def test_only_the_next_site_by_name_succeeds_a_lost_home():
         async with Counting(sites, ["n2", "n3"]):
             await asyncio.sleep(1)
 
-    across(story, 3, 3)
+    across(scenario, 3, 3)
 
 
 def test_a_third_site_serves_if_the_stand_in_dies_before_the_home_has_caught_up():
-    async def story(sites):
+    async def scenario(sites):
         worker = await lose_home(sites, "cut", 1, 3)
         strike(sites, ["n2"], "kill")
         with backlog():
@@ -107,11 +107,11 @@ def test_a_third_site_serves_if_the_stand_in_dies_before_the_home_has_caught_up(
             await asyncio.sleep(4)
             await returned(sites)
 
-    across(story, 3, 3)
+    across(scenario, 3, 3)
 
 
 def test_the_home_serves_without_its_stand_in_which_remembers_its_writes_after_a_restart():
-    async def story(sites):
+    async def scenario(sites):
         worker = await lose_home(sites, count=1)
         with backlog():
             cut_off(sites, ["n1"], is_cut=False)
@@ -124,12 +124,12 @@ def test_the_home_serves_without_its_stand_in_which_remembers_its_writes_after_a
             await worker.check("n1", "n2")
             await other.check("n1", "n2")
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 @pytest.mark.parametrize("round_trips", [0, 1, 2, 3])
 def test_a_second_cut_during_the_hand_over_loses_nothing(round_trips):
-    async def story(sites):
+    async def scenario(sites):
         first = await lose_home(sites, count=1)
         cut_off(sites, ["n1"], is_cut=False)
         await sites.until(lambda: sites.cluster.nodes["n2"].node.buckets.get(b"0").is_held, "writes pause")
@@ -146,11 +146,11 @@ def test_a_second_cut_during_the_hand_over_loses_nothing(round_trips):
         await returned(sites)
         await first.check()
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_a_site_that_has_only_read_does_not_take_the_keys_from_the_home():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1), home="z0", **LOCAL)
         async with Counting(sites, ["n1"]) as counting:
             cut_off(sites, ["n1"])
@@ -160,12 +160,12 @@ def test_a_site_that_has_only_read_does_not_take_the_keys_from_the_home():
             await asyncio.sleep(4)
         assert (counting.errors, counting.slowest_s < 0.02) == ([], True)
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 @pytest.mark.parametrize("fault", ["cut", "pause", "kill"])
 def test_the_only_replica_of_a_site_catches_up_without_delaying_other_sites(fault):
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1), **LOCAL)
         strike(sites, ["n1"], fault)
         await asyncio.sleep(5)
@@ -179,23 +179,23 @@ def test_the_only_replica_of_a_site_catches_up_without_delaying_other_sites(faul
             await worker.check(*["n1", "n3"] * 4)
         assert (counting.errors, counting.slowest_s < 0.02) == ([], True)
 
-    across(story, 3)
+    across(scenario, 3)
 
 
 def test_all_nodes_return_to_the_home_at_once_if_one_cannot_take_part_in_a_hand_over():
-    async def story(sites):
+    async def scenario(sites):
         sites.cluster.nodes["n1"].node.takeover.site_failover.is_enabled = False
         await lose_home(sites, count=1)
         with backlog():
             cut_off(sites, ["n1"], is_cut=False)
             await returned(sites)
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 @pytest.mark.parametrize("victim", ["n2", "n4"])
 def test_a_demoted_node_relays_no_writes_to_its_site(victim):
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2))
         client = await sites.connect("n1")
         strike(sites, [victim], "pause")
@@ -203,4 +203,4 @@ def test_a_demoted_node_relays_no_writes_to_its_site(victim):
         await asyncio.sleep(0.6)
         assert [await sites.counted(client("SET", key, "v")) for key in KEYS] == [(OK, 1)] * len(KEYS)
 
-    across(story, 4)
+    across(scenario, 4)

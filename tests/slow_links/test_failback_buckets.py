@@ -110,7 +110,7 @@ def hand_overs(sites, refused=()):
 
 @pytest.mark.parametrize("fault", ["cut", "pause", "kill"])
 def test_each_written_bucket_stays_at_its_own_stand_in_until_its_hand_over(fault):
-    async def story(sites):
+    async def scenario(sites):
         counters = await lose(sites, sites.at("z0"), fault)
         with backlog():
             strike(sites, sites.at("z0"), fault, is_over=True)
@@ -123,11 +123,11 @@ def test_each_written_bucket_stays_at_its_own_stand_in_until_its_hand_over(fault
         await counters.increment("n4", BUCKETS)
         assert failing_back(sites) == set()
 
-    across(story, 5, 3)
+    across(scenario, 5, 3)
 
 
 def test_a_failing_hand_over_is_repeated_ever_more_rarely_and_holds_up_no_other_bucket():
-    async def story(sites):
+    async def scenario(sites):
         counters = await lose(sites, sites.at("z0"))
         with hand_overs(sites, refused=["jobs"]) as begun:
             strike(sites, sites.at("z0"), "kill", is_over=True)
@@ -144,14 +144,14 @@ def test_a_failing_hand_over_is_repeated_ever_more_rarely_and_holds_up_no_other_
         await until_serving(sites)
         await counters.increment("n2")
 
-    across(story, 5, 3)
+    across(scenario, 5, 3)
 
 
 @pytest.mark.parametrize(
     ("first", "second", "meanwhile"), [("z0", "z1", {"orders": "z0"}), ("z1", "z0", {"jobs": "z1"})]
 )
 def test_two_lost_sites_get_their_buckets_back_one_after_the_other(first, second, meanwhile):
-    async def story(sites):
+    async def scenario(sites):
         counters = await lose(sites, ["n1", "n2", "n4", "n5"])
         strike(sites, sites.at(first), "kill", is_over=True)
         await until_serving(sites, **meanwhile, **{"locks": "z2", "idle": "z1"} if first == "z1" else {})
@@ -163,11 +163,11 @@ def test_two_lost_sites_get_their_buckets_back_one_after_the_other(first, second
         await until_serving(sites)
         await counters.increment("n3", BUCKETS)
 
-    across(story, 5, 3)
+    across(scenario, 5, 3)
 
 
 def test_the_stand_ins_remember_all_their_buckets_after_a_restart():
-    async def story(sites):
+    async def scenario(sites):
         counters = await lose(sites, sites.at("z0"))
         with backlog():
             strike(sites, ["n2", "n3", "n5"], "kill")
@@ -177,11 +177,11 @@ def test_the_stand_ins_remember_all_their_buckets_after_a_restart():
             await counters.increment("n1")
         await until_serving(sites)
 
-    across(story, 5, 3)
+    across(scenario, 5, 3)
 
 
 def test_a_bucket_that_loses_its_local_quorums_needs_no_failback():
-    async def story(sites):
+    async def scenario(sites):
         await lose(sites, sites.at("z0"))
         response = await sites.request("n3", "PATCH", "/v1/buckets/jobs", b'{"r": null, "w": null}')
         assert response.status == 200, response
@@ -191,4 +191,4 @@ def test_a_bucket_that_loses_its_local_quorums_needs_no_failback():
             await until_serving(sites)
         assert ({bucket for *_, bucket in begun}, failing_back(sites)) == ({"locks"}, set())
 
-    across(story, 5, 3)
+    across(scenario, 5, 3)

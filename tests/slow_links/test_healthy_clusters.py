@@ -11,30 +11,30 @@ from tests.slow_links.sites import Sites, at_distance
 
 
 def test_a_pop_gets_its_job_at_every_node() -> None:
-    async def story(sites: Sites) -> None:
+    async def scenario(sites: Sites) -> None:
         for name in sites.names:
             client = await sites.connect(name)
             assert await client("RPUSH", "q", "a", "b") == 2
             assert [await client("LPOP", "q") for _ in range(3)] == ["a", "b", None]
 
-    at_distance(1500, story)
+    at_distance(1500, scenario)
 
 
 @pytest.mark.parametrize("round_trip_ms", [600, 1500])
 def test_a_whole_collection_is_read_in_one_round_trip(round_trip_ms: int) -> None:
-    async def story(sites: Sites) -> None:
+    async def scenario(sites: Sites) -> None:
         client = await sites.connect("n1")
         assert await client("HSET", "h", "f", "v") == 1
         await sites.rest()
         assert await sites.counted(client("HGETALL", "h")) == (["f", "v"], 1)
 
-    at_distance(round_trip_ms, story)
+    at_distance(round_trip_ms, scenario)
 
 
 @pytest.mark.parametrize("round_trip_ms", [550, 1500])
 @pytest.mark.parametrize("keys", [0, 1])
 def test_a_bucket_becomes_exact(round_trip_ms: int, keys: int) -> None:
-    async def story(sites: Sites) -> None:
+    async def scenario(sites: Sites) -> None:
         client = await sites.connect("n1")
         if keys:
             assert await client("SET", "n", "1") == OK
@@ -42,11 +42,11 @@ def test_a_bucket_becomes_exact(round_trip_ms: int, keys: int) -> None:
         assert not isinstance(reply, Error), reply
         assert await (await sites.connect("n2"))("INCR", "n") == keys + 1
 
-    at_distance(round_trip_ms, story)
+    at_distance(round_trip_ms, scenario)
 
 
 def test_an_exact_bucket_gets_new_owners() -> None:
-    async def story(sites: Sites) -> None:
+    async def scenario(sites: Sites) -> None:
         client = await sites.connect("n1")
         assert not isinstance(await client("SADIK.BUCKET", "SET", '{"consistent": true}'), Error)
         await sites.rest()
@@ -56,11 +56,11 @@ def test_an_exact_bucket_gets_new_owners() -> None:
             client.send(["INCR", f"n{number}"])
         assert [await client.take() for _ in range(16)] == [1] * 16
 
-    at_distance(1500, story)
+    at_distance(1500, scenario)
 
 
 def test_the_limits_follow_links_that_become_slow() -> None:
-    async def story(sites: Sites) -> None:
+    async def scenario(sites: Sites) -> None:
         # In steps, because a node that is silent for the peer timeout counts as down.
         for round_trip_ms in (700, 1500):
             sites.set_round_trip(round_trip_ms)
@@ -70,11 +70,11 @@ def test_the_limits_follow_links_that_become_slow() -> None:
             assert await client("RPUSH", "q", "a") == 1
             assert await client("LPOP", "q") == "a"
 
-    at_distance(2, story)
+    at_distance(2, scenario)
 
 
 def test_the_time_limit_of_a_request_stays_as_given() -> None:
-    async def story(sites: Sites) -> None:
+    async def scenario(sites: Sites) -> None:
         for name in sites.names:
             client = await sites.connect(name)
             for command in (["SADIK.GET", "k"], ["SADIK.PUT", "k", "", "v"]):
@@ -82,22 +82,22 @@ def test_the_time_limit_of_a_request_stays_as_given() -> None:
                 assert isinstance(reply, Error), reply
                 assert round_trips == 0.2
 
-    at_distance(1500, story)
+    at_distance(1500, scenario)
 
 
 def test_a_message_reaches_a_subscription_that_is_confirmed() -> None:
-    async def story(sites: Sites) -> None:
+    async def scenario(sites: Sites) -> None:
         subscriber, publisher = await sites.connect("n1"), await sites.connect("n2")
         confirmation, round_trips = await sites.counted(subscriber("SUBSCRIBE", "news"))
         assert (confirmation, round_trips) == (["subscribe", "news", 1], 1)
         await publisher("PUBLISH", "news", "first")
         assert await subscriber.take() == ["message", "news", "first"]
 
-    at_distance(1500, story)
+    at_distance(1500, scenario)
 
 
 def test_a_partial_proof_completes_at_the_longest_round_trip():
-    async def story(sites):
+    async def scenario(sites):
         sites.cut(["n4"], ["n1", "n2", "n3"])
         await asyncio.sleep(30)
         client = await sites.connect("n1")
@@ -106,4 +106,4 @@ def test_a_partial_proof_completes_at_the_longest_round_trip():
         assert any(node.hints.has_sets for node in nodes)
         await sites.until(lambda: all(it.store.census and it.store.census.proven for it in nodes), "a proof")
 
-    at_distance(1500, story, nodes=4)
+    at_distance(1500, scenario, nodes=4)

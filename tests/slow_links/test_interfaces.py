@@ -135,7 +135,7 @@ INTERFACES = [plain, commands, commands_with_options, http, python, blocking_pyt
 def test_every_interface_reads_its_writes(name):
     scenario = SCENARIOS[name]
 
-    async def story(sites):
+    async def main(sites):
         cluster, nodes = sites.cluster, sites.cluster.nodes
         seeds = (sites.at("z0") or sites.names)[:3]
         if scenario.properties:
@@ -183,7 +183,7 @@ def test_every_interface_reads_its_writes(name):
         while cluster.is_moving():
             await edit_all(number := number + 1)
 
-    at_distance(FAR_MS if "zones" in scenario.shape else 2, story, slots=False, **scenario.shape)
+    at_distance(FAR_MS if "zones" in scenario.shape else 2, main, slots=False, **scenario.shape)
 
 
 async def join(sites, node):
@@ -194,7 +194,7 @@ async def join(sites, node):
 
 
 def test_the_python_client_goes_to_the_home_and_leaves_its_site_only_when_that_is_down():
-    async def story(sites):
+    async def scenario(sites):
         nodes = sites.cluster.nodes
         await sites.set_bucket("carts", **CARTS)
         await sites.set_bucket("queue", **CARTS, home="z1")
@@ -220,11 +220,11 @@ def test_the_python_client_goes_to_the_home_and_leaves_its_site_only_when_that_i
             await asyncio.sleep(40)
             assert await sites_used(carts) == {"z0"}
 
-    at_distance(FAR_MS, story, nodes=4, zones=2, slots=False)
+    at_distance(FAR_MS, scenario, nodes=4, zones=2, slots=False)
 
 
 def test_an_idle_python_client_fetches_the_layout_only_when_it_has_changed():
-    async def story(sites):
+    async def scenario(sites):
         nodes = sites.cluster.nodes
         limits = Limits(refresh_interval_ms=3_600_000)
         async with Client([nodes["n1"].address], limits=limits, entropy=SeededEntropy(1)) as client:
@@ -234,4 +234,4 @@ def test_an_idle_python_client_fetches_the_layout_only_when_it_has_changed():
             await asyncio.sleep(30)
             assert 2 <= client.statistics().refreshes <= 4
 
-    at_distance(2, story, nodes=5, slots=False)
+    at_distance(2, scenario, nodes=5, slots=False)

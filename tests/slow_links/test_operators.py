@@ -62,7 +62,7 @@ async def look(ask: Operator) -> None:
     await ask(1, "GET /v1/moves")
     await ask(0, "POST /v1/links", {"cut": []}, refusal=409)
     overview = (await ask(1, "GET /v1/overview")).document
-    assert [one["missing"] for one in overview["nodes"]] == [""] * 4
+    assert [node["missing"] for node in overview["nodes"]] == [""] * 4
     await ask(1, "GET /v1/can-stop")
 
 
@@ -148,7 +148,7 @@ async def change_layout(ask: Operator) -> None:
 def test_every_route(monkeypatch: pytest.MonkeyPatch, round_trip_ms: int) -> None:
     monkeypatch.setattr(logins, "_COST", 2)
 
-    async def story(sites: Sites) -> Operator:
+    async def scenario(sites: Sites) -> Operator:
         ask = Operator(sites)
         # No node may stop in the first seconds after another one has come.
         await asyncio.sleep(3)
@@ -156,6 +156,6 @@ def test_every_route(monkeypatch: pytest.MonkeyPatch, round_trip_ms: int) -> Non
             await part(ask)
         return ask
 
-    ask = at_distance(round_trip_ms, story, spares=1, secret=b"0123456789abcdef" * 2)
+    ask = at_distance(round_trip_ms, scenario, spares=1, secret=b"0123456789abcdef" * 2)
     assert not ask.faults, "\n".join(ask.faults)
     assert ask.sent == {(route, method) for route in Route for method in route.methods if method != "HEAD"}

@@ -42,18 +42,18 @@ def slow_loads(monkeypatch, node, seconds):
 
 
 def test_a_burst_of_scripts_on_one_key_gets_distinct_ids():
-    async def story(sites):
+    async def scenario(sites):
         clients = [await sites.connect(name) for name in sites.names * 400]
-        replies = await asyncio.gather(*(one("EVAL", SUBMIT, "1", "{q}:id") for one in clients))
+        replies = await asyncio.gather(*(client("EVAL", SUBMIT, "1", "{q}:id") for client in clients))
         assert sorted(replies) == list(range(1, 1201))
         assert "hot key {q}:id in bucket 0" in await findings(sites)
 
-    at_distance(24, story)
+    at_distance(24, scenario)
 
 
 @pytest.mark.parametrize(("load_s", "leaves"), [(3, False), (3, True), (8, False)])
 def test_a_pop_that_waits_for_its_list_holds_up_no_other_and_loses_no_job(monkeypatch, load_s, leaves):
-    async def story(sites):
+    async def scenario(sites):
         node, other = coordinator_and_other(sites, b"{q}")
         worker, neighbour = await sites.connect(other), await sites.connect(other)
         await worker("RPUSH", "{q}", *map(str, range(3000)))
@@ -68,13 +68,13 @@ def test_a_pop_that_waits_for_its_list_holds_up_no_other_and_loses_no_job(monkey
         await asyncio.sleep(load_s)
         assert await neighbour("LLEN", "{q}") == 3000 - (reply == "0")
 
-    at_distance(2, story)
+    at_distance(2, scenario)
 
 
 def test_a_restarted_node_takes_a_list_back_after_loading_it(monkeypatch):
     monkeypatch.setattr(preloading, "_RECORDS_MIN", 10_000)
 
-    async def story(sites):
+    async def scenario(sites):
         node, other = coordinator_and_other(sites, b"jobs")
         worker = await sites.connect(other)
         await worker("RPUSH", "jobs", *map(str, range(20_000)))
@@ -87,12 +87,12 @@ def test_a_restarted_node_takes_a_list_back_after_loading_it(monkeypatch):
                 assert await worker("BLPOP", "jobs", "1") == ["jobs", str(number)]
         assert not node.node.takeover.is_demoted
 
-    at_distance(2, story)
+    at_distance(2, scenario)
 
 
 @pytest.mark.parametrize("slow", [["n2"], ["n1", "n2", "n3"]], ids=["one", "all"])
 def test_only_a_node_that_is_slower_than_its_peers_is_demoted(slow):
-    async def story(sites):
+    async def scenario(sites):
         nodes = sites.cluster.nodes
         for _ in range(50):
             for act, seconds in (("pause", 0.08), ("resume", 0.02)):
@@ -105,7 +105,7 @@ def test_only_a_node_that_is_slower_than_its_peers_is_demoted(slow):
         await asyncio.sleep(3)
         assert not nodes["n1"].node.takeover.reasons()
 
-    at_distance(1, story)
+    at_distance(1, scenario)
 
 
 def test_an_entry_costs_as_many_frames_with_32_streams_as_with_one():
@@ -115,29 +115,29 @@ def test_an_entry_costs_as_many_frames_with_32_streams_as_with_one():
         read = ["XREADGROUP", "GROUP", "g", "me", "BLOCK", "9000", "STREAMS", *streams, *[">"] * count]
         for key in streams:
             await producer("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
-        transports = [one.node.transport for one in sites.cluster.nodes.values()]
-        before = sum(link.frames_out for one in transports for link in one.statistics())
+        transports = [node.node.transport for node in sites.cluster.nodes.values()]
+        before = sum(link.frames_out for transport in transports for link in transport.statistics())
         for number in range(64):
             consumer.send(read)
             # Entries come while the consumer waits, and before it does.
             await asyncio.sleep(number % 2 / 100)
             entry = await producer("XADD", streams[number % count], "*", "a", "b")
             assert await consumer.take() == [[streams[number % count], [[entry, ["a", "b"]]]]]
-        frames = sum(link.frames_out for one in transports for link in one.statistics()) - before
+        frames = sum(link.frames_out for transport in transports for link in transport.statistics()) - before
         entry = await producer("XADD", streams[0], "*", "a", "b")
         assert await consumer(*read) == [[streams[0], [[entry, ["a", "b"]]]]]
         return frames
 
-    async def story(sites):
+    async def scenario(sites):
         assert await frames_with(sites, 32) < 2 * await frames_with(sites, 1)
         await asyncio.sleep(2)
-        assert not any(len(one.node.watches) for one in sites.cluster.nodes.values())
+        assert not any(len(node.node.watches) for node in sites.cluster.nodes.values())
 
-    at_distance(0.2, story)
+    at_distance(0.2, scenario)
 
 
 def test_open_transactions_count_in_the_budget_of_clients():
-    async def story(sites):
+    async def scenario(sites):
         small, large = await sites.connect("n1"), await sites.connect("n1")
         await small("CONFIG", "SET", "maxmemory-clients", "1mb")
         for client, count in ((large, 16), (small, 8)):
@@ -147,7 +147,7 @@ def test_open_transactions_count_in_the_budget_of_clients():
         assert await small("EXEC") == [OK] * 8
         assert "evicted_clients:1" in await small("INFO", "stats")
 
-    at_distance(2, story)
+    at_distance(2, scenario)
 
 
 @pytest.mark.parametrize("is_hot", [True, False])
@@ -156,7 +156,7 @@ def test_the_doctor_names_a_hot_key_on_the_fast_path(is_hot, monkeypatch):
     for name, size in {"_WINDOW_CONGESTED": 64, "_WINDOW_UNCONGESTED": 64, "_ADMITTED_BYTES": 1}.items():
         monkeypatch.setattr(batcher, name, size)
 
-    async def story(sites):
+    async def scenario(sites):
         clients = [await sites.connect("n1") for _ in range(100)]
         for client in clients:
             for number in range(64):
@@ -165,11 +165,11 @@ def test_the_doctor_names_a_hot_key_on_the_fast_path(is_hot, monkeypatch):
             assert all([await client.take() > 0 for _ in range(64)])
         assert ("hot key visits" in await findings(sites)) == is_hot
 
-    at_distance(24, story)
+    at_distance(24, scenario)
 
 
 def test_the_doctor_names_a_large_command_on_the_fast_path(monkeypatch):
-    async def story(sites):
+    async def scenario(sites):
         client = await sites.connect("n1")
         # A batch takes no virtual time.
         monkeypatch.setattr(batcher, "_STALL_US", -1)
@@ -177,12 +177,12 @@ def test_the_doctor_names_a_large_command_on_the_fast_path(monkeypatch):
         assert await client("SADD", "tags", *map(str, range(100))) == 100
         assert "ms by SADD on key tags in bucket 0" in await findings(sites)
 
-    at_distance(1, story)
+    at_distance(1, scenario)
 
 
 @pytest.mark.parametrize("count", [3, 5])
 def test_refused_operator_commands_are_no_client_errors(count):
-    async def story(sites):
+    async def scenario(sites):
         client = await sites.connect("n1")
         assert await client("SET", "key", "value") == OK
         await sites.request(
@@ -206,4 +206,4 @@ def test_refused_operator_commands_are_no_client_errors(count):
         await asyncio.sleep(10)
         assert "1 request failed" in await findings(sites)
 
-    at_distance(1, story, nodes=count)
+    at_distance(1, scenario, nodes=count)

@@ -23,7 +23,7 @@ async def findings(sites, name="n1"):
 
 @pytest.mark.parametrize(("nodes", "zones", "n"), [(6, 2, copies(2)), (6, 3, 3)])
 def test_a_node_without_a_replica_reads_its_own_writes_and_shares_a_queue_with_its_site(nodes, zones, n):
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=n, **LOCAL)
         clients = [await sites.connect(name) for name in sites.at("z1")]
 
@@ -47,7 +47,7 @@ def test_a_node_without_a_replica_reads_its_own_writes_and_shares_a_queue_with_i
         assert len(jobs) == len(set(jobs)) == 5 * len(KEYS)
         assert round_trips < 2
 
-    across(story, nodes, zones)
+    across(scenario, nodes, zones)
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
@@ -57,7 +57,7 @@ def test_a_node_without_a_replica_reads_its_own_writes_and_shares_a_queue_with_i
 def test_a_site_keeps_one_order_while_one_of_its_nodes_fails_and_returns(fault, size, count, is_cut):
     """The cut-off site has no majority of the cluster."""
 
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(count), **LOCAL)
         victim, *others = sites.at("z0")
         node = sites.cluster.nodes[victim]
@@ -78,11 +78,11 @@ def test_a_site_keeps_one_order_while_one_of_its_nodes_fails_and_returns(fault, 
         assert counting.slowest_s < (0.2 if count == 3 else 0.6)
         assert not node.node.batches.routes.site.inputs.demoted
 
-    across(story, 2 * size)
+    across(scenario, 2 * size)
 
 
 def test_the_witness_is_in_the_nearest_site():
-    async def story(sites):
+    async def scenario(sites):
         nodes = sites.cluster.nodes
         for near in sites.at("z0"):
             for other in sites.at("z2"):
@@ -96,11 +96,11 @@ def test_the_witness_is_in_the_nearest_site():
         client = await sites.connect(second)
         assert [await sites.counted(client("SET", key, "v")) for key in KEYS] == [(OK, 0.1)] * len(KEYS)
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)
 
 
 def test_a_broken_link_between_two_sites_changes_no_local_coordinator():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2, 3), **LOCAL)
         node = sites.cluster.nodes["n1"].node
         before = [node.routing.route(b"0", key.encode()) for key in KEYS]
@@ -113,11 +113,11 @@ def test_a_broken_link_between_two_sites_changes_no_local_coordinator():
             await asyncio.sleep(5)
         assert (counting.errors, counting.slowest_s < 0.02) == ([], True)
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)
 
 
 def test_default_quorums_count_no_fallback_while_most_primaries_are_up():
-    async def story(sites):
+    async def scenario(sites):
         for name in sites.at("z2"):
             sites.cluster.nodes[name].kill()
         await asyncio.sleep(3)
@@ -126,11 +126,11 @@ def test_default_quorums_count_no_fallback_while_most_primaries_are_up():
             assert await sites.counted(writer("SET", key, "new")) == (OK, 1)
             assert await reader("GET", key) == "new"
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)
 
 
 def test_a_cut_off_site_of_one_node_is_ready_and_serves_after_a_restart():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n={"z0": 2, "z1": 1}, **LOCAL)
         await (await sites.connect("n2"))("SET", "cart", "milk")
         sites.cut(["n2"], ["n1", "n3"])
@@ -142,11 +142,11 @@ def test_a_cut_off_site_of_one_node_is_ready_and_serves_after_a_restart():
         await asyncio.sleep(3)
         assert await (await sites.connect("n2"))("GET", "cart") == "milk"
 
-    across(story, 3)
+    across(scenario, 3)
 
 
 def test_a_planned_change_of_home_keeps_one_order_among_all_sites():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2), home="z0", **LOCAL)
         async with Counting(sites, sites.names) as counting:
             await sites.set_bucket(home="z1")
@@ -154,34 +154,34 @@ def test_a_planned_change_of_home_keeps_one_order_among_all_sites():
         for name, round_trips in (("n1", 1), ("n2", 0)):
             assert (await sites.counted((await sites.connect(name))("GET", KEYS[0])))[1] == round_trips
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 @pytest.mark.parametrize("round_trip_ms", [1, 80])
 def test_a_bucket_with_keys_gets_other_replicas_and_a_home_in_one_change(round_trip_ms):
     """The rebalancing interrupts the anti-entropy that the new home needs."""
 
-    async def story(sites):
+    async def scenario(sites):
         await (await sites.connect("n1"))("MSET", *KEYS)
         await sites.set_bucket(n={"z0": 2, "z1": 2}, home="z0", **LOCAL)
         assert await (await sites.connect("n3"))("MGET", *KEYS[::2]) == KEYS[1::2]
 
-    at_distance(round_trip_ms, story, nodes=6, zones=3)
+    at_distance(round_trip_ms, scenario, nodes=6, zones=3)
 
 
 def test_a_change_that_fails_after_its_new_n_is_committed_says_so():
-    async def story(sites):
+    async def scenario(sites):
         await (await sites.connect("n1"))("MSET", *KEYS)
         sites.cluster.nodes["n1"].node.exchange.compare_with_live = lambda timeout_ms: asyncio.sleep(0, False)
         change = b'{"n": {"z0": 2, "z1": 2}, "w": "local", "home": "z0"}'
         problem = (await sites.request("n1", "PATCH", "/v1/buckets/0", change)).document
         assert (problem["outcome"], "n has changed to z0=2,z1=2" in problem["detail"]) == ("unknown", True)
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_the_next_site_takes_over_a_lost_home_and_gives_it_back():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2), home="z0", **LOCAL)
         client, home = await sites.connect("n2"), [sites.cluster.nodes[name] for name in sites.at("z0")]
         assert await sites.counted(client("INCR", "ids")) == (1, 1)
@@ -195,17 +195,17 @@ def test_the_next_site_takes_over_a_lost_home_and_gives_it_back():
         await asyncio.sleep(5)
         assert await sites.counted(client("INCR", "ids")) == (3, 1)
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_the_leader_of_a_strongly_consistent_bucket_is_at_its_home():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n={"z0": 2, "z1": 1}, consistent=True, home="z0")
         for name, round_trips in (("n1", 0), ("n3", 0), ("n2", 1)):
             client = await sites.connect(name)
             assert {(await sites.counted(client("INCR", key)))[1] for key in KEYS} == {round_trips}
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 @pytest.mark.parametrize(
@@ -217,14 +217,14 @@ def test_the_leader_of_a_strongly_consistent_bucket_is_at_its_home():
     ],
 )
 def test_a_home_without_replicas_is_refused(properties, error):
-    async def story(sites):
+    async def scenario(sites):
         assert error in (await (await sites.connect("n1"))("SADIK.BUCKET", "SET", properties)).text
 
-    across(story, 3)
+    across(scenario, 3)
 
 
 def test_cluster_clients_stay_in_their_site_or_go_to_the_home():
-    async def story(sites):
+    async def scenario(sites):
         async def hosts(name):
             return {
                 one[2][0] for one in await (await sites.connect(name, as_cluster=True))("CLUSTER", "SLOTS")
@@ -236,11 +236,11 @@ def test_cluster_clients_stay_in_their_site_or_go_to_the_home():
         await sites.set_bucket(home="z1")
         assert await hosts("n1") == there
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_a_dead_node_of_another_site_does_not_stall_a_join():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n={"z0": 2, "z1": 3}, **LOCAL)
         await (await sites.connect("n1"))("MSET", *KEYS)
         sites.cluster.nodes["n6"].kill()
@@ -252,11 +252,11 @@ def test_a_dead_node_of_another_site_does_not_stall_a_join():
         layout = sites.cluster.nodes["n1"].node.members.view.layout
         assert (layout.version, layout.is_settled) == (version, True)
 
-    across(story, 6)
+    across(scenario, 6)
 
 
 def test_a_node_without_its_disk_is_refilled_within_its_site():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2), **LOCAL)
         client, rng, nodes = await sites.connect("n1"), random.Random(1), sites.cluster.nodes
         for number in range(200):
@@ -271,11 +271,11 @@ def test_a_node_without_its_disk_is_refilled_within_its_site():
         assert nodes["n4"].node.engine.statistics().keys >= 200
         assert sum(path.sent_bytes for path in far) - before < 100_000
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_a_new_site_gets_each_byte_across_the_link_once():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n={"z0": 2}, **LOCAL)
         client, rng, nodes = await sites.connect("n1"), random.Random(1), sites.cluster.nodes
         for number in range(200):
@@ -287,7 +287,7 @@ def test_a_new_site_gets_each_byte_across_the_link_once():
         assert [nodes[name].node.engine.statistics().keys for name in sites.at("z1")] == [200, 200]
         assert sum(path.sent_bytes for path in far) - before < 1.1 * 200 * 10_000
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 async def commit_leave(sites, name):
@@ -300,7 +300,7 @@ async def commit_leave(sites, name):
 
 
 def test_a_retired_site_that_is_switched_off_is_no_outage():
-    async def story(sites):
+    async def scenario(sites):
         await (await sites.connect("n1"))("SET", "cart", "milk")
         await commit_leave(sites, "n2")
         sites.cluster.nodes["n2"].kill()
@@ -311,22 +311,22 @@ def test_a_retired_site_that_is_switched_off_is_no_outage():
         await sites.set_bucket(together=True)
         assert "n2" not in await findings(sites)
 
-    across(story, 3)
+    across(scenario, 3)
 
 
 def test_a_rebalancing_of_a_strongly_consistent_bucket_names_the_dead_node_that_it_waits_for():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(consistent=True)
         sites.cluster.nodes["n4"].kill()
         await asyncio.sleep(3)
         await commit_leave(sites, "n2")
         assert "blocked: node n4 is down, and does not have all of its data yet" in await findings(sites)
 
-    across(story, 4, 0)
+    across(scenario, 4, 0)
 
 
 def test_the_doctor_names_a_cut_off_site_and_its_backlog():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2), **LOCAL)
         sites.cut(sites.at("z0"), sites.at("z1"))
         await asyncio.sleep(3)
@@ -341,11 +341,11 @@ def test_the_doctor_names_a_cut_off_site_and_its_backlog():
         shown = (await sites.request("n1", "GET", "/v1/overview")).document["sites"]
         assert shown[0]["backlog"] == {"z1": {"writes": 0, "lag_ms": 0}}
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_the_doctor_names_a_zone_that_the_layout_lacks():
-    async def story(sites):
+    async def scenario(sites):
         node = sites.cluster.nodes["n2"]
         node.kill()
         node.config = replace(node.config, zone="fra")
@@ -353,11 +353,11 @@ def test_the_doctor_names_a_zone_that_the_layout_lacks():
         await asyncio.sleep(3)
         assert "Node n2 runs with --zone fra, but the layout has it in zone default" in await findings(sites)
 
-    at_distance(2, story)
+    at_distance(2, scenario)
 
 
 def test_a_thin_link_catches_up_with_a_value_that_takes_longer_than_the_peer_timeout():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(**LOCAL)
         near, far = (sites.cluster.nodes[name] for name in sites.names)
         far.kill()
@@ -370,7 +370,7 @@ def test_a_thin_link_catches_up_with_a_value_that_takes_longer_than_the_peer_tim
         assert (far.node.engine.statistics().keys, near.node.hints.statistics().present) == (1, 0)
         assert path.sent_bytes - before < 100_000
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 @pytest.mark.parametrize(
@@ -384,7 +384,7 @@ def test_a_thin_link_catches_up_with_a_value_that_takes_longer_than_the_peer_tim
     ],
 )
 def test_sessions_that_a_cut_off_site_renews_outlive_their_expiry_at_the_other_sites(writes, read, shown):
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2, 3), **LOCAL)
         client, others = await sites.connect("n1"), sites.at("z1") + sites.at("z2")
         for write in writes:
@@ -398,11 +398,11 @@ def test_sessions_that_a_cut_off_site_renews_outlive_their_expiry_at_the_other_s
                 assert await (await sites.connect("n2"))("EXPIRE", "session", "3") == 1
         assert await (await sites.connect("n2"))(read, "session") == shown
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)
 
 
 def test_a_cut_off_site_announces_the_expiry_of_its_own_keys():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2, 3), **LOCAL)
         client, subscriber = await sites.connect("n1"), await sites.connect("n4")
         await client("CONFIG", "SET", "notify-keyspace-events", "Ex")
@@ -412,11 +412,11 @@ def test_a_cut_off_site_announces_the_expiry_of_its_own_keys():
         await client("SET", "lock", "1", "PX", "100")
         assert (await asyncio.wait_for(subscriber.take(), 5))[-1] == "lock"
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)
 
 
 def test_expired_events_of_the_home_reach_a_subscriber_behind_a_broken_link():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(home="z1", **LOCAL)
         client, subscriber = await sites.connect("n3"), await sites.connect("n1")
         await client("CONFIG", "SET", "notify-keyspace-events", "Ex")
@@ -429,11 +429,11 @@ def test_expired_events_of_the_home_reach_a_subscriber_behind_a_broken_link():
         events = [await asyncio.wait_for(subscriber.take(), 40) for _ in KEYS]
         assert {event[-1] for event in events} == set(KEYS)
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(r="local", w="each")
         sites.cut(sites.at("z0") + sites.at("z1"), ["n6"])
         await asyncio.sleep(5)
@@ -445,7 +445,7 @@ def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
                 refused += "0 of 1 replicas in site z2 can be reached; nothing was done" in reply.text
         assert 0 < refused < len(KEYS)
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)
 
 
 @pytest.mark.parametrize(
@@ -463,7 +463,7 @@ def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
     "quorums", [{"r": "local", "w": "each"}, {"r": 1, "w": "each"}, {"r": 1, "w": 2}], ids=str
 )
 def test_an_update_without_effect_completes_the_write_that_it_has_seen(quorums, write, update, read, result):
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(**quorums)
         near, far = sites.names[:: -1 if sites.cluster.nodes["n1"].node.routing.route(b"0", b"k") else 1]
         first, second, reader = [await sites.connect(name) for name in (near, near, far)]
@@ -481,11 +481,11 @@ def test_an_update_without_effect_completes_the_write_that_it_has_seen(quorums, 
         await asyncio.sleep(5)
         assert "nothing was done" in (await second(*update.split())).text
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_a_delete_does_not_succeed_on_a_failed_delete_of_the_same_commit():
-    async def story(sites):
+    async def scenario(sites):
         node = sites.cluster.nodes["n1"].node.routing.route(b"0", b"k") or "n1"
         client = await sites.connect(node)
         await client("SET", "k", "v")
@@ -496,11 +496,11 @@ def test_a_delete_does_not_succeed_on_a_failed_delete_of_the_same_commit():
         for _ in range(2):
             assert "may have been applied" in (await client.take()).text
 
-    across(story, 3, 3)
+    across(scenario, 3, 3)
 
 
 def test_a_move_that_is_relayed_to_the_home_has_its_events_once():
-    async def story(sites):
+    async def scenario(sites):
         for bucket in "01":
             await sites.set_bucket(bucket, n=copies(1), home="z0", **LOCAL)
         client, subscriber = await sites.connect("n2"), await sites.connect("n2")
@@ -513,11 +513,11 @@ def test_a_move_that_is_relayed_to_the_home_has_its_events_once():
         await client("DEL", "k")
         assert [(await subscriber.take())[-1] for _ in range(3)] == ["move_from", "move_to", "del"]
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_a_repair_compares_all_partitions_right_after_a_flush():
-    async def story(sites):
+    async def scenario(sites):
         client = await sites.connect("n1")
         for _ in range(3):
             await client("MSET", *map(str, range(1200)))
@@ -528,11 +528,11 @@ def test_a_repair_compares_all_partitions_right_after_a_flush():
                 repair = await sites.request("n1", "GET", "/v1/repair")
             assert (repair.document["partitions_unbuilt"], repair.document["errors"]) == (0, [])
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_an_increment_is_relayed_whole_by_a_node_that_reaches_w_replicas_but_not_r():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2, 3), w=3)
         sites.cut(["n5"], ["n1", "n3", "n4"])
         await asyncio.sleep(8)
@@ -540,11 +540,11 @@ def test_an_increment_is_relayed_whole_by_a_node_that_reaches_w_replicas_but_not
             await asyncio.sleep(4)
         assert not clients.errors
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)
 
 
 def test_two_nodes_of_a_site_that_are_three_hops_apart_do_not_keep_demoting_each_other():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2), **LOCAL)
         batches, links = sites.cluster.nodes["n1"].node.batches, [(["n1"], ["n2", "n3"]), (["n3"], ["n4"])]
         for ends in links:
@@ -558,12 +558,12 @@ def test_two_nodes_of_a_site_that_are_three_hops_apart_do_not_keep_demoting_each
         await asyncio.sleep(15)
         assert not batches.routes.site.inputs.demoted
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 @pytest.mark.parametrize("node", ["n2", "n3"])
 def test_a_change_of_home_is_refused_while_broken_links_keep_writes_from_the_new_home(node):
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)
         sites.cut(["n1"], ["n2"])
         await asyncio.sleep(5)
@@ -576,11 +576,11 @@ def test_a_change_of_home_is_refused_while_broken_links_keep_writes_from_the_new
         await asyncio.sleep(3)
         assert (await sites.request(node, "PATCH", "/v1/buckets/0", b'{"home": "z1"}')).status == 200
 
-    across(story, 3, 3)
+    across(scenario, 3, 3)
 
 
 def test_a_change_of_home_does_not_undo_a_conversion_that_overtakes_it():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1), home="z0", **LOCAL)
         client, exchange = await sites.connect("n1"), sites.cluster.nodes["n2"].node.exchange
         await client("MSET", *KEYS)
@@ -591,11 +591,11 @@ def test_a_change_of_home_does_not_undo_a_conversion_that_overtakes_it():
         assert b"was converted meanwhile" in (await move).body
         assert await client("MGET", *KEYS[::2]) == KEYS[1::2]
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_a_switch_to_local_quorums_waits_for_the_writes_on_their_way_to_a_site():
-    async def story(sites):
+    async def scenario(sites):
         nodes = sites.cluster.nodes
         sites.cluster.network.path(nodes["n1"].host, nodes["n2"].host).draw_s = lambda: 0.1
         assert await (await sites.connect("n1"))("SET", "cart", "milk") == OK
@@ -604,20 +604,20 @@ def test_a_switch_to_local_quorums_waits_for_the_writes_on_their_way_to_a_site()
         assert await (await sites.connect("n2"))("GET", "cart") == "milk"
         assert {node.node.buckets.properties(b"0").w for node in nodes.values()} == {"local"}
 
-    across(story, 3)
+    across(scenario, 3)
 
 
 def test_a_site_can_switch_to_local_quorums_just_after_it_is_cut_off():
-    async def story(sites):
+    async def scenario(sites):
         sites.cut(sites.at("z0"), sites.at("z1"))
         await sites.set_bucket(**LOCAL)
         assert await (await sites.connect("n1"))("SET", "cart", "milk") == OK
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_a_fallback_coordinator_commits_writes_whose_names_differ_in_each_run():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n={"z0": 1, "z1": 1}, **LOCAL)
         client = await sites.connect("n1")
         sites.cut(["n1"], ["n2", "n3", "n4"])
@@ -628,7 +628,7 @@ def test_a_fallback_coordinator_commits_writes_whose_names_differ_in_each_run():
             client.send(["XREADGROUP", "GROUP", "g", "ann", "STREAMS", key, ">"])
             assert [await client.take() for _ in range(3)] == ["1-0", OK, [[key, [["1-0", ["f", "x"]]]]]]
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_a_fallback_coordinator_commits_such_writes_after_reading_a_stored_collection():
@@ -638,7 +638,7 @@ def test_a_fallback_coordinator_commits_such_writes_after_reading_a_stored_colle
         return count + redis.call('setnx', name, 1)
     """
 
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=2)
         client = await sites.connect("n1")
         sites.cut(["n1", "n2"], ["n3", "n4"])
@@ -647,11 +647,11 @@ def test_a_fallback_coordinator_commits_such_writes_after_reading_a_stored_colle
             await client("SADD", key, "member")
             assert await client("EVAL", script, "1", key) == 2
 
-    at_distance(20, story, nodes=4)
+    at_distance(20, scenario, nodes=4)
 
 
 def test_a_set_through_another_node_of_the_site_does_not_suppress_an_expired_event():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2), **LOCAL)
         client, subscriber = [await sites.connect(name) for name in sites.at("z0")]
         await client("CONFIG", "SET", "notify-keyspace-events", "Ex")
@@ -663,11 +663,11 @@ def test_a_set_through_another_node_of_the_site_does_not_suppress_an_expired_eve
             await client("SET", key, "2")
             assert (await asyncio.wait_for(subscriber.take(), 5))[-1] == key
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_a_site_that_lags_does_not_announce_the_expiry_of_a_renewed_key():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1), **LOCAL)
         client, subscriber = await sites.connect("n1"), await sites.connect("n1")
         await client("CONFIG", "SET", "notify-keyspace-events", "Ex")
@@ -684,4 +684,4 @@ def test_a_site_that_lags_does_not_announce_the_expiry_of_a_renewed_key():
         await client("SET", "lock", "1", "PX", "100")
         assert (await asyncio.wait_for(subscriber.take(), 5))[-1] == "lock"
 
-    across(story, 2)
+    across(scenario, 2)

@@ -31,7 +31,7 @@ async def round_trips(sites, name):
 
 @pytest.mark.parametrize(("nodes", "count", "fault"), [(3, 1, "cut"), (6, 1, "pause"), (6, 2, "kill")])
 def test_a_stand_in_reads_all_sites_until_it_has_run_anti_entropy(nodes, count, fault):
-    async def story(sites):
+    async def scenario(sites):
         others = sites.at("z1") + sites.at("z2")
         with backlog():
             worker = await lose_home_while_z1_lags(sites, count, fault)
@@ -42,11 +42,11 @@ def test_a_stand_in_reads_all_sites_until_it_has_run_anti_entropy(nodes, count, 
         assert not any(sites.cluster.nodes[name].node.takeover.needs_anti_entropy() for name in others)
         await worker.check(*others * 2)
 
-    across(story, nodes, 3)
+    across(scenario, nodes, 3)
 
 
 def test_a_stand_in_reads_a_home_that_takes_no_writes():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1), home="z0", **LOCAL)
         with backlog():
             strike(sites, ["n1"], "cut")
@@ -63,7 +63,7 @@ def test_a_stand_in_reads_a_home_that_takes_no_writes():
         await asyncio.sleep(25)
         assert await round_trips(sites, "n2") == 0
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_a_graceful_stop_of_the_home_fails_no_request_at_its_stand_in():
@@ -72,7 +72,7 @@ def test_a_graceful_stop_of_the_home_fails_no_request_at_its_stand_in():
             replies.append(await client("GET", f"absent{key}"))
             await asyncio.sleep(0.02)
 
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)
         replies = []
         async with Counting(sites, ["n2", "n3"] * 3) as counting:
@@ -82,11 +82,11 @@ def test_a_graceful_stop_of_the_home_fails_no_request_at_its_stand_in():
             await readers
         assert (counting.errors, set(replies)) == ([], {None})
 
-    across(story, 3, 3)
+    across(scenario, 3, 3)
 
 
 def test_a_home_that_resumes_waits_for_a_stand_in_that_is_linked_but_not_up_yet():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2), home="z0", **LOCAL)
         strike(sites, sites.at("z0"), "pause")
         await asyncio.sleep(5)
@@ -97,11 +97,11 @@ def test_a_home_that_resumes_waits_for_a_stand_in_that_is_linked_but_not_up_yet(
             strike(sites, sites.at("z0"), "pause", is_over=True)
             await asyncio.gather(*map(worker.check, sites.at("z0")))
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_a_stand_in_compares_itself_again_with_a_site_that_was_out_of_reach():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)
         sites.cut(["n1"], ["n2"])
         worker = await Worker(sites, "n3").write()
@@ -113,11 +113,11 @@ def test_a_stand_in_compares_itself_again_with_a_site_that_was_out_of_reach():
             await asyncio.sleep(5)
             await worker.check("n2", "n3")
 
-    across(story, 3, 3)
+    across(scenario, 3, 3)
 
 
 def test_a_comparison_does_not_count_for_the_next_loss_of_the_home():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)
         strike(sites, ["n1"], "kill")
         await asyncio.sleep(10)
@@ -126,21 +126,21 @@ def test_a_comparison_does_not_count_for_the_next_loss_of_the_home():
         with backlog():
             await (await lose_home_while_z1_lags(sites, 1)).check("n2", "n3")
 
-    across(story, 3, 3)
+    across(scenario, 3, 3)
 
 
 def test_a_stand_in_does_not_vouch_for_the_keys_of_its_neighbour():
-    async def story(sites):
+    async def scenario(sites):
         lagging = sites.cluster.nodes["n5"].node.exchange
         lagging.compare_with_live = lambda timeout_ms: asyncio.sleep(0, False)
         worker = await lose_home_while_z1_lags(sites, 1)
         assert await (await sites.connect("n2"))("MGET", *[f"s{key}" for key in worker.keys]) == ["a"] * 30
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)
 
 
 def test_the_last_of_three_replicas_reads_the_other_site_before_it_trusts_fallbacks():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n={"z0": 3, "z1": 2}, **LOCAL)
         node = sites.cluster.nodes["n1"].node
         view, bucket = node.members.view, node.buckets.get(b"0")
@@ -157,12 +157,12 @@ def test_the_last_of_three_replicas_reads_the_other_site_before_it_trusts_fallba
             await asyncio.sleep(8)
             assert await (await sites.connect(last))("INCR", "k") == 2
 
-    across(story, 8)
+    across(scenario, 8)
 
 
 @pytest.mark.parametrize(("write", "read"), [("ZADD # 1 a", "ZRANGE # 0 -1"), ("RPUSH # a", "LRANGE # 0 -1")])
 def test_a_read_is_relayed_to_the_home_if_its_link_breaks_meanwhile(write, read):
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(n=copies(2), home="z1", **LOCAL)
         writer, readers = await sites.connect("n2"), [await sites.connect("n1") for _ in KEYS]
         sites.cut(sites.at("z1"), sites.at("z0"))
@@ -171,4 +171,4 @@ def test_a_read_is_relayed_to_the_home_if_its_link_breaks_meanwhile(write, read)
             reader.send(read.replace("#", key).split())
         assert [await reader.take() for reader in readers] == [["a"]] * len(KEYS)
 
-    across(story, 6, 3)
+    across(scenario, 6, 3)

@@ -91,32 +91,32 @@ def test_concurrent_hooks_all_pass_and_never_cost_a_quorum(shape, seed):
     rng = random.Random(f"{shape}/{seed}")
     round_trip_ms = rng.choice((1, 1, 40, 400))
 
-    async def story(pods):
+    async def scenario(pods):
         names = rng.sample(pods.names, rng.randrange(2, len(pods.names)))
         spread_s = rng.choice((round_trip_ms / 500, 1, 5)) if seed % 2 else 0
         reasons = await asyncio.gather(*(pods.restart(name, rng.uniform(0, spread_s)) for name in names))
         assert set(reasons) == {""}
         assert pods.most_away <= spare
 
-    with_pods(story, round_trip_ms, seed, **options)
+    with_pods(scenario, round_trip_ms, seed, **options)
 
 
 def test_simultaneous_hooks_clear_as_many_nodes_as_the_quorums_allow():
-    async def story(pods):
+    async def scenario(pods):
         hooks = [pods.hook(name, within_s=5) for name in pods.names[:4]]
         await asyncio.gather(*hooks, return_exceptions=True)
         assert pods.away == {"n1", "n2"}
 
-    with_pods(story, nodes=5, n=5)
+    with_pods(scenario, nodes=5, n=5)
 
 
 @pytest.mark.deep
 def test_the_nodes_of_one_site_stop_together():
-    async def story(pods):
+    async def scenario(pods):
         site = pods.sites.at(pods.sites.cluster.nodes["n1"].config.zone)
         assert await asyncio.gather(*(pods.hook(name, within_s=0.5) for name in site)) == ["", ""]
 
-    with_pods(story, nodes=6, zones=3)
+    with_pods(scenario, nodes=6, zones=3)
 
 
 @pytest.mark.deep
@@ -129,17 +129,17 @@ def test_the_hooks_end_early_when_all_pods_are_deleted(shape, spread_s):
         await pods.stop(name)
         return reason
 
-    async def story(pods):
+    async def scenario(pods):
         reasons = await asyncio.gather(*(delete(pods, name) for name in pods.names))
         assert any(reason.endswith("all running nodes are terminating") for reason in reasons)
 
-    with_pods(story, **SHAPES[shape][0])
+    with_pods(scenario, **SHAPES[shape][0])
 
 
 def test_a_clearance_counts_in_every_check_until_it_expires():
     """The termination of n1 never comes."""
 
-    async def story(pods):
+    async def scenario(pods):
         assert await pods.ask("n1", "node=n2") == (True, ""), "a check without a hook reserves nothing"
         assert await pods.hook("n1", within_s=0.5) == ""
         refusal = "stopping n2 leaves bucket 0 with 1 live replica (it needs 2); n1 has been cleared to stop"
@@ -151,39 +151,39 @@ def test_a_clearance_counts_in_every_check_until_it_expires():
         assert await pods.ask("n2") == (False, refusal)
         assert await pods.hook("n2", within_s=7) == ""
 
-    with_pods(story, processes=(2,))
+    with_pods(scenario, processes=(2,))
 
 
 @pytest.mark.deep
 def test_the_claim_of_a_killed_hook_expires():
-    async def story(pods):
+    async def scenario(pods):
         answers = await asyncio.gather(pods.ask("n1"), pods.ask("n2"))
         assert [is_over for is_over, _ in answers] == [False, False]
         await asyncio.sleep(10)
         assert (await pods.ask("n2"))[1].endswith("; n1 is also about to stop")
         assert await pods.hook("n2", within_s=7) == ""
 
-    with_pods(story, 40)
+    with_pods(scenario, 40)
 
 
 @pytest.mark.deep
 def test_hooks_take_turns_even_if_every_stop_costs_a_quorum():
     """The bucket with w=3 cannot be helped, but the others can."""
 
-    async def story(pods):
+    async def scenario(pods):
         await pods.sites.set_bucket("sessions", w=3)
         reasons = await asyncio.gather(pods.restart("n1"), pods.restart("n2"))
         assert all(reason.endswith("even with all nodes up") for reason in reasons)
         assert pods.most_away == 1
 
-    with_pods(story)
+    with_pods(scenario)
 
 
 @pytest.mark.deep
 def test_a_node_without_claims_goes_first_while_its_hook_runs():
     """An older version does not know the message, and announces its stop only in its report."""
 
-    async def story(pods):
+    async def scenario(pods):
         del pods.sites.cluster.nodes["n2"].node.peers._served_kinds[Kind.STOP_CLAIM]
         assert await pods.ask("n1", "node=n1") == (True, "")
         await pods.hook("n2")
@@ -191,4 +191,4 @@ def test_a_node_without_claims_goes_first_while_its_hook_runs():
         assert (await pods.ask("n1"))[1].endswith("; n2 is terminating")
         assert await pods.hook("n1", within_s=20) == ""
 
-    with_pods(story)
+    with_pods(scenario)

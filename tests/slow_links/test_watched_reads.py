@@ -53,24 +53,24 @@ async def race_increments(sites, commands, *, shares_connection):
 @pytest.mark.parametrize("commands", [STRING, FIELD, ("INCR #", "MGET other #", "SET # $")], ids=str)
 @pytest.mark.parametrize("quorums", [{"r": 1, "w": 1}, *INTERSECTING], ids=str)
 def test_a_connection_reads_the_state_that_it_has_watched(quorums, commands):
-    async def story(sites):
+    async def scenario(sites):
         await slow_down_n4(sites, quorums)
         await race_increments(sites, commands, shares_connection=True)
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 @pytest.mark.parametrize("quorums", INTERSECTING, ids=str)
 def test_another_connection_reads_the_string_that_was_watched(quorums):
-    async def story(sites):
+    async def scenario(sites):
         await slow_down_n4(sites, quorums)
         await race_increments(sites, STRING, shares_connection=False)
 
-    across(story, 4)
+    across(scenario, 4)
 
 
 def test_watch_fails_if_the_marked_state_cannot_reach_all_readers():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(**INTERSECTING[0])
         client = await sites.connect("n1")
         await client("SET", "k", "v")
@@ -79,11 +79,11 @@ def test_watch_fails_if_the_marked_state_cannot_reach_all_readers():
         assert "UNAVAILABLE" in (await client("WATCH", "k")).text
         assert await client("GET", "k") == "v"
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_a_local_read_does_not_wait_for_a_watch_of_the_same_turn():
-    async def story(sites):
+    async def scenario(sites):
         await sites.set_bucket(**INTERSECTING[0])
         name = sites.cluster.nodes["n1"].node.routing.route(b"0", b"k") or "n1"
         watcher, reader = await sites.connect(name), await sites.connect(name)
@@ -92,15 +92,15 @@ def test_a_local_read_does_not_wait_for_a_watch_of_the_same_turn():
         assert await sites.counted(reader("GETRANGE", "k", "0", "0")) == ("v", 0)
         assert await sites.counted(watcher.take()) == (OK, 1)
 
-    across(story, 2)
+    across(scenario, 2)
 
 
 def test_an_update_of_a_watched_key_and_another_one_writes_both():
-    async def story(sites):
+    async def scenario(sites):
         client = await sites.connect("n1")
         await client("RPUSH", "{t}from", "a", "b")
         assert await client("WATCH", "{t}from") == OK
         assert await client("RPOPLPUSH", "{t}from", "{t}to") == "b"
         assert [await client("LRANGE", key, "0", "-1") for key in ("{t}from", "{t}to")] == [["a"], ["b"]]
 
-    across(story, 2)
+    across(scenario, 2)

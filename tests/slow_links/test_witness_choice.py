@@ -54,20 +54,20 @@ async def set_buckets(sites):
 
 
 def test_two_nodes_with_different_nearest_sites_use_one_witness():
-    async def story(sites):
+    async def scenario(sites):
         await set_buckets(sites)
         await set_round_trips(sites, ["n2"], z0=80, z2=16)
         await set_round_trips(sites, ["n5"], z0=16, z2=80)
         assert len(witness_sites(sites, "n2", "n5")) == 1
 
-    across(story, 7, 3)
+    across(scenario, 7, 3)
 
 
 @pytest.mark.parametrize(("victim", "survivor", "fault"), [("n2", "n5", "kill"), ("n5", "n2", "pause")])
 def test_the_witness_follows_the_distances_only_once_a_failed_node_is_back(victim, survivor, fault):
     """A new witness would lack the writes that the failed node has missed."""
 
-    async def story(sites):
+    async def scenario(sites):
         await set_buckets(sites)
         await set_round_trips(sites, sites.at("z1"), z0=80, z2=16)
         node = sites.cluster.nodes[victim]
@@ -83,4 +83,4 @@ def test_the_witness_follows_the_distances_only_once_a_failed_node_is_back(victi
                 assert witness_sites(sites, survivor) == {"z2"}
         assert witness_sites(sites, victim, survivor) == {"z0"}
 
-    across(story, 7, 3)
+    across(scenario, 7, 3)

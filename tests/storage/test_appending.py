@@ -8,7 +8,7 @@ from sadik.storage import LogEngine
 
 def write(engine, values):
     digests = [bytes((number,)) * 16 for number in values]
-    batch = columns.Batch.of_sets([(one, b"name", values[one[0]]) for one in digests])
+    batch = columns.Batch.of_sets([(digest, b"name", values[digest[0]]) for digest in digests])
     names = batch.data, batch.name_starts, batch.name_lengths
     sets = batch.sets, batch.set_offsets
     return engine.write_batch(batch.count, batch.digests, *names, *sets, batch.spaces, batch.flags)

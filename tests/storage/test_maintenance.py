@@ -20,7 +20,7 @@ def test_garbage_does_not_pile_up(mode: str) -> None:
     the sync and for another step.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         config = configuration(storage={"sync": mode, "compaction_bytes_per_second": 0})
         world = await start_world(
             config,
@@ -44,4 +44,4 @@ def test_garbage_does_not_pile_up(mode: str) -> None:
         await world.server.stop(0)
         await world.node.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

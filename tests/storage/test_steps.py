@@ -189,7 +189,7 @@ def test_head_of_a_step_has_these_bytes() -> None:
     while at < len(data):
         records.append(codec.decode(data, 0, at))
         at += segment.RECORD_HEADER_BYTES + len(records[-1].name) + len(records[-1].value)
-    assert [(one.seq, one.flags, one.name) for one in records] == [
+    assert [(record.seq, record.flags, record.name) for record in records] == [
         *((5, 12, b"\0step"), (6, 12, POSITION)),
         *((7, 8, b"name"), (8, 9, b"")),
     ]

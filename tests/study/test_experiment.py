@@ -24,7 +24,7 @@ def test_a_slower_link_costs_its_round_trip_and_is_beaten():
     base = Setting(per_s=10, seconds=4, keys=10)
     experiment = Experiment(base, link={"near": Constant(1), "far": Constant(3)})
     table = experiment.run(
-        Options(repetitions=3), reads=lambda runs: mean_of([one.load.reads.count for one in runs])
+        Options(repetitions=3), reads=lambda runs: mean_of([run.load.reads.count for run in runs])
     )
     assert table.column("setting") == ["link=near", "link=far"]
     assert table.column("unbeaten") == [True, False]
@@ -161,7 +161,7 @@ def own_parts():
 
 
 def test_nodes_use_the_parts_that_a_setting_has_as_objects():
-    async def story(bed):
+    async def scenario(bed):
         await bed.client().set(b"key")
         await bed.sleep(0.1)
         node = bed.nodes[1]
@@ -170,7 +170,10 @@ def test_nodes_use_the_parts_that_a_setting_has_as_objects():
         return node.config.storage.engine, node.node.members.state.layout.assignment.tolist()
 
     parts = own_parts()
-    assert on_cluster(Setting(nodes=4, partitions=2, **parts), story, "1") == ("dictengine", [[1, 2, 3]] * 2)
+    assert on_cluster(Setting(nodes=4, partitions=2, **parts), scenario, "1") == (
+        "dictengine",
+        [[1, 2, 3]] * 2,
+    )
 
 
 @pytest.mark.deep

@@ -56,11 +56,11 @@ def test_other_links_and_quorums_get_the_same_requests():
     ],
 )
 def test_the_cluster_has_the_layout_of_its_setting(given, partitions, placement):
-    async def story(bed: Testbed) -> tuple[int, str]:
+    async def scenario(bed: Testbed) -> tuple[int, str]:
         layout = bed.nodes[-1].node.members.state.layout
         return len(layout.assignment), str(layout.placement)
 
-    assert on_cluster(replace(SHORT, **given), story, "1") == (partitions, placement)
+    assert on_cluster(replace(SHORT, **given), scenario, "1") == (partitions, placement)
 
 
 def test_nodes_join_and_leave_while_the_same_nodes_get_the_same_requests():

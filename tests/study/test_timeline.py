@@ -28,7 +28,7 @@ from tests.system.browser import Browser, program
 def run():
     """Messages from n1 do not reach n2, and a client reads there 5 ms after a write."""
 
-    async def story(bed):
+    async def scenario(bed):
         await bed.set_properties(r=1, w=1)
         writer, reader = bed.client(node=0), bed.client(node=1)
         await bed.together(writer.open(), reader.open())
@@ -41,14 +41,18 @@ def run():
         await bed.sleep(0.005)
 
     with recording() as histories:
-        measure(story, steady(nodes=3, sync="never"), link=Constant(10), client_link=Constant(1))
+        measure(scenario, steady(nodes=3, sync="never"), link=Constant(10), client_link=Constant(1))
     return histories[0]
 
 
 def test_the_page_has_each_message_and_version_of_the_run_file(run):
     (shown,) = data_of(run)["keys"]
     zero_ms = run.operations[0].start_ms
-    between = [one for one in run.messages if one.keys == ("cart",) and one.kind not in ("request", "answer")]
+    between = [
+        message
+        for message in run.messages
+        if message.keys == ("cart",) and message.kind not in ("request", "answer")
+    ]
     assert len(between) == 9
     assert shown["messages"] == [
         [
@@ -112,13 +116,13 @@ def test_the_page_of_a_scenario_has_its_title_sites_and_names(staged):
     ("names", "expected"), [((), ["z0", "z1", "z0"]), (("ams", "fra"), ["ams", "fra", "ams"])]
 )
 def test_a_measured_cluster_has_its_sites(names, expected):
-    async def story(bed):
+    async def scenario(bed):
         if names:
             bed.name_sites(names)
         await bed.client().set(b"cart")
 
     with recording() as histories:
-        measure(story, steady(nodes=3, zones=2, sync="never"))
+        measure(scenario, steady(nodes=3, zones=2, sync="never"))
     data = data_of(histories[0])
     assert (data["title"], [*data["sites"].values()]) == (
         "A simulated cluster of 3 nodes under load",

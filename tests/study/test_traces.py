@@ -95,7 +95,7 @@ def test_forms_of_a_size(read, cell: str, size: int) -> None:
 
 def test_a_key_may_begin_like_a_comment(read) -> None:
     found = read(b"key,op,time_s\n#python,get,0.5\n# lunch, as usual, is quiet\n#rust,set,1\n")
-    assert [one.key for one in found.lines] == ["#python", "#rust"]
+    assert [line.key for line in found.lines] == ["#python", "#rust"]
     assert found.notes == (
         "Skipped comments in the trace: 1. The first is line 3: '# lunch, as usual, is quiet'.",
     )
@@ -137,7 +137,7 @@ def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_keys_may_have_commas_and_any_bytes(read) -> None:
-    assert [one.key for one in read(b"0,a,b,3,1,1,get,0\n0,\xff,1,1,1,get,0\n").lines] == ["a,b", "\\xff"]
+    assert [line.key for line in read(b"0,a,b,3,1,1,get,0\n0,\xff,1,1,1,get,0\n").lines] == ["a,b", "\\xff"]
 
 
 def test_a_line_of_meta_stands_for_several_requests(read) -> None:
@@ -161,7 +161,7 @@ def test_only_the_beginning_is_read_and_the_rest_of_its_last_second_is_counted(r
 
 def test_a_sample_has_all_requests_of_some_keys(read) -> None:
     data = b"".join(b"%d,k%d,1,1,1,get,0\n" % (at, key) for at in range(3) for key in range(1000))
-    keys = [one.key for one in read(data, 5000, 0.1).lines]
+    keys = [line.key for line in read(data, 5000, 0.1).lines]
     assert 70 < len(set(keys)) == len(keys) / 3 < 130
 
 

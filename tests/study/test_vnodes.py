@@ -46,7 +46,7 @@ def test_simulated_repair_takes_the_calculated_time(placement, monkeypatch):
     monkeypatch.setattr(copy_source, "PAGE_BYTES", 32 << 10)
     partitions, keys, value_bytes, bytes_per_s = 64, 3000, 2000, 30_000
 
-    async def story(bed):
+    async def scenario(bed):
         await bed.client().fill([b"key %d" % number for number in range(keys)], value_bytes)
         first, dead = bed.nodes[0], bed.nodes[-1]
         layout = first.node.members.state.layout
@@ -66,7 +66,7 @@ def test_simulated_repair_takes_the_calculated_time(placement, monkeypatch):
         return bed.now_s - began_s, max((sent + received).values())
 
     shape = steady(nodes=8, sync="interval", placement=placement.name, vnodes=placement.vnodes)
-    took_s, busiest = measure(story, shape)
+    took_s, busiest = measure(scenario, shape)
     assert took_s == pytest.approx(busiest * keys / partitions * value_bytes / bytes_per_s, rel=0.25)
 
 

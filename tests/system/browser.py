@@ -110,7 +110,7 @@ class Browser:
             case "Log.entryAdded" if said["entry"]["level"] == "error":
                 self.complaints.append(f"{said['entry']['text']} {said['entry'].get('url', '')}")
             case "Runtime.consoleAPICalled" if said["type"] in ("error", "assert"):
-                self.complaints.append(str([one.get("value") for one in said["args"]]))
+                self.complaints.append(str([arg.get("value") for arg in said["args"]]))
 
     def call(self, method: str, **parameters: Any) -> dict[str, Any]:
         """A command of the protocol, and its answer."""

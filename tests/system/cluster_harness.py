@@ -546,7 +546,7 @@ class Cluster:
 
         def settled() -> bool:
             layouts = [node.layout() for node in self.running()]
-            return all(one["version"] >= version and one["step"] == "settled" for one in layouts)
+            return all(layout["version"] >= version and layout["step"] == "settled" for layout in layouts)
 
         wait_until(settled, within_s, f"layout {version} is settled everywhere")
 

@@ -123,7 +123,7 @@ class Load:
         def enough() -> bool:
             nonlocal seen, found
             stop = len(self.requests)
-            found += sum(one.done and one.began_s >= since_s for one in self.requests[seen:stop])
+            found += sum(request.done and request.began_s >= since_s for request in self.requests[seen:stop])
             seen = stop
             return found >= count
 

@@ -155,7 +155,7 @@ def test_programs_go_on_after_a_restart(start_node: NodeStarter) -> None:
 def test_asyncio_client(shared: ClusterNode, protocol: int) -> None:
     """Many connections at once, pipelines and a walk through the keys, as text."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         client = redis.asyncio.Redis(
             port=shared.resp_port, db=5, protocol=protocol, decode_responses=True, max_connections=50
         )
@@ -177,4 +177,4 @@ def test_asyncio_client(shared: ClusterNode, protocol: int) -> None:
         assert await client.delete("big", "nobody") == 1
         await client.aclose()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

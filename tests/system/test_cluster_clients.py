@@ -67,14 +67,14 @@ def test_redis_cli_session_over_all_nodes(cluster: Cluster) -> None:
         key = f"cli:{number}"
         assert cli(node, "-n", "1", "set", key, "hello") == "OK"
         assert cli(other, "-n", "1", "append", key, " world") == "11"
-        assert [cli(one, "-n", "1", "get", key) for one in cluster.nodes] == ["hello world"] * len(cluster)
+        assert [cli(node, "-n", "1", "get", key) for node in cluster.nodes] == ["hello world"] * len(cluster)
         assert cli(other, "-n", "1", "expire", key, "100") == "1"
         assert 0 < int(cli(node, "-n", "1", "ttl", key)) <= 100
         explained = cli(other, "-n", "1", "sadik.explain", key).splitlines()
         assert explained.count("primary") == 3
         assert explained.count("node") == len(cluster)
         assert cli(other, "-n", "1", "del", key) == "1"
-        assert [cli(one, "-n", "1", "exists", key) for one in cluster.nodes] == ["0"] * len(cluster)
+        assert [cli(node, "-n", "1", "exists", key) for node in cluster.nodes] == ["0"] * len(cluster)
     assert "cluster" in cli(cluster[0], "info", "cluster").lower()
 
 
@@ -178,11 +178,11 @@ def test_siblings_are_seen_and_settled_through_any_node(cluster: Cluster) -> Non
         context = ("-H", f"X-Sadik-Context: {headers['x-sadik-context']}")
         status, headers, _ = curl(others[1], path, "-X", "PUT", "-d", "milk, bread", *context)
         assert status == 204
-        assert [curl(one, path)[2] for one in cluster.nodes] == ["milk, bread"] * len(cluster)
+        assert [curl(node, path)[2] for node in cluster.nodes] == ["milk, bread"] * len(cluster)
         context = ("-H", f"X-Sadik-Context: {headers['x-sadik-context']}")
         assert curl(node, path, "-X", "DELETE", *context)[0] == 204
-        assert [curl(one, path)[0] for one in cluster.nodes] == [404] * len(cluster)
-    assert [curl(one, "/ready")[0] for one in cluster.nodes] == [200] * len(cluster)
+        assert [curl(node, path)[0] for node in cluster.nodes] == [404] * len(cluster)
+    assert [curl(node, "/ready")[0] for node in cluster.nodes] == [200] * len(cluster)
 
 
 def test_every_node_explains_a_key_alike(cluster: Cluster) -> None:
@@ -192,13 +192,13 @@ def test_every_node_explains_a_key_alike(cluster: Cluster) -> None:
     def explained() -> bool:
         documents = [node.explain([b"explained"])[0] for node in cluster.nodes]
         assert all(document == documents[0] for document in documents)
-        stored = [one["node"] for one in documents[0]["replicas"] if one["state"] == "stored"]
-        primaries = [one["node"] for one in documents[0]["replicas"] if one["role"] == "primary"]
+        stored = [replica["node"] for replica in documents[0]["replicas"] if replica["state"] == "stored"]
+        primaries = [replica["node"] for replica in documents[0]["replicas"] if replica["role"] == "primary"]
         return len(primaries) == 3 and stored == primaries
 
     wait_until(explained, 5, "all three primaries have the key")
     assert [owner.name for owner in cluster.owners(b"explained")] == [
-        one["node"] for one in cluster[-1].explain([b"explained"])[0]["replicas"][:3]
+        replica["node"] for replica in cluster[-1].explain([b"explained"])[0]["replicas"][:3]
     ]
 
 
@@ -229,7 +229,7 @@ def test_bucket_properties_are_the_same_everywhere(cluster: Cluster) -> None:
     for node in cluster.nodes:
         assert node.request("PUT", f"/v1/kv/single/{node.name}", body=b"x")[0] == 204
         (document,) = cluster[0].explain([node.name.encode()], b"single")
-        assert [one["state"] for one in document["replicas"]].count("stored") == 1
+        assert [replica["state"] for replica in document["replicas"]].count("stored") == 1
         assert [one.request("GET", f"/v1/kv/single/{node.name}")[0] for one in cluster.nodes] == [200] * len(
             cluster
         )
@@ -249,7 +249,7 @@ def forwarded(cluster: Cluster) -> float:
 def test_python_client_asks_the_primaries(cluster: Cluster) -> None:
     """It finds the cluster from one address, and no node has to pass anything on."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client(addresses(cluster.nodes[:1]), bucket="direct") as client:
             before = forwarded(cluster)
             keys = [b"%d" % number for number in range(300)]
@@ -263,13 +263,13 @@ def test_python_client_asks_the_primaries(cluster: Cluster) -> None:
             assert client.statistics().nodes == len(cluster)
             assert forwarded(cluster) == before
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_python_clients_contexts_settle_what_two_sessions_wrote(cluster: Cluster) -> None:
     """A session replaces what it has seen, and what it has not seen stays beside it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Client(addresses(cluster.nodes), bucket="carts") as client:
             other = client.session()
             await client.put("ann", b"milk")
@@ -283,7 +283,7 @@ def test_python_clients_contexts_settle_what_two_sessions_wrote(cluster: Cluster
             await other.delete("ann")
             assert (await client.get("ann")).values == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_synchronous_client(cluster: Cluster) -> None:
@@ -340,7 +340,7 @@ class Writers:
 def test_python_client_outlives_the_death_of_a_node(tmp_path: Path) -> None:
     """Only requests in flight to the dead node have an unknown outcome. No acknowledged write is lost."""
 
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         writers = Writers()
         async with Client(addresses(cluster.nodes)) as client:
             async with asyncio.TaskGroup() as tasks:
@@ -357,4 +357,4 @@ def test_python_client_outlives_the_death_of_a_node(tmp_path: Path) -> None:
             assert [reply.values for reply in found.values()] == [[key.encode()] for key in writers.done]
 
     with Cluster.form(tmp_path / "cluster", 3) as cluster:
-        asyncio.run(story(cluster))
+        asyncio.run(scenario(cluster))

@@ -156,7 +156,9 @@ def kill_one_under_load(cluster: Cluster, prefix: bytes, count: int, *, depth: i
     assert cluster.hints() > 0
     victim.start()
     # A reply that the kernel still brought may have been read a little later than the death.
-    in_flight = {one.key for one in load.requests if one.began_s <= dead_s and one.ended_s >= killed_s}
+    in_flight = {
+        request.key for request in load.requests if request.began_s <= dead_s and request.ended_s >= killed_s
+    }
     return Death(load, in_flight, 6 * depth, time.monotonic())
 
 
@@ -393,7 +395,7 @@ def zone_dies_under_load(
         assert missing(node, sample(keys, 1000)) == []
     cluster.start()
     returned_s = time.monotonic()
-    certain = [one.key for one in load.requests if one.done and one.began_s > dead_s]
+    certain = [request.key for request in load.requests if request.done and request.began_s > dead_s]
     wait_equal(cluster, sample(certain, 300))
     took_s = time.monotonic() - returned_s
     cluster.wait_ready()

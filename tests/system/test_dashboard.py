@@ -172,7 +172,7 @@ def test_siblings_are_shown_as_text_and_resolved_by_keyboard(cluster: Cluster, p
     page.press("Enter", 13)
     says(page, "a concurrent write added a sibling")
     found = cluster[2].request("GET", key, headers={"Accept": "application/json"})[2]
-    assert sorted(one["value"] for one in json.loads(found)["siblings"]) == ["b25l", "bGF0ZQ=="]
+    assert sorted(sibling["value"] for sibling in json.loads(found)["siblings"]) == ["b25l", "bGF0ZQ=="]
     page.run("document.querySelector('textarea').select()")
     page.type("one, and late")
     click(page, "Write merged value")
@@ -206,7 +206,9 @@ def test_keys_are_shown_as_what_they_are(cluster: Cluster, page: Browser) -> Non
         for text in expected:
             says(page, text)
     # What is not there is an error of the browser's log, and none of the page.
-    assert all("404" in one or "409" in one or "406" in one for one in page.complaints)
+    assert all(
+        "404" in complaint or "409" in complaint or "406" in complaint for complaint in page.complaints
+    )
     page.complaints.clear()
 
 
@@ -251,7 +253,7 @@ def test_keys_are_found_and_changed(cluster: Cluster, page: Browser) -> None:
     says(page, "Key deleted.")
     assert cluster[1].command(b"EXISTS", b"bob") == b":0"
     # The read of a deleted key is an error of the browser's log, and none of the page.
-    assert all("404" in one for one in page.complaints)
+    assert all("404" in complaint for complaint in page.complaints)
     page.complaints.clear()
 
 
@@ -432,7 +434,9 @@ def test_log_in_is_asked_for_once_and_kept_for_the_tab(
     says(page, "user 'ann' may not write bucket '0'")
     page.run("0")
     expected = ("401", "403")
-    assert [one for one in page.complaints if not any(part in one for part in expected)] == []
+    assert [
+        complaint for complaint in page.complaints if not any(part in complaint for part in expected)
+    ] == []
     page.complaints.clear()
 
 

@@ -121,7 +121,11 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
         says(page, "The partition has no leader.")
         ranges = "import('./dashboard/strong.js').then((it) => JSON.stringify(it.strongBuckets(%s, 16)))"
         assert "1, 4–6 and 9" in page.run(ranges % "[{bucket: 'b', without_majority: [1, 4, 5, 6, 9]}]")
-        assert [one for one in page.complaints if "status of 412" not in one and "of 503" not in one] == []
+        assert [
+            complaint
+            for complaint in page.complaints
+            if "status of 412" not in complaint and "of 503" not in complaint
+        ] == []
     capsys.readouterr()
     assert sadik(first, "doctor") == 1
     assert words in " ".join(capsys.readouterr().out.split())

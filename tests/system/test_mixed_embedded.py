@@ -40,7 +40,7 @@ def test_each_version_replaces_the_values_of_the_other():
         assert values == [b"old"]
         assert await node.put(key, b"new", context, w=3)
 
-    async def story():
+    async def scenario():
         environment = os.environ | {"PYTHONPATH": str(tree)}
         old = await asyncio.create_subprocess_exec(
             sys.executable, "-c", OLD_PROGRAM, cwd=tree, env=environment, stdin=PIPE, stdout=PIPE
@@ -57,4 +57,4 @@ def test_each_version_replaces_the_values_of_the_other():
             old.stdin.close()
             await old.wait()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

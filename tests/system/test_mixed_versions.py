@@ -205,7 +205,7 @@ def versions_told_later(node: ClusterNode) -> list[str]:
 
     def complete() -> dict | None:
         overview = node.document("GET", "/v1/overview")
-        return overview if all(one["report"] for one in overview["nodes"]) else None
+        return overview if all(node["report"] for node in overview["nodes"]) else None
 
     overview = wait_until(complete, 20, "all nodes report")
     later_ms = overview["time_ms"] + MIXED_VERSIONS_MS + 1000

@@ -117,7 +117,7 @@ def test_sharded_channels_meet_at_the_node_of_their_slot(client: RedisCluster) -
 
 
 def test_asyncio_client_that_wants_to_read_from_replicas(five: Cluster) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         strategy = LoadBalancingStrategy.ROUND_ROBIN_REPLICAS
         async with redis.asyncio.RedisCluster(
             HOST, port_of(five[1]), decode_responses=True, load_balancing_strategy=strategy
@@ -127,7 +127,7 @@ def test_asyncio_client_that_wants_to_read_from_replicas(five: Cluster) -> None:
             assert [await client.get(key) for key in KEYS[:50]] == KEYS[:50]
             assert {key async for key in client.scan_iter()} == set(KEYS[:50])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_own_client_finds_the_nodes_of_slots_and_tags(five: Cluster) -> None:

@@ -94,7 +94,7 @@ class Deployment:
     def hook(self, node: ClusterNode) -> subprocess.Popen[str]:
         """Start the preStop hook of the manifest, with the variables that it has there."""
         resources = yaml.safe_load_all((DOCS / "deploy" / "kubernetes.yaml").read_text())
-        (nodes,) = (one for one in resources if one["kind"] == "StatefulSet")
+        (nodes,) = (resource for resource in resources if resource["kind"] == "StatefulSet")
         (container,) = nodes["spec"]["template"]["spec"]["containers"]
         variables = {
             one["name"]: one.get("value", node.name).replace("$(SADIK_NODE_ID)", node.name)

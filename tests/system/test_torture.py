@@ -72,8 +72,8 @@ def test_a_short_trial_of_the_campaign_breaks_no_law(tmp_path: Path) -> None:
 
 def test_workloads_with_the_same_keys_never_share_a_bucket():
     for plan in islice(draw_plans(1, 3, 12), 200):
-        assert not [one for one in plan.buckets if {"bursts", "numbered queue"} <= {*one.workloads}]
-        assert {name for one in plan.buckets for name in one.workloads} >= {"bursts", "numbered queue"}
+        assert not [bucket for bucket in plan.buckets if {"bursts", "numbered queue"} <= {*bucket.workloads}]
+        assert {name for bucket in plan.buckets for name in bucket.workloads} >= {"bursts", "numbered queue"}
 
 
 @pytest.mark.torture
@@ -219,10 +219,18 @@ def test_a_node_meets_every_fault_and_only_one_loses_data(
     fake.lanes += (schedule.CLOCKS,)
     run_simulated(fake._disturb(300))
     faults = fake.history.faults
-    assert {one.kind for one in faults} == {"crash", "pause", "split", "derived", "flip", "wiped", "clock"}
-    assert {one.kind for one in faults if one.end_ms < 0} == {"flip", "clock"}
-    assert len({one.nodes for one in faults if one.kind in ("flip", "wiped")}) == 1
-    assert sum(one.kind == "crash" for one in faults) > KILLS_PER_HOUR * 300 / 3600
+    assert {fault.kind for fault in faults} == {
+        "crash",
+        "pause",
+        "split",
+        "derived",
+        "flip",
+        "wiped",
+        "clock",
+    }
+    assert {fault.kind for fault in faults if fault.end_ms < 0} == {"flip", "clock"}
+    assert len({fault.nodes for fault in faults if fault.kind in ("flip", "wiped")}) == 1
+    assert sum(fault.kind == "crash" for fault in faults) > KILLS_PER_HOUR * 300 / 3600
     assert fake.history.recoveries
     assert not fake.found
 

@@ -45,7 +45,7 @@ def refused_by(commit: str, tree: Path) -> set[str]:
         if flag not in earlier or low < earlier[flag][0] or high > earlier[flag][1]:
             refused.add(flag)
         else:
-            refused |= {f"{flag} {one}" for one in choices if one not in earlier[flag][2]}
+            refused |= {f"{flag} {choice}" for choice in choices if choice not in earlier[flag][2]}
     return refused
 
 

@@ -364,7 +364,7 @@ class Cluster:
         for name in ELEMENTS:
             adds = [one for one, event in events.items() if (event.what, event.detail) == ("add", name)]
             removes = [one for one, event in events.items() if (event.what, event.detail) == ("remove", name)]
-            unseen = [one for one in adds if not any(one in events[remove].known for remove in removes)]
+            unseen = [add for add in adds if not any(add in events[remove].known for remove in removes)]
             if name not in members and any(survives(one) for one in unseen):
                 return "an add is lost"
             done = [remove for remove in removes if events[remove].acknowledged]

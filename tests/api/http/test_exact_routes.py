@@ -7,23 +7,25 @@ import json
 
 from tests.api.http.exact_nodes import ask, fits, send
 from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster, replicas_of
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 LINES = {"Content-Type": "application/x-ndjson"}
 
 
 def test_bucket_becomes_exact_and_plain_again():
-    async def story():
-        async with cluster(3) as one:
+    async def scenario():
+        async with Cluster(3) as cluster:
 
             async def change(bucket, method="PATCH", **properties):
-                answer = await send(one, "n2", method, f"/v1/buckets/{bucket}", properties)
+                answer = await send(cluster, "n2", method, f"/v1/buckets/{bucket}", properties)
                 return answer.json() if answer.status == 200 else answer.json()["detail"]
 
             made = await change("locks", consistent=True)
             assert fits(made, "BucketProperties")
             assert (made["consistent"], made["slots"]) == (True, True)
-            assert (await ask(one, "n3", "PUT", "/v1/kv/locks/k", {"If-None-Match": "*"}, b"")).status == 204
+            assert (
+                await ask(cluster, "n3", "PUT", "/v1/kv/locks/k", {"If-None-Match": "*"}, b"")
+            ).status == 204
             assert "slots" not in await change("tagged", consistent=True, tags=True)
             assert await change("locks", consistent=True) == made
             assert await change("locks", "PUT", ttl_ms=5) == made | {"ttl_ms": 5}
@@ -32,40 +34,40 @@ def test_bucket_becomes_exact_and_plain_again():
                 words = f"{name} cannot be combined with consistent"
                 assert words in await change("locks", **{name: value})
                 assert words in await change("new", consistent=True, **{name: value})
-            await ask(one, "n1", "PUT", "/v1/kv/full/k", None, b"1")
+            await ask(cluster, "n1", "PUT", "/v1/kv/full/k", None, b"1")
             for is_strong in (True, False):
                 assert (await change("full", consistent=is_strong)).get("consistent", False) == is_strong
-                assert (await ask(one, "n3", "GET", "/v1/kv/full/k")).body == b"1"
-            await one.kill("n3")
+                assert (await ask(cluster, "n3", "GET", "/v1/kv/full/k")).body == b"1"
+            await cluster.kill("n3")
             assert "`sadik remove n3`; nothing was done" in await change("full", consistent=True)
             for bucket in ("new", "full"):
-                assert "consistent" not in (await ask(one, "n1", "GET", f"/v1/buckets/{bucket}")).json()
+                assert "consistent" not in (await ask(cluster, "n1", "GET", f"/v1/buckets/{bucket}")).json()
 
-    run(story())
+    run(scenario())
 
 
 def test_fast_read_says_that_it_may_be_old():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, _, last = replicas_of(one, b"k")
-            await ask(one, owner, "PUT", "/v1/kv/0/k", None, b"old")
-            await at_rest(one)
-            await one.isolate(last)
-            await ask(one, owner, "PUT", "/v1/kv/0/k", None, b"new")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, _, last = replicas_of(cluster, b"k")
+            await ask(cluster, owner, "PUT", "/v1/kv/0/k", None, b"old")
+            await at_rest(cluster)
+            await cluster.isolate(last)
+            await ask(cluster, owner, "PUT", "/v1/kv/0/k", None, b"new")
             for name, target, wanted in (
                 (last, "0/k?r=1", (200, b"old", "may-be-old")),
                 (owner, "0/k", (200, b"new", "exact")),
                 (owner, "0/k?r=3", (200, b"new", "exact")),
             ):
-                answer = await ask(one, name, "GET", f"/v1/kv/{target}")
+                answer = await ask(cluster, name, "GET", f"/v1/kv/{target}")
                 assert (answer.status, answer.body, answer.headers["x-sadik-read"]) == wanted
-            assert (await ask(one, last, "GET", "/v1/kv/0/k")).status == 503
+            assert (await ask(cluster, last, "GET", "/v1/kv/0/k")).status == 503
             for target, headers, status in (("none", None, 404), ("k", {"If-Match": '"x"'}, 412)):
-                answer = await ask(one, last, "GET", f"/v1/kv/0/{target}?r=1", headers)
+                answer = await ask(cluster, last, "GET", f"/v1/kv/0/{target}?r=1", headers)
                 assert (answer.status, answer.headers["x-sadik-read"]) == (status, "may-be-old")
-            assert "x-sadik-read" not in (await ask(one, owner, "GET", "/v1/kv/plain/k?r=1")).headers
+            assert "x-sadik-read" not in (await ask(cluster, owner, "GET", "/v1/kv/plain/k?r=1")).headers
 
-    run(story())
+    run(scenario())
 
 
 CHANGES = {
@@ -78,19 +80,21 @@ CHANGES = {
 
 
 def test_types_are_changed_and_read_through_any_node():
-    async def story():
-        async with exact_cluster(4) as one:
-            for writer in one.names:
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            for writer in cluster.names:
                 for route, (change, member, wanted) in CHANGES.items():
                     target = f"/v1/{route}/0/{route}"
-                    assert (await send(one, writer, "POST", f"{target}?ttl_ms=90000", change)).status == 200
-                    for reader in one.names:
-                        found = (await ask(one, reader, "GET", target)).json()
+                    assert (
+                        await send(cluster, writer, "POST", f"{target}?ttl_ms=90000", change)
+                    ).status == 200
+                    for reader in cluster.names:
+                        found = (await ask(cluster, reader, "GET", target)).json()
                         assert (found[member], bool(found["expires_at_ms"])) == (wanted, True)
-                    assert (await ask(one, writer, "DELETE", target)).status == 204
-                    assert (await ask(one, "n1", "GET", target)).status == 404
+                    assert (await ask(cluster, writer, "DELETE", target)).status == 204
+                    assert (await ask(cluster, "n1", "GET", target)).status == 404
 
-    run(story())
+    run(scenario())
 
 
 async def exported(one, name, bucket):
@@ -101,23 +105,23 @@ async def exported(one, name, bucket):
 
 
 def test_lines_go_out_of_an_exact_bucket_and_into_one():
-    async def story():
-        async with exact_cluster(4) as one:
+    async def scenario():
+        async with exact_cluster(4) as cluster:
             for route, (change, _, _) in CHANGES.items():
-                await send(one, "n1", "POST", f"/v1/{route}/0/{route}", change)
-            await ask(one, "n1", "PUT", "/v1/kv/0/note", {"Content-Type": "text/plain"}, b"hi")
-            assert (await call(one, "n1", "XADD", "stream", "*", "a", "b")).startswith(b"$")
-            wanted, body = await exported(one, "n1", "0")
+                await send(cluster, "n1", "POST", f"/v1/{route}/0/{route}", change)
+            await ask(cluster, "n1", "PUT", "/v1/kv/0/note", {"Content-Type": "text/plain"}, b"hi")
+            assert (await call(cluster, "n1", "XADD", "stream", "*", "a", "b")).startswith(b"$")
+            wanted, body = await exported(cluster, "n1", "0")
             assert wanted.keys() == {*CHANGES, "note", "stream"}
-            await send(one, "n1", "PATCH", "/v1/buckets/copy", {"consistent": True})
-            for name in one.names:
-                assert (await ask(one, name, "POST", "/v1/lines/copy", LINES, body)).json()["lines"] == 7
-                assert (await exported(one, name, "copy"))[0] == wanted
+            await send(cluster, "n1", "PATCH", "/v1/buckets/copy", {"consistent": True})
+            for name in cluster.names:
+                assert (await ask(cluster, name, "POST", "/v1/lines/copy", LINES, body)).json()["lines"] == 7
+                assert (await exported(cluster, name, "copy"))[0] == wanted
             siblings = b'{"key": "note", "siblings": [{"value": "newest"}, {"value": "older"}]}'
-            await ask(one, "n2", "POST", "/v1/lines/copy", LINES, siblings)
-            assert (await ask(one, "n3", "GET", "/v1/kv/copy/note")).body == b"newest"
+            await ask(cluster, "n2", "POST", "/v1/lines/copy", LINES, siblings)
+            assert (await ask(cluster, "n3", "GET", "/v1/kv/copy/note")).body == b"newest"
 
-    run(story())
+    run(scenario())
 
 
 async def listed(one, name):
@@ -129,52 +133,52 @@ async def listed(one, name):
 
 
 def test_pages_have_each_key_once_even_if_a_follower_is_asked():
-    async def story():
-        async with exact_cluster(4) as one:
+    async def scenario():
+        async with exact_cluster(4) as cluster:
             keys = sorted(f"k{number}" for number in range(60))
-            await call(one, "n1", "MSET", *(word for key in keys for word in (key, "v")))
-            for name in one.names:
-                assert await listed(one, name) == keys
-            bucket = bucket_at(one, "n1")
+            await call(cluster, "n1", "MSET", *(word for key in keys for word in (key, "v")))
+            for name in cluster.names:
+                assert await listed(cluster, name) == keys
+            bucket = bucket_at(cluster, "n1")
             foreign = [number for number, wanted in enumerate(bucket.assigned) if "n1" not in wanted]
             assert foreign
             for partition in foreign:
                 bucket.route_via(partition, bucket.assigned[partition][-1])
-            assert await listed(one, "n1") == keys
+            assert await listed(cluster, "n1") == keys
 
-    run(story())
+    run(scenario())
 
 
 def test_owner_that_is_cut_off_shows_nothing():
     """One node owns the only partition, and has not noticed the cut yet."""
 
-    async def story():
-        async with exact_cluster(3, partitions=1) as one:
-            owner = replicas_of(one, b"k")[0]
-            await call(one, owner, "SET", "k", "1")
-            await call(one, owner, "SADD", "s", "a")
-            one.cut(owner)
+    async def scenario():
+        async with exact_cluster(3, partitions=1) as cluster:
+            owner = replicas_of(cluster, b"k")[0]
+            await call(cluster, owner, "SET", "k", "1")
+            await call(cluster, owner, "SADD", "s", "a")
+            cluster.cut(owner)
             targets = ("kv/0/k", "kv/0/none", "kv/0/s", "kv/0", "lines/0", "counters/0/k", "sets/0/s")
-            answers = await asyncio.gather(*(ask(one, owner, "GET", f"/v1/{it}") for it in targets))
+            answers = await asyncio.gather(*(ask(cluster, owner, "GET", f"/v1/{it}") for it in targets))
             assert [(it.status, it.json().get("outcome")) for it in answers] == [(503, "refused")] * 7
 
-    run(story())
+    run(scenario())
 
 
 def test_export_waits_for_a_majority_after_the_listing():
-    async def story():
-        async with exact_cluster(3, partitions=1) as one:
-            owner = replicas_of(one, b"k")[0]
-            await call(one, owner, "SET", "k", "1")
-            coordinator = one.node(owner)
+    async def scenario():
+        async with exact_cluster(3, partitions=1) as cluster:
+            owner = replicas_of(cluster, b"k")[0]
+            await call(cluster, owner, "SET", "k", "1")
+            coordinator = cluster.node(owner)
             scan = coordinator.listing.page
 
             async def scan_and_cut(*arguments, **options):
                 page = await scan(*arguments, **options)
-                one.cut(owner)
+                cluster.cut(owner)
                 return page
 
             coordinator.listing.page = scan_and_cut
-            assert (await ask(one, owner, "GET", "/v1/lines/0")).status == 503
+            assert (await ask(cluster, owner, "GET", "/v1/lines/0")).status == 503
 
-    run(story())
+    run(scenario())

@@ -75,7 +75,7 @@ def run(story: Callable[[Web], Awaitable[None]]) -> None:
 
 
 def test_requests_beyond_the_limit_are_told_when_to_come_back() -> None:
-    async def story(web: Web) -> None:
+    async def scenario(web: Web) -> None:
         assert (await web.limit("b", requests_per_second=5)).json()["requests_per_second"] == 5
         answers = [await web.ask("PUT", f"/v1/kv/b/{number}", body=b"v") for number in range(7)]
         assert [answer.status for answer in answers] == [204] * 5 + [429] * 2
@@ -92,7 +92,7 @@ def test_requests_beyond_the_limit_are_told_when_to_come_back() -> None:
         web.world.clock.now_ms += 1000
         assert (await web.ask("GET", "/v1/kv/b/5")).status == 404
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -107,18 +107,18 @@ def test_requests_beyond_the_limit_are_told_when_to_come_back() -> None:
 def test_what_is_posted_counts_by_its_elements(
     target: str, document: Any, body: bytes | None, counted: int
 ) -> None:
-    async def story(web: Web) -> None:
+    async def scenario(web: Web) -> None:
         await web.limit("b", requests_per_second=10)
         allowance = web.quotas.allowance("default", b"b")
         assert allowance is not None
         assert (await web.ask("POST", target, document, body)).status == 200
         assert allowance.room() == 10 - counted
 
-    run(story)
+    run(scenario)
 
 
 def test_a_full_bucket_refuses_what_may_grow() -> None:
-    async def story(web: Web) -> None:
+    async def scenario(web: Web) -> None:
         await web.limit("b", bytes_max=1000)
         assert (await web.ask("PUT", "/v1/kv/b/big", body=bytes(2000))).status == 204
         assert (await web.ask("POST", "/v1/sets/b/s", {"add": ["a"]})).status == 200
@@ -139,11 +139,11 @@ def test_a_full_bucket_refuses_what_may_grow() -> None:
         assert "bytes_max" not in (await web.ask("GET", "/v1/buckets/b")).json()
         assert (await web.ask("PUT", "/v1/kv/b/more", body=b"v")).status == 204
 
-    run(story)
+    run(scenario)
 
 
 def test_a_user_has_limits_of_its_own() -> None:
-    async def story(web: Web) -> None:
+    async def scenario(web: Web) -> None:
         order = {"action": "add", "name": "ann", "write": ["*"], "new_token": True, "password": "long enough"}
         added = await web.ask("POST", "/v1/users", {**order, "requests_per_second": 3, "bytes_max": 1 << 40})
         assert (added.json()["requests_per_second"], added.json()["bytes_max"]) == (3, 1 << 40)
@@ -162,4 +162,4 @@ def test_a_user_has_limits_of_its_own() -> None:
         assert refused.status == 400
         assert refused.json()["detail"] == "bytes_max must be 1 to 2**60, or null for no limit, not 0"
 
-    run(story)
+    run(scenario)

@@ -50,7 +50,7 @@ def may_read(grants: Grants, bucket: Bucket) -> bool:
 def draw_grants(rng: random.Random, buckets: list[Bucket]) -> Grants:
     """The user administers one bucket, and may have any rights on others. Some bucket stays closed."""
     patterns = [
-        *(one.name for one in buckets),
+        *(bucket.name for bucket in buckets),
         "s*",
         "sho*",
         "shop-first-*",
@@ -62,7 +62,7 @@ def draw_grants(rng: random.Random, buckets: list[Bucket]) -> Grants:
     while True:
         grants = {level: rng.sample(patterns, rng.randint(0, 1)) for level in ("read", "write")}
         grants["admin"] = [rng.choice(buckets).name]
-        if not all(may_read(grants, one) for one in buckets):
+        if not all(may_read(grants, bucket) for bucket in buckets):
             return grants
 
 

@@ -123,8 +123,8 @@ class Story:
         await self.order(
             "POST", "/v1/users", {"action": "add", "name": "ann", "password": PASSWORD, **grants}
         )
-        for one in self.buckets:
-            await self.order("PATCH", f"/v1/buckets/{one.name}", one.properties)
+        for bucket in self.buckets:
+            await self.order("PATCH", f"/v1/buckets/{bucket.name}", bucket.properties)
         await self.order("POST", "/v1/layout/stage", {"action": "weight", "node": "n1", "capacity": 3})
         settings = "CONFIG SET notify-keyspace-events KEA | CONFIG SET slowlog-log-slower-than 0"
         await (await self.connect(OWNER)).ask(commands(settings))
@@ -133,7 +133,7 @@ class Story:
         for here in buckets:
             line = await self.connect(OWNER, here.name)
             await line.ask(commands("CLIENT SETNAME {mark}" + ways.WORK, mark=here.mark(age)))
-            for there in [one for one in self.buckets if one is not here]:
+            for there in [bucket for bucket in self.buckets if bucket is not here]:
                 text = ways.VISITS + ways.COPIES * (there.name.isdigit() and here.name.isdigit())
                 await line.ask(commands(text, here=here.name, there=there.name, mark=there.mark(age)))
             line.send([["SUBSCRIBE", here.mark(age)]])
@@ -142,17 +142,17 @@ class Story:
     # The user.
 
     async def listen(self, buckets: Sequence[Bucket]) -> None:
-        for one in buckets:
+        for bucket in buckets:
             for way, text in ways.LISTENERS.items():
-                line = await self.connect(USER, one.name)
-                self.seen[way, (one.name,)].append(line.received)
+                line = await self.connect(USER, bucket.name)
+                self.seen[way, (bucket.name,)].append(line.received)
                 line.send(commands(text))
             # The operator has begun to listen on this connection, and the user takes it over.
-            line = await self.connect(OWNER, one.name)
+            line = await self.connect(OWNER, bucket.name)
             await line.ask(commands("HELLO 3 | PSUBSCRIBE * | CLIENT TRACKING ON BCAST"))
             await line.ask([["AUTH", *USER]])
-            self.seen["a second login", (one.name,)].append(line.received)
-            self._waits.append(asyncio.create_task(self._wait_over_http(one.name)))
+            self.seen["a second login", (bucket.name,)].append(line.received)
+            self._waits.append(asyncio.create_task(self._wait_over_http(bucket.name)))
         await pass_s(0.5)
 
     async def _wait_over_http(self, bucket: str) -> None:
@@ -213,10 +213,10 @@ def play(seed: int) -> None:
 
 
 def leaks(story: Story, grants: Grants, age: int) -> dict[str, bytes]:
-    closed = [one for one in story.buckets if not may_read(grants, one)]
+    closed = [bucket for bucket in story.buckets if not may_read(grants, bucket)]
     marks = [one.mark(age) for one in closed]
     # A user who has had the right to a bucket knows its name, and so does one with a right to a longer name.
-    known = [one.name for one in story.buckets if may_read(grants, one)]
+    known = [bucket.name for bucket in story.buckets if may_read(grants, bucket)]
     marks += [
         one.name
         for one in closed
@@ -227,8 +227,8 @@ def leaks(story: Story, grants: Grants, age: int) -> dict[str, bytes]:
 
 async def tell(story: Story, *, is_removed: bool) -> None:
     grants = draw_grants(story.rng, story.buckets)
-    own = [one for one in story.buckets if may_read(grants, one)]
-    closed = [one for one in story.buckets if one not in own]
+    own = [bucket for bucket in story.buckets if may_read(grants, bucket)]
+    closed = [bucket for bucket in story.buckets if bucket not in own]
     await story.prepare(grants)
     tried = story.rng.choice(closed)
     await story.listen([*own, tried])

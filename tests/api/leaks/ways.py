@@ -79,8 +79,8 @@ _LEFT_OUT = {
 
 
 def _rows() -> Iterator[Command]:
-    for one in COMMANDS.values():
-        for row in (one, *one.subcommands):
+    for command in COMMANDS.values():
+        for row in (command, *command.subcommands):
             if row.name not in _LEFT_OUT and not row.changes_subscriptions and not row.subcommands:
                 yield row
 

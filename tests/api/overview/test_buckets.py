@@ -32,7 +32,7 @@ async def looked_at(overview):
 def test_a_bucket_that_outgrows_its_nodes_is_shown(monkeypatch, free, large, reason):
     monkeypatch.setattr(buckets, "LARGE_BYTES", large)
 
-    async def story():
+    async def scenario():
         async with serving(5, "plain") as nodes:
             caller = nodes.caller("n1")
             await set_properties(caller, together=True)
@@ -49,28 +49,28 @@ def test_a_bucket_that_outgrows_its_nodes_is_shown(monkeypatch, free, large, rea
             assert (bool(shown["outgrows"]), len(troubles)) == (bool(reason), bool(reason))
             assert all(reason in one["text"] for one in troubles)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
     ("count", "kind", "warns"), [(3, "plain", False), (4, "plain", True), (1, "exact", True)]
 )
 def test_a_bucket_whose_transactions_are_not_isolated_is_named_until_it_is_cured(count, kind, warns):
-    async def story():
+    async def scenario():
         async with serving(count, kind) as nodes:
             caller = [nodes.caller(name) for name in reversed(nodes.names)].pop()
             await caller.run("multi", [["SET", "a", 1], ["SET", "b", 1]])
             overview = watch(nodes)
             advices = [one["advice"] for one in (await looked_at(overview))[1]]
-            assert ["sadik bucket set 0 together=true" in one for one in advices] == [True] * warns
+            assert ["sadik bucket set 0 together=true" in advice for advice in advices] == [True] * warns
             await set_properties(caller, updates="spread")
             assert not (await looked_at(overview))[1]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_conversion_that_waits_names_the_node():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await filled(nodes)
             await nodes.caller("n3").send(["SADIK.BUCKET", "SET", '{"together": true}'])
@@ -80,11 +80,11 @@ def test_a_conversion_that_waits_names_the_node():
             ((level, text, _),) = map(dict.values, (await looked_at(watch(nodes)))[1])
             assert (level, text.endswith("n3 cannot be reached")) == ("error", True), text
 
-    run(story())
+    run(scenario())
 
 
 def test_a_conversion_under_way_shows_its_progress_at_any_node_and_counts_no_hits():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await filled(nodes)
             hits = [nodes.server(name).instruments.hits.value for name in nodes.names]
@@ -100,4 +100,4 @@ def test_a_conversion_under_way_shows_its_progress_at_any_node_and_counts_no_hit
             assert conversions.progress() == []
             assert [nodes.server(name).instruments.hits.value for name in nodes.names] == hits
 
-    run(story())
+    run(scenario())

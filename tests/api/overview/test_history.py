@@ -19,7 +19,7 @@ from sadik.api.overview.summary import percentiles
 from sadik.comms.messages import Kind, encode
 from sadik.metrics.instruments import SECONDS, HistogramChild
 from tests.clocks import HandClock
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 
 class Watched:
@@ -47,8 +47,8 @@ async def work(nodes: Cluster, watched: dict[str, Watched], steps: int) -> None:
 
 
 def test_hour_survives_the_nodes_that_it_is_of() -> None:
-    async def story() -> None:
-        async with cluster(3, exchange_interval_ms=0) as nodes:
+    async def scenario() -> None:
+        async with Cluster(3, exchange_interval_ms=0) as nodes:
             watched = {name: Watched(nodes, name) for name in nodes.names}
             await work(nodes, watched, 4)
             found = [one.history.document() for one in watched.values()]
@@ -64,7 +64,7 @@ def test_hour_survives_the_nodes_that_it_is_of() -> None:
             document = watched["n1"].history.document()
             assert document["per_second"][-4] == pytest.approx(30, rel=0.15)
             assert document["per_second"][-1] == pytest.approx(20, rel=0.15)
-            assert [(one["kind"], one["name"]) for one in document["marks"]] == [("down", "n3")]
+            assert [(mark["kind"], mark["name"]) for mark in document["marks"]] == [("down", "n3")]
             # It comes back without a memory of its own.
             await nodes.restart("n3")
             await nodes.wait_until(lambda: nodes.sees("n1", "n3"), "n3 is back")
@@ -76,19 +76,19 @@ def test_hour_survives_the_nodes_that_it_is_of() -> None:
             )
             assert learned["marks"][0].items() >= {"kind": "down", "name": "n3"}.items()
             assert ("up", "n3") in [
-                (one["kind"], one["name"]) for one in watched["n1"].history.document()["marks"]
+                (mark["kind"], mark["name"]) for mark in watched["n1"].history.document()["marks"]
             ]
             for one in watched.values():
                 one.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_hour_has_an_end_and_fits_a_message() -> None:
     """Whatever is older is forgotten, and takes no room."""
 
-    async def story() -> None:
-        async with cluster(1) as nodes:
+    async def scenario() -> None:
+        async with Cluster(1) as nodes:
             node, clock, seconds = nodes.node("n1"), HandClock(), HistogramChild(SECONDS)
             recorder = CounterSampler(clock, node.instruments, lambda: [seconds])
             history = RecentHistory(node, clock, recorder)
@@ -107,14 +107,14 @@ def test_hour_has_an_end_and_fits_a_message() -> None:
             assert len(hour) < 64_000
             history.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_neighbour_cannot_spoil_the_hour() -> None:
     """Counts of another time go where this node's clock is, and what is no count is left out."""
 
-    async def story() -> None:
-        async with cluster(2) as nodes:
+    async def scenario() -> None:
+        async with Cluster(2) as nodes:
             watched = Watched(nodes, "n1")
             node = nodes.node("n2")
             times = [0] * len(SECONDS) + [50]
@@ -132,7 +132,7 @@ def test_neighbour_cannot_spoil_the_hour() -> None:
             assert sum(filter(None, document["failed"])) == 3
             watched.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_percentiles_are_those_of_the_overview() -> None:

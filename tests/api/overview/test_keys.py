@@ -8,14 +8,14 @@ from sadik.api.overview.keys import keys_of
 from sadik.members.layout import owners_of
 from tests.api.node_reports import overview_of
 from tests.members.layouts import layout_of, nodes_of
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_keys_are_counted_once_whoever_is_down() -> None:
     """Deletes and elements of collections are no keys. Where no replica of a key answers, there are more."""
 
-    async def story() -> None:
-        async with cluster(5, exchange_interval_ms=0) as nodes:
+    async def scenario() -> None:
+        async with Cluster(5, exchange_interval_ms=0) as nodes:
             made = {name: overview_of(nodes, name) for name in nodes.names}
             client = nodes.connect("n1")
             names = [b"%d" % number for number in range(1500)]
@@ -38,7 +38,7 @@ def test_keys_are_counted_once_whoever_is_down() -> None:
             for one in made.values():
                 one.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_keys_with_several_numbers_of_copies_are_added_up() -> None:

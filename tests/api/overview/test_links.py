@@ -9,7 +9,7 @@ import pytest
 
 from sadik.errors import Unavailable
 from tests.api.node_reports import overview_of
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 OLD = "node n2 runs on an old copy of its data directory"
 
@@ -18,7 +18,7 @@ OLD = "node n2 runs on an old copy of its data directory"
 async def operated(count, **options):
     """Yield a cluster, and functions that return the doctor's findings and the refusal of a stop."""
     peers = {"gossip_interval_ms": 300, "heartbeat_interval_ms": 200, "peer_timeout_ms": 800}
-    async with cluster(count, peers=peers, **options) as nodes:
+    async with Cluster(count, peers=peers, **options) as nodes:
         overviews = {name: overview_of(nodes, name) for name in nodes.names}
 
         async def doctor(at):
@@ -48,7 +48,7 @@ async def refuse_n2(nodes, *names):
 
 @pytest.mark.parametrize(("count", "zones"), [(3, ()), (5, ()), (6, ("a", "b", "c") * 2)])
 def test_a_broken_link_keeps_the_third_replica_from_stopping(count, zones):
-    async def story():
+    async def scenario():
         async with operated(count, zones=zones) as (nodes, doctor, refusal):
             first, second, third = sorted(nodes.preference(b"k")[:3])
             await nodes.isolate(first, second)
@@ -62,11 +62,11 @@ def test_a_broken_link_keeps_the_third_replica_from_stopping(count, zones):
             await nodes.pass_s(4)
             assert (await refusal(third, third), await doctor(third)) == ("", [])
 
-    run(story())
+    run(scenario())
 
 
 def test_a_refused_link_is_reported_until_it_works(caplog):
-    async def story():
+    async def scenario():
         async with operated(3) as (nodes, doctor, refusal):
             await refuse_n2(nodes, "n1")
             assert nodes.node("n1").about.status()["live_members"] == 2
@@ -78,7 +78,7 @@ def test_a_refused_link_is_reported_until_it_works(caplog):
             await nodes.pass_s(2)
             assert (await refusal("n3", "n3"), await doctor("n1")) == ("", [])
 
-    run(story())
+    run(scenario())
     warnings = [record.message for record in caplog.records if record.levelno == logging.WARNING]
     assert sorted(line for line in warnings if OLD in line) == [
         f"the link to node {name} is refused: {OLD}" for name in ("n1", "n2")
@@ -86,10 +86,10 @@ def test_a_refused_link_is_reported_until_it_works(caplog):
 
 
 def test_a_node_that_all_others_refuse_is_no_replica():
-    async def story():
+    async def scenario():
         async with operated(3) as (nodes, _, refusal):
             await refuse_n2(nodes, "n1", "n3")
             assert OLD in await refusal("n3", "n3")
             assert not await refusal("n2", "n3")
 
-    run(story())
+    run(scenario())

@@ -11,14 +11,14 @@ from sadik.comms.messages import Kind
 from sadik.metrics.instruments import SECONDS, HistogramChild
 from tests.api.node_reports import by_name, overview_of
 from tests.commands.nodes import serving
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_any_node_reports_all_and_what_they_come_to() -> None:
     """Requests are those of all nodes together; a key with three replicas is one key."""
 
-    async def story() -> None:
-        async with cluster(3, exchange_interval_ms=0) as nodes:
+    async def scenario() -> None:
+        async with Cluster(3, exchange_interval_ms=0) as nodes:
             seconds = {name: HistogramChild(SECONDS) for name in nodes.names}
             disk = Disk(1 << 30, 1 << 40)
             made = {name: overview_of(nodes, name, seconds[name], disk) for name in nodes.names}
@@ -48,7 +48,7 @@ def test_any_node_reports_all_and_what_they_come_to() -> None:
                     (r, w) for r in (1, 2, 3) for w in (1, 2, 3)
                 ]
                 found = by_name(document)
-                rates = [found[one]["report"]["requests"]["per_second"] for one in nodes.names]
+                rates = [found[name]["report"]["requests"]["per_second"] for name in nodes.names]
                 assert rates == pytest.approx([30, 10, 0], rel=0.01)
                 assert found["n3"]["report"]["requests"]["p50_ms"] is None
                 assert found["n3"]["report"]["disk_free_bytes"] == 1 << 30
@@ -56,14 +56,14 @@ def test_any_node_reports_all_and_what_they_come_to() -> None:
             for one in made.values():
                 one.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_who_does_not_answer_is_named_with_the_reason() -> None:
     """A node that is down, one of an earlier version, and one that answers something else."""
 
-    async def story() -> None:
-        async with cluster(4) as nodes:
+    async def scenario() -> None:
+        async with Cluster(4) as nodes:
             made = overview_of(nodes, "n1")
             nodes.node("n3").peers.serve(Kind.OVERVIEW, lambda sender, payload: b"\x93\x01\x02")
             nodes.crash("n4")
@@ -78,14 +78,14 @@ def test_who_does_not_answer_is_named_with_the_reason() -> None:
             assert document["moves"]["nodes"][3]["up"] is False
             made.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_clocks_are_compared() -> None:
     """A clock that is ahead shows at once, whichever way one looks."""
 
-    async def story() -> None:
-        async with cluster(2) as nodes:
+    async def scenario() -> None:
+        async with Cluster(2) as nodes:
             await nodes.stop("n2")
             await nodes.restart("n2", offset_ms=400)
             made = {name: overview_of(nodes, name) for name in nodes.names}
@@ -95,14 +95,14 @@ def test_clocks_are_compared() -> None:
                 assert abs(found[other]["report"]["clock_offset_ms"] - ahead_ms) <= 5
                 made[name].stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_all_who_ask_within_a_second_share_one_answer() -> None:
     """Ten people who look at the cluster cost it what one does; a reader who goes away harms no other."""
 
-    async def story() -> None:
-        async with cluster(2) as nodes:
+    async def scenario() -> None:
+        async with Cluster(2) as nodes:
             first, second = (overview_of(nodes, name) for name in nodes.names)
             calls = nodes.node("n1").peers.statistics
             nodes.delay = lambda: 0.01
@@ -112,7 +112,7 @@ def test_all_who_ask_within_a_second_share_one_answer() -> None:
             await asyncio.sleep(0)
             impatient.cancel()
             answers = await asyncio.gather(*others)
-            assert all(one is answers[0] for one in answers)
+            assert all(answer is answers[0] for answer in answers)
             assert (await first.shared()) is answers[0]
             gossip = nodes.node("n1").members.statistics().rounds
             assert calls().calls - before <= 1 + gossip
@@ -121,13 +121,13 @@ def test_all_who_ask_within_a_second_share_one_answer() -> None:
             first.stop()
             second.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_nodes_count_keys_as_the_total_does() -> None:
     """Elements and tombstones are records, and no keys."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             overviews = [overview_of(nodes, name) for name in nodes.names]
             commands = [["SADD", "set", *range(50)], ["MSET", "a", 1, "b", 2], ["DEL", "b"]]
@@ -139,4 +139,4 @@ def test_nodes_count_keys_as_the_total_does() -> None:
             for one in overviews:
                 one.stop()
 
-    run(story())
+    run(scenario())

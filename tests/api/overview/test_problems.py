@@ -187,8 +187,8 @@ def test_replicas_on_one_host_are_named_where_others_could_have_them() -> None:
         ("warning", "Replicas of the same keys share a host: n2 and n3 on host of n2"),
     ]
     nodes["n4"] = {**well()["n1"], "node": "n4", "host": "host of n4"}
-    for one in nodes.values():
-        one["report"]["status"]["live_members"] = 4
+    for node in nodes.values():
+        node["report"]["status"]["live_members"] = 4
     assert told(nodes) == []
 
 
@@ -281,9 +281,9 @@ def test_keys_that_are_refused_are_named_exactly(reads: float, writes: float, ex
     """By the quorums of the buckets, not by the default ones: with R=1 all can be read from one replica."""
     nodes = well()
     health = {"reads_refused": reads, "writes_refused": writes}
-    for one in nodes.values():
-        one["report"]["health"] = health
-        one["report"]["status"]["ready"] = False
+    for node in nodes.values():
+        node["report"]["health"] = health
+        node["report"]["status"]["ready"] = False
     reason = "too few replicas are up"
     assert told(nodes) == ([("error", f"{expected}: {reason}")] if expected else [])
     nodes["n1"]["report"]["health"] = {"reads_refused": 0, "writes_refused": 0}

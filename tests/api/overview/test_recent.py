@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from sadik.api.overview.recent import SAMPLES_MAX, CounterSampler
 from sadik.metrics.instruments import SECONDS, HistogramChild
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_recorder_forgets_after_a_minute() -> None:
     """Missed quorums of a minute ago are no trouble any more, and a long life costs no memory."""
 
-    async def story() -> None:
-        async with cluster(1) as nodes:
+    async def scenario() -> None:
+        async with Cluster(1) as nodes:
             node, seconds = nodes.node("n1"), HistogramChild(SECONDS)
             recorder = CounterSampler(nodes.lives["n1"].clock, node.instruments, lambda: [seconds])
             assert recorder.recent().history == []
@@ -25,4 +25,4 @@ def test_recorder_forgets_after_a_minute() -> None:
             assert len(recorder.recent().history) == SAMPLES_MAX
             recorder.stop()
 
-    run(story())
+    run(scenario())

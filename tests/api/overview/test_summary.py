@@ -7,14 +7,14 @@ from typing import Any
 from sadik.api.overview.summary import percentiles
 from sadik.metrics.instruments import SECONDS
 from tests.api.node_reports import overview_of
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_sites_tell_how_far_they_are_from_each_other() -> None:
     """By the links of all their nodes. One site is none worth a word."""
 
-    async def story(zones: tuple[str, ...]) -> list[dict[str, Any]]:
-        async with cluster(3, zones=zones) as nodes:
+    async def scenario(zones: tuple[str, ...]) -> list[dict[str, Any]]:
+        async with Cluster(3, zones=zones) as nodes:
             nodes.delay = lambda: 0.02
             made = {name: overview_of(nodes, name) for name in nodes.names}
             # Round trips are smoothed, and those of the start took no time.
@@ -24,8 +24,8 @@ def test_sites_tell_how_far_they_are_from_each_other() -> None:
                 one.stop()
             return found
 
-    assert run(story(("ams", "ams", "ams"))) == []
-    ams, fra = run(story(("ams", "ams", "fra")))
+    assert run(scenario(("ams", "ams", "ams"))) == []
+    ams, fra = run(scenario(("ams", "ams", "fra")))
     assert (ams["site"], [*ams["round_trips_ms"]]) == ("ams", ["fra"])
     assert (fra["site"], [*fra["round_trips_ms"]]) == ("fra", ["ams"])
     assert 10 < ams["round_trips_ms"]["fra"] < 50

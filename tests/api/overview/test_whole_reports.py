@@ -9,7 +9,7 @@ import pytest
 from sadik.errors import Unavailable
 from tests.api.node_reports import by_name, overview_of
 from tests.features.processes.stories import KEYS, arrange, fill, held
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def texts(document: dict[str, Any]) -> list[str]:
@@ -17,27 +17,27 @@ def texts(document: dict[str, Any]) -> list[str]:
 
 
 def test_a_node_has_one_entry_whose_report_adds_up_its_processes() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await arrange(one, n1=3, n2=2)
-            await fill(one)
-            made = {name: overview_of(one, name) for name in one.lives}
-            asked = one.node("n2~2").administration
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await arrange(cluster, n1=3, n2=2)
+            await fill(cluster)
+            made = {name: overview_of(cluster, name) for name in cluster.lives}
+            asked = cluster.node("n2~2").administration
             current = made["n2~2"].document
-            await one.pass_s(5)
+            await cluster.pass_s(5)
             document = await current()
             nodes = by_name(document)
             assert (document["node"], [*nodes], texts(document)) == ("n2", ["n1", "n2", "n3"], [])
             assert [node["report"]["status"]["keys"] for node in nodes.values()] == [len(KEYS)] * 3
             each = {it["node"]: it["report"]["status"]["keys"] for it in nodes["n1"]["processes"]}
-            assert (each, document["total"]["keys"]) == (held(one, "n1"), len(KEYS))
+            assert (each, document["total"]["keys"]) == (held(cluster, "n1"), len(KEYS))
             assert [part["node"] for part in document["moves"]["nodes"]] == [*nodes]
             assert await asked.can_stop("", await current()) == {"node": "n2", "can_stop": True}
 
-            one.node("n2").administration.processes.waits = "n4 cannot be reached"
+            cluster.node("n2").administration.processes.waits = "n4 cannot be reached"
             made["n1~3"].stop()
-            one.crash("n1~3")
-            await one.pass_s(2)
+            cluster.crash("n1~3")
+            await cluster.pass_s(2)
             assert texts(await current()) == [
                 "Node n1 is missing 1 of its 3 processes: n1~3",
                 "Node n2 is waiting to change its process count: n4 cannot be reached",
@@ -48,21 +48,21 @@ def test_a_node_has_one_entry_whose_report_adds_up_its_processes() -> None:
             for overview in made.values():
                 overview.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_single_node_is_no_warning_and_may_not_stop() -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            await arrange(one, n1=2)
-            made = {name: overview_of(one, name) for name in one.lives}
-            asked = one.node("n1").administration
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            await arrange(cluster, n1=2)
+            made = {name: overview_of(cluster, name) for name in cluster.lives}
+            asked = cluster.node("n1").administration
             current = made["n1"].document
-            await one.pass_s(5)
+            await cluster.pass_s(5)
             assert texts(await current()) == []
             with pytest.raises(Unavailable, match=r"0 with 0 live replicas \(it needs 1\), even with all"):
                 await asked.can_stop("n1", await current())
             for overview in made.values():
                 overview.stop()
 
-    run(story())
+    run(scenario())

@@ -10,7 +10,7 @@ import pytest
 from sadik.sources import needs_sources
 from tests.api.resp_node import OK, bulk
 from tests.frames import module_of
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 COMPILED_WAY = (
     *("node/coordinator/batches", "node/coordinator/refusals"),
@@ -31,9 +31,9 @@ def test_ordinary_commands_call_no_step_for_other_batches(nodes: int) -> None:
         if event == "call" and file.startswith(COMPILED_WAY):
             calls[file, frame.f_code.co_name] += 1
 
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            client = cluster.connect("n1")
             assert await client.call(b"SET", b"k", b"v") == OK
             sys.setprofile(note)
             try:
@@ -43,5 +43,5 @@ def test_ordinary_commands_call_no_step_for_other_batches(nodes: int) -> None:
             finally:
                 sys.setprofile(None)
 
-    run(story())
+    run(scenario())
     assert {name: count for name, count in calls.items() if count >= ROUNDS} == {}

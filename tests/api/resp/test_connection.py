@@ -146,7 +146,7 @@ def test_client_that_reads_after_it_has_sent_all_gets_all_replies(
     for ever.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             value = bytes(value_bytes)
             sent = (
@@ -165,13 +165,13 @@ def test_client_that_reads_after_it_has_sent_all_gets_all_replies(
                         received += await loop.sock_recv(client, 1 << 20)
             assert received == expected
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_client_that_sends_on_and_never_reads_is_cut_off() -> None:
     """Its requests wait in memory up to the limit for output, then it has the time of the soft limit."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         config = configuration(resp={"output_bytes_max": 1 << 20, "output_soft_bytes_max": 1 << 20})
         async with running(config) as world:
             client = world.connect()
@@ -188,4 +188,4 @@ def test_client_that_sends_on_and_never_reads_is_cut_off() -> None:
                 client.connection.on_tick(world.clock.monotonic_ns())
             assert client.connection.closing
 
-    asyncio.run(story())
+    asyncio.run(scenario())

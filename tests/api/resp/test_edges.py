@@ -20,7 +20,7 @@ def test_a_large_exec_is_stored_in_batches() -> None:
     for a sync, or for other nodes, of its own.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         config = configuration(storage={"sync": "always"}, resp={"batch_bytes_max": 128 << 10})
         async with running(config) as plain:
             world = HeldWorld(plain)
@@ -30,13 +30,13 @@ def test_a_large_exec_is_stored_in_batches() -> None:
             assert (await client.wait(1002))[-1] == b"*1000\r\n" + OK * 1000
             assert world.commits < 20
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_long_exec_lets_others_have_their_turn() -> None:
     """DBSIZE keeps the EXEC from being one step. On a node alone none of its commands ever waits."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client, other = world.connect(), world.connect()
             sets = b"".join(command(b"SET", b"k%d" % number, b"v") for number in range(5000))
@@ -49,13 +49,13 @@ def test_a_long_exec_lets_others_have_their_turn() -> None:
             assert len(client.replies()) == 5002
             assert (await client.wait(5003))[-1] == b"*5001\r\n" + OK * 5000 + b":5000\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_who_reads_does_not_wait_for_the_disk_of_others() -> None:
     """Somebody's SETRANGE fills the commit of a turn; a reader beside it has nothing to wait for."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         worker = HandWorker(by_hand=True)
         async with running(configuration(storage={"sync": "always"}), worker=worker) as world:
             writer, reader = world.connect(), world.connect()
@@ -64,13 +64,13 @@ def test_who_reads_does_not_wait_for_the_disk_of_others() -> None:
             await world.settle()
             assert (writer.replies(), reader.replies()) == ([], [b":0\r\n"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_who_still_reads_a_reply_is_not_idle() -> None:
     """A slow line is not the client's silence either: what it sent behind would be lost."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         clock = HandClock(EPOCH_MS)
         async with running(configuration(resp={"idle_timeout_ms": 3000}), clock=clock) as world:
             client, value = world.connect(), bytes(4 * MIB)
@@ -88,7 +88,7 @@ def test_who_still_reads_a_reply_is_not_idle() -> None:
             transport.take()
             assert (await client.wait(3))[1:] == [bulk(value), b":1\r\n"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_long_name_of_an_option_does_not_hold_up_the_others(sadik: Harness) -> None:
@@ -101,19 +101,19 @@ def test_long_name_of_an_option_does_not_hold_up_the_others(sadik: Harness) -> N
 def test_reset_uses_up_a_skip() -> None:
     """RESET gets no reply then, as in Redis: a client would take it for that to the next command."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             client.send(command(b"CLIENT", b"REPLY", b"SKIP") + command(b"RESET") + command(b"ECHO", b"x"))
             assert await client.wait(1) == [bulk(b"x")]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_replies_that_are_made_again_take_no_room_twice() -> None:
     """A refused write runs once more, with those that saw it; what they said before is dropped."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = {"output_bytes_max": 64 << 10, "output_soft_bytes_max": 64 << 10}
         async with running(configuration(resp=limits)) as world:
             client, value = world.connect(), bytes(20_000)
@@ -125,7 +125,7 @@ def test_replies_that_are_made_again_take_no_room_twice() -> None:
             client.send(command(b"MULTI") + queued + command(b"EXEC"))
             assert (await client.wait(11))[-1] == b"-OOM the disk is full\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_keys_reach_a_client_part_by_part_however_many_there_are() -> None:
@@ -133,7 +133,7 @@ def test_keys_reach_a_client_part_by_part_however_many_there_are() -> None:
     reply is one piece.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         limits = {"output_bytes_max": 1 << 20, "output_soft_bytes_max": 256 << 10, "output_soft_ms": 200}
         async with running(configuration(resp=limits)) as world:
             client, other = world.connect(), world.connect()
@@ -156,4 +156,4 @@ def test_keys_reach_a_client_part_by_part_however_many_there_are() -> None:
             assert other.transport.aborted
             assert other.transport.unsent_max < 2 << 20
 
-    asyncio.run(story())
+    asyncio.run(scenario())

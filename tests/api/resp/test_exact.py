@@ -18,7 +18,7 @@ from tests.features.consistent.stories import (
     records_at,
     replicas_of,
 )
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 NIL, ABORTED = b"$-1\r\n", b"*-1\r\n"
 
@@ -68,7 +68,7 @@ def test_commands_at_any_node_get_the_replies_of_a_node_alone(count, keys):
                 assert records_at(one, "n1") == records_at(one, "n2") == records_at(one, "n3")
             return found
 
-    expected, found = run(replies(cluster, 1)), run(replies(exact_cluster, count))
+    expected, found = run(replies(Cluster, 1)), run(replies(exact_cluster, count))
     for number, words in enumerate(commands):
         assert found[number] == expected[number], (number, words)
 
@@ -83,7 +83,7 @@ def test_a_pipeline_keeps_its_order():
             client.send(b"".join(command(*words) for words in commands))
             return list(map(comparable, commands, await client.wait(len(commands))))
 
-    assert run(replies(exact_cluster, 5)) == run(replies(cluster, 1))
+    assert run(replies(exact_cluster, 5)) == run(replies(Cluster, 1))
 
 
 async def transaction(client, *commands):
@@ -94,10 +94,10 @@ async def transaction(client, *commands):
 
 
 def test_no_client_sees_half_of_a_transaction():
-    async def story():
-        async with exact_cluster(5) as one:
+    async def scenario():
+        async with exact_cluster(5) as cluster:
             rng = random.Random(1)
-            one.delay = lambda: rng.random() / 500
+            cluster.delay = lambda: rng.random() / 500
 
             async def write(client):
                 for _ in range(10):
@@ -109,10 +109,12 @@ def test_no_client_sees_half_of_a_transaction():
                     reply = await transaction(client, "INCRBY {t}a 0", "LLEN {t}c")
                     assert len(set(reply.split()[1:])) == 1, reply
 
-            await asyncio.gather(*(work(one.connect(name)) for name in one.names for work in (write, read)))
-            assert await call(one, "n1", "LLEN", "{t}c") == b":50\r\n"
+            await asyncio.gather(
+                *(work(cluster.connect(name)) for name in cluster.names for work in (write, read))
+            )
+            assert await call(cluster, "n1", "LLEN", "{t}c") == b":50\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -128,37 +130,37 @@ def test_no_client_sees_half_of_a_transaction():
     ],
 )
 def test_any_write_to_a_watched_key_aborts_the_transaction(before, between):
-    async def story():
-        async with exact_cluster(4) as one:
-            for name in one.names:
-                await call(one, "n1", "DEL", "{t}w", "{t}x")
-                await call(one, "n1", *before.split())
-                client = one.connect(name)
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            for name in cluster.names:
+                await call(cluster, "n1", "DEL", "{t}w", "{t}x")
+                await call(cluster, "n1", *before.split())
+                client = cluster.connect(name)
                 assert await client.call(b"WATCH", b"{t}w") == OK
                 assert await transaction(client, "INCR {t}x") == b"*1\r\n:1\r\n"
                 assert await client.call(b"WATCH", b"{t}w") == OK
-                await call(one, "n2", *between.split())
+                await call(cluster, "n2", *between.split())
                 assert await transaction(client, "INCR {t}x") == ABORTED
                 assert await client.call(b"GET", b"{t}x") == bulk(b"1")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_failing_command_does_not_stop_its_transaction():
-    async def story():
-        async with exact_cluster(3) as one:
-            reply = await transaction(one.connect("n2"), "SET {t}a x", "INCR {t}a", "PING", "GET {t}a")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            reply = await transaction(cluster.connect("n2"), "SET {t}a x", "INCR {t}a", "PING", "GET {t}a")
             assert (
                 reply == b"*4\r\n+OK\r\n-ERR value is not an integer or out of range\r\n+PONG\r\n$1\r\nx\r\n"
             )
 
-    run(story())
+    run(scenario())
 
 
 def test_a_transaction_over_several_slots_runs_in_order_unless_it_watches():
-    async def story():
-        async with exact_cluster(3) as one:
-            client = one.connect("n1")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            client = cluster.connect("n1")
             assert await transaction(client, "SET a 1", "SET b 2") == b"*2\r\n+OK\r\n+OK\r\n"
             await client.call(b"WATCH", b"a")
             assert (await transaction(client, "SET b 3")).startswith(
@@ -168,25 +170,28 @@ def test_a_transaction_over_several_slots_runs_in_order_unless_it_watches():
             assert b"select cannot be in a transaction" in await transaction(client, "SET a 3", "SELECT 1")
             assert await client.call(b"MGET", b"a", b"b") == b"*2\r\n" + bulk(b"1") + bulk(b"2")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_script_sees_one_partition():
     pytest.importorskip("lupa")
     add = "return redis.call('INCRBY', KEYS[1], redis.call('RPUSH', '{t}list', 'x'))"
 
-    async def story():
-        async with exact_cluster(4) as one:
-            replies = await asyncio.gather(*(call(one, name, "EVAL", add, 1, "{t}sum") for name in one.names))
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            replies = await asyncio.gather(
+                *(call(cluster, name, "EVAL", add, 1, "{t}sum") for name in cluster.names)
+            )
             assert sorted(int(reply[1:]) for reply in replies) == [1, 3, 6, 10]
-            for name in one.names:
+            for name in cluster.names:
                 assert (
-                    await call(one, name, "EVAL_RO", "return redis.call('LLEN', '{t}list')", 0) == b":4\r\n"
+                    await call(cluster, name, "EVAL_RO", "return redis.call('LLEN', '{t}list')", 0)
+                    == b":4\r\n"
                 )
-                stray = await call(one, name, "EVAL", "return redis.call('GET', 'other')", 1, "{t}sum")
+                stray = await call(cluster, name, "EVAL", "return redis.call('GET', 'other')", 1, "{t}sum")
                 assert stray.startswith(b"-CROSSSLOT")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -195,55 +200,57 @@ def test_a_script_sees_one_partition():
 def test_an_owner_that_is_cut_off_answers_nothing(words):
     """It has not noticed the cut yet, and another owner may have taken over."""
 
-    async def story():
-        async with exact_cluster(3) as one:
-            await call(one, "n1", "SET", "k", "1")
-            await call(one, "n1", "SADD", "{k}s", "1")
-            (owner,) = owners_of(one, b"k")
-            one.cut(owner)
-            reply = await call(one, owner, *words.split())
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await call(cluster, "n1", "SET", "k", "1")
+            await call(cluster, "n1", "SADD", "{k}s", "1")
+            (owner,) = owners_of(cluster, b"k")
+            cluster.cut(owner)
+            reply = await call(cluster, owner, *words.split())
             assert reply.startswith(b"-UNAVAILABLE no majority of the partition")
             assert UNKNOWN in reply or words != "SET k 3"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_with_r_1_needs_no_majority():
-    async def story():
-        async with exact_cluster(3) as one:
-            await call(one, "n1", "SET", "k", "old")
-            await at_rest(one)
-            first, _, last = replicas_of(one, b"k")
-            await one.isolate(last)
-            assert await call(one, first, "SET", "k", "new") == OK
-            client = one.connect(last)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await call(cluster, "n1", "SET", "k", "old")
+            await at_rest(cluster)
+            first, _, last = replicas_of(cluster, b"k")
+            await cluster.isolate(last)
+            assert await call(cluster, first, "SET", "k", "new") == OK
+            client = cluster.connect(last)
             assert (await client.call(b"GET", b"k")).startswith(b"-UNAVAILABLE 1 of 2 replicas")
             assert await client.call(b"SADIK.QUORUM", b"R", b"1") == OK
             assert await client.call(b"GET", b"k") == bulk(b"old")
             assert (await client.call(b"SET", b"k", b"x")).endswith(b"nothing was done\r\n")
 
-    run(story())
+    run(scenario())
 
 
 def test_each_job_of_a_queue_is_popped_once():
-    async def story():
-        async with exact_cluster(4) as one:
-            waiting = [asyncio.ensure_future(call(one, name, "BLPOP", "q", 5)) for name in one.names * 3]
-            await one.pass_s(0.1)
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            waiting = [
+                asyncio.ensure_future(call(cluster, name, "BLPOP", "q", 5)) for name in cluster.names * 3
+            ]
+            await cluster.pass_s(0.1)
             for number in range(len(waiting)):
-                await call(one, one.names[number % 4], "RPUSH", "q", number)
+                await call(cluster, cluster.names[number % 4], "RPUSH", "q", number)
             jobs = [int([*texts_of(reply)][1]) for reply in await asyncio.gather(*waiting)]
             assert sorted(jobs) == list(range(len(waiting)))
-            assert await call(one, "n1", "LPOP", "q") == NIL
+            assert await call(cluster, "n1", "LPOP", "q") == NIL
 
-    run(story())
+    run(scenario())
 
 
-@pytest.mark.parametrize("start", [cluster, exact_cluster])
+@pytest.mark.parametrize("start", [Cluster, exact_cluster])
 def test_compare_and_set_has_one_winner(start):
     """The old values look like options of SET, and must not be taken for them."""
 
-    async def story():
+    async def scenario():
         async with start(3) as one:
             clients = [one.connect(name) for name in one.names]
             for old in (b"nx", b"ex", b"get", b"7"):
@@ -255,4 +262,4 @@ def test_compare_and_set_has_one_winner(start):
             assert await clients[0].call(b"HSET", b"h", b"a", b"b") == b":1\r\n"
             assert (await clients[2].call(b"SET", b"h", b"v", b"IFNE", b"w")).startswith(b"-WRONGTYPE")
 
-    run(story())
+    run(scenario())

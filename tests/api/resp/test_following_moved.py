@@ -99,8 +99,8 @@ async def follow(
     return replies, redirects
 
 
-async def connections(rng: random.Random, one: SlotCluster) -> dict[str, ClusterClient]:
-    clients = {name: one.client(name) for name in one.names}
+async def connections(rng: random.Random, cluster: SlotCluster) -> dict[str, ClusterClient]:
+    clients = {name: cluster.client(name) for name in cluster.names}
     for client in clients.values() if rng.random() < 0.7 else ():
         assert await client.call(b"CLIENT", b"SETINFO", b"LIB-NAME", b"redis-py") == OK
     return clients
@@ -111,14 +111,14 @@ async def connections(rng: random.Random, one: SlotCluster) -> dict[str, Cluster
     "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 12))]
 )
 def test_each_key_ends_with_its_last_write(seed: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         rng, model, redirects = random.Random(seed), {}, 0
         slots = [keys_of_one_slot(rng) for _ in range(3)]
-        async with slot_cluster(3 + seed % 2, seed=seed) as one:
+        async with slot_cluster(3 + seed % 2, seed=seed) as cluster:
             for number in range(ROUNDS):
                 if not number % 2:
-                    clients = await connections(rng, one)
-                believed = [rng.choice(one.names[:2]) for _ in slots]
+                    clients = await connections(rng, cluster)
+                believed = [rng.choice(cluster.names[:2]) for _ in slots]
                 chosen = [rng.randrange(len(slots)) for _ in range(rng.choice([1, 3, 8, 30]))]
                 requests = [draw_request(rng, slots[at]) for at in chosen]
                 replies, moved = await follow(rng, clients, requests, [believed[at] for at in chosen])
@@ -126,8 +126,8 @@ def test_each_key_ends_with_its_last_write(seed: int) -> None:
                 redirects += moved
                 await asyncio.sleep(rng.choice([0, 0.6]))
             keys = [key for some in slots for key in some]
-            values = parse(await one.connect("n1").call(b"MGET", *keys))[0]
+            values = parse(await cluster.connect("n1").call(b"MGET", *keys))[0]
             assert values == [model.get(key) for key in keys]
         assert redirects
 
-    run(story())
+    run(scenario())

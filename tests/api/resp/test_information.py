@@ -16,7 +16,7 @@ from tests.api.resp_node import Client, World, run_with_client, running
 def test_info_has_the_sections_that_are_asked_for() -> None:
     """By any case, several at once; the long ones only on demand, as in Redis."""
 
-    async def story(world: World, client: Client) -> None:
+    async def scenario(world: World, client: Client) -> None:
         async def sections(*names: bytes) -> list[str]:
             text = decode(await client.call(b"INFO", *names)).decode()
             return [line[2:] for line in text.splitlines() if line.startswith("# ")]
@@ -28,7 +28,7 @@ def test_info_has_the_sections_that_are_asked_for() -> None:
         assert await sections(b"keyspace", b"SERVER", b"server", b"nosuch") == ["Server", "Keyspace"]
         assert set(await sections(b"default", b"commandstats")) - set(plain) == {"Commandstats"}
 
-    run_with_client(story)
+    run_with_client(scenario)
 
 
 @pytest.mark.parametrize("everywhere", ["0.0.0.0", "::"])
@@ -42,7 +42,7 @@ def test_listener_on_every_address_is_not_told_as_the_readers_own_machine(everyw
 def test_layout_and_info_tell_of_the_cluster() -> None:
     """SADIK.LAYOUT is for clients that find their own way; INFO for people and their tools."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             layout = await client.call(b"SADIK.LAYOUT")
@@ -56,4 +56,4 @@ def test_layout_and_info_tell_of_the_cluster() -> None:
             assert lines[0] == b"cluster_enabled:0"
             assert {b"members:1", b"live_members:1", b"layout_version:1", b"hints:0"} <= set(lines)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

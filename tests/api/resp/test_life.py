@@ -12,7 +12,7 @@ def test_stop_waits_for_held_replies_although_the_last_client_left_before() -> N
     wait at all. Replies that waited for a sync, or for a slow reader, were lost. Cure: asked at the stop.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         worker = HandWorker(by_hand=True)
         async with running(configuration(storage={"sync": "always"}), worker=worker) as world:
             early = world.connect()
@@ -29,7 +29,7 @@ def test_stop_waits_for_held_replies_although_the_last_client_left_before() -> N
             assert client.replies() == [OK]
             assert client.closed
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_reading_beside_a_writer_records_no_bucket() -> None:
@@ -37,7 +37,7 @@ def test_reading_beside_a_writer_records_no_bucket() -> None:
     ever; names are free to choose. Cure: a bucket is recorded for those who write to it.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             writer, reader = world.connect(), world.connect()
             await reader.call(b"SELECT", b"9")
@@ -47,4 +47,4 @@ def test_reading_beside_a_writer_records_no_bucket() -> None:
             assert await reader.wait(2) == [OK, NIL]
             assert world.node.buckets.listed() == [b"0"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -67,7 +67,7 @@ def test_every_client_is_answered_as_if_it_were_alone(
         storage={"sync": sync},
     )
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(config, seed=seed) as world:
             clients: list[tuple[Client, list[bytes], list[bytes]]] = []
             for number, conversation in enumerate(conversations):
@@ -86,13 +86,13 @@ def test_every_client_is_answered_as_if_it_were_alone(
             for client, expected, _ in clients:
                 assert await client.wait(len(expected)) == expected
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_writes_and_reads_of_one_key_in_one_pipeline_take_turns() -> None:
     """A later operation sees an earlier one's result although both are one batch."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             client.send(
@@ -103,13 +103,13 @@ def test_writes_and_reads_of_one_key_in_one_pipeline_take_turns() -> None:
             expected = [reply for number in range(500) for reply in (OK, bulk(b"%d" % number))]
             assert await client.wait(1000) == expected
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_thousand_connections_of_one_turn_get_their_own_replies() -> None:
     """The batch is shared by all; the replies must not be."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             clients = [world.connect() for _ in range(1000)]
             for number, client in enumerate(clients):
@@ -124,13 +124,13 @@ def test_thousand_connections_of_one_turn_get_their_own_replies() -> None:
                 expected = [OK, *[bulk(word)] * (number % 3), bulk(word)]
                 assert await client.wait(len(expected)) == expected
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_select_inside_exec_holds_for_what_comes_after() -> None:
     """Inside EXEC and after it, keys are those of the bucket that was selected."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             words = [
@@ -151,13 +151,13 @@ def test_select_inside_exec_holds_for_what_comes_after() -> None:
             inner = array([bulk(b"zero"), OK, NIL, OK, bulk(b"one")])
             assert replies == [OK, OK, *[b"+QUEUED\r\n"] * 5, inner, bulk(b"one"), OK, bulk(b"zero")]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_flush_in_a_pipeline_hides_what_came_before_and_nothing_after() -> None:
     """FLUSHDB is ordered with the plain writes around it, which run in batches."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client, other = world.connect(), world.connect()
             words = [
@@ -177,7 +177,7 @@ def test_flush_in_a_pipeline_hides_what_came_before_and_nothing_after() -> None:
             assert replies == [OK, OK, OK, OK, bulk(b"2"), NIL, b":1\r\n", OK, NIL, OK]
             assert await other.call(b"GET", b"a") == bulk(b"3")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,7 @@ def test_slow_reader_on_a_real_socket_gets_every_byte_in_order(
     none may overtake another.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng, model = random.Random(7), ReplyModel()
         async with running() as world:
             conversations: list[tuple[bytes, bytes]] = []
@@ -223,7 +223,7 @@ def test_slow_reader_on_a_real_socket_gets_every_byte_in_order(
                 assert data == expected
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(story())
+        runner.run(scenario())
 
 
 # Replies that are not sent, and ends of connections.
@@ -233,7 +233,7 @@ def test_slow_reader_on_a_real_socket_gets_every_byte_in_order(
 def test_subscribers_get_messages_while_replies_are_off(switch: bytes) -> None:
     """Confirmations, too, as they are messages. Errors and all other replies are not sent."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client, publisher = world.connect(), world.connect()
             client.send(command(b"CLIENT", b"REPLY", switch) + command(b"SUBSCRIBE", b"a"))
@@ -246,13 +246,13 @@ def test_subscribers_get_messages_while_replies_are_off(switch: bytes) -> None:
                 message = array([bulk(b"message"), bulk(b"a"), bulk(b"x")])
                 assert await client.wait(3) == [subscribed, message, ended]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_client_reply_off_and_skip_silence_errors_too() -> None:
     """A client that counts on silence would take any stray reply for the answer to its next command."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             words = [
@@ -277,13 +277,13 @@ def test_client_reply_off_and_skip_silence_errors_too() -> None:
             await world.settle()
             assert client.replies() == [bulk(b"1"), bulk(b"skipped"), OK, bulk(b"both")]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_skip_before_exec_silences_exec_as_a_whole() -> None:
     """A skip is for one reply; half an array would be worse than none."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             for words in ((b"MULTI",), (b"ECHO", b"a"), (b"ECHO", b"b")):
@@ -292,13 +292,13 @@ def test_skip_before_exec_silences_exec_as_a_whole() -> None:
             client.send(command(b"EXEC") + command(b"ECHO", b"after"))
             assert (await client.wait(4))[3:] == [bulk(b"after")]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_quit_drops_what_comes_after_it() -> None:
     """QUIT answers, closes, and nothing behind it runs."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             client.send(
@@ -312,14 +312,14 @@ def test_quit_drops_what_comes_after_it() -> None:
             assert client.closed
             assert await world.connect().call(b"GET", b"a") == bulk(b"1")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("sync", ["always", "interval"])
 def test_half_closed_client_gets_every_reply(sync: str) -> None:
     """`printf ... | nc` ends its input at once and reads on; so does a client that shuts down in order."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(configuration(storage={"sync": sync})) as world:
             client = world.connect()
             client.send(
@@ -336,14 +336,14 @@ def test_half_closed_client_gets_every_reply(sync: str) -> None:
             await world.settle()
             assert client.closed
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("sync", ["always", "interval"])
 def test_protocol_error_answers_what_came_before_it(sync: str) -> None:
     """Good commands in front of nonsense count; the error is the last reply, then the connection ends."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(configuration(storage={"sync": sync})) as world:
             client = world.connect()
             client.send(
@@ -360,7 +360,7 @@ def test_protocol_error_answers_what_came_before_it(sync: str) -> None:
             assert client.closed
             assert await world.connect().call(b"GET", b"a") == bulk(b"1")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Big values and clients that do not read.
@@ -371,7 +371,7 @@ def test_reads_of_one_big_value_do_not_multiply_it_in_memory() -> None:
     not read can make the node hold is a few batches, and it gets everything once it reads.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client, other = world.connect(), world.connect()
             value = random.Random(5).randbytes(MIB)
@@ -395,7 +395,7 @@ def test_reads_of_one_big_value_do_not_multiply_it_in_memory() -> None:
             assert story_bytes[0] == len(OK) + 2000 * len(bulk(value)) + len(bulk(b"x"))
 
     story_bytes = [0]
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_client_that_stops_reading_keeps_its_order() -> None:
@@ -403,7 +403,7 @@ def test_client_that_stops_reading_keeps_its_order() -> None:
     and with the values of their place.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         config = configuration(resp={"output_bytes_max": 256 * MIB, "output_soft_bytes_max": 256 * MIB})
         async with running(config) as world:
             client, writer = world.connect(), world.connect()
@@ -433,20 +433,20 @@ def test_client_that_stops_reading_keeps_its_order() -> None:
             await world.settle()
             assert client.closed
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_mget_of_one_key_named_often_is_refused_before_it_is_built() -> None:
     """The reply to 40 bytes a name can be a megabyte a name."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             assert await client.call(b"SET", b"big", bytes(MIB)) == OK
             assert len(await client.call(b"MGET", *[b"big"] * 17)) > 17 * MIB
             assert is_error(await client.call(b"MGET", *[b"big"] * 99), b"LIMIT")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("is_one_step", [True, False])
@@ -455,7 +455,7 @@ def test_exec_stops_running_when_its_replies_are_too_long(is_one_step: bool) -> 
     EXEC the rest is refused, one by one.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         config = configuration(resp={"output_bytes_max": 20 * MIB, "output_soft_bytes_max": 20 * MIB})
         async with running(config) as world:
             client = world.connect()
@@ -476,7 +476,7 @@ def test_exec_stops_running_when_its_replies_are_too_long(is_one_step: bool) -> 
                 assert reply.count(b"-LIMIT not run") == 82
             assert await client.call(b"GET", b"k") == NIL
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("batched", [True, False])
@@ -486,7 +486,7 @@ def test_short_commands_that_make_long_values_are_not_stored_together(batched: b
     had been there before.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             sizes: list[int] = []
             store = world.node.store.commit_batch
@@ -517,13 +517,13 @@ def test_short_commands_that_make_long_values_are_not_stored_together(batched: b
                 assert [await client.wait(1) for client in clients] == [[grown]] * 40
             assert max(sizes) < 13 * MIB
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_queue_of_multi_is_limited() -> None:
     """The queue of MULTI is held until EXEC, so it needs a limit."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         config = configuration(
             resp={"request_bytes_max": 2 * MIB, "bulk_bytes_max": MIB, "batch_bytes_max": MIB},
             limits={"value_bytes_max": MIB},
@@ -539,13 +539,13 @@ def test_queue_of_multi_is_limited() -> None:
             assert await client.call(b"SET", b"k", bytes(600_000)) == b"+QUEUED\r\n"
             assert await client.call(b"EXEC") == array([OK])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_value_above_the_limit_is_refused_in_a_batch_as_in_a_command() -> None:
     """The plain path must not let through what every other way in refuses."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(configuration(limits={"value_bytes_max": 1000})) as world:
             client = world.connect()
             client.send(
@@ -560,13 +560,13 @@ def test_value_above_the_limit_is_refused_in_a_batch_as_in_a_command() -> None:
             assert is_error(replies[1], b"LIMIT")
             assert [replies[0], *replies[2:]] == [OK, NIL, OK, b":1000\r\n", bulk(b"x")]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_client_is_not_read_from_faster_than_it_is_served() -> None:
     """A client that sends more in each turn than a turn runs would fill the parser."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             sent = taken = 0
@@ -580,7 +580,7 @@ def test_client_is_not_read_from_faster_than_it_is_served() -> None:
             assert sent > taken > 5000
             assert await client.wait(sent) == [bulk(b"x")] * sent
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # A full disk.
@@ -589,7 +589,7 @@ def test_client_is_not_read_from_faster_than_it_is_served() -> None:
 def test_full_disk_refuses_writes_one_by_one_and_reads_go_on() -> None:
     """In one pipeline each SET is refused, and each GET answers what is stored: not what was refused."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         files = SimFiles(capacity_bytes=8 * MIB)
         async with running(files=files) as world:
             client = world.connect()
@@ -629,13 +629,13 @@ def test_full_disk_refuses_writes_one_by_one_and_reads_go_on() -> None:
             assert (await client.wait(13))[11:] == [OK, bulk(b"new")]
             assert await other.call(b"SET", b"k", b"x") == OK
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_keys_can_be_deleted_on_a_full_disk() -> None:
     """DEL and its kin have no flag "denyoom" in COMMAND: otherwise only FLUSHDB would make room."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(files=SimFiles(capacity_bytes=8 * MIB)) as world:
             client = world.connect()
             count = 0
@@ -656,7 +656,7 @@ def test_keys_can_be_deleted_on_a_full_disk() -> None:
                 await world.settle()
                 assert client.replies()[-1] == b":1\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_commands_of_one_turn_do_not_see_what_was_refused() -> None:
@@ -664,7 +664,7 @@ def test_commands_of_one_turn_do_not_see_what_was_refused() -> None:
     wants no replies gets none.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         files = SimFiles(capacity_bytes=8 * MIB)
         async with running(files=files) as world:
             clients = [world.connect() for _ in range(4)]
@@ -682,13 +682,13 @@ def test_commands_of_one_turn_do_not_see_what_was_refused() -> None:
             assert clients[2].replies() == [NIL]
             assert clients[3].replies() == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_who_waits_for_a_reply_is_not_idle() -> None:
     """A slow disk, or a slow quorum, is not the client's silence: what it sent behind would be lost."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         worker, clock = HandWorker(by_hand=True), HandClock(EPOCH_MS)
         config = configuration(storage={"sync": "always"}, resp={"idle_timeout_ms": 1000})
         async with running(config, worker=worker, clock=clock) as world:
@@ -705,7 +705,7 @@ def test_who_waits_for_a_reply_is_not_idle() -> None:
             assert await waiting.wait(2) == [OK, bulk(b"x")]
             assert len(world.server.sessions()) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Durability.
@@ -716,7 +716,7 @@ def test_nothing_is_acknowledged_before_its_sync() -> None:
     after that, so it cannot see more than was acknowledged.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         worker = HandWorker(by_hand=True)
         async with running(configuration(storage={"sync": "always"}), worker=worker) as world:
             first, second = world.connect(), world.connect()
@@ -745,13 +745,13 @@ def test_nothing_is_acknowledged_before_its_sync() -> None:
             assert first.replies() == [NIL, OK, bulk(b"1"), b":2\r\n", bulk(b"x")]
             assert second.replies() == [OK]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_failed_sync_is_unknown_to_writers_and_nothing_to_readers() -> None:
     """Waiting writers hear "may have been applied", later writes are refused, and reads go on."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         worker, files = HandWorker(by_hand=True), SimFiles()
         async with running(configuration(storage={"sync": "always"}), worker=worker, files=files) as world:
             client, other = world.connect(), world.connect()
@@ -786,7 +786,7 @@ def test_failed_sync_is_unknown_to_writers_and_nothing_to_readers() -> None:
             assert [is_error(replies[index], b"STORAGE") for index in (0, 3, 5)] == [True] * 3
             assert [replies[1], replies[2], replies[4]] == [NIL, bulk(b"2"), b":1\r\n"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_client_may_have_only_so_many_operations_in_flight() -> None:
@@ -794,7 +794,7 @@ def test_client_may_have_only_so_many_operations_in_flight() -> None:
     others go on.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         worker = HandWorker(by_hand=True)
         config = configuration(storage={"sync": "always"}, resp={"pipeline_operations_max": 10})
         async with running(config, worker=worker) as world:
@@ -808,13 +808,13 @@ def test_client_may_have_only_so_many_operations_in_flight() -> None:
                 await world.settle()
             assert client.replies() == [OK] * 100
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_replies_in_flight_are_limited_in_bytes() -> None:
     """One SET that waits for the disk, and behind it reads of 200 MB: those wait where they are."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         worker = HandWorker(by_hand=True)
         async with running(configuration(storage={"sync": "always"}), worker=worker) as world:
             client, value = world.connect(), random.Random(6).randbytes(MIB)
@@ -833,13 +833,13 @@ def test_replies_in_flight_are_limited_in_bytes() -> None:
             assert replies[2:202] == [bulk(value)] * 200
             assert replies[202] == bulk(b"x")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_unsent_replies_beyond_the_hard_limit_cut_the_client_off() -> None:
     """A client that reads nothing costs the node at most the replies of one more command."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         config = configuration(
             resp={"output_bytes_max": 300_000, "output_soft_bytes_max": 300_000},
             limits={"value_bytes_max": 70_000},
@@ -859,7 +859,7 @@ def test_unsent_replies_beyond_the_hard_limit_cut_the_client_off() -> None:
             other.send(command(b"GET", b"big") * 100)
             assert await other.wait(101) == [OK, *[bulk(bytes(70_000))] * 100]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Records that cannot be read, and actors.
@@ -882,7 +882,7 @@ def test_unreadable_record_is_an_error_until_it_is_written_blindly() -> None:
     that are lost.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         files = SimFiles()
         async with running(files=files) as world:
             client, store = world.connect(), world.node.store
@@ -908,7 +908,7 @@ def test_unreadable_record_is_an_error_until_it_is_written_blindly() -> None:
             entries = world.record(b"k").context()
             assert [entry[0] for entry in entries] == [store.actor]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_key_stays_writable_over_70_restarts() -> None:
@@ -988,7 +988,7 @@ def test_writes_after_a_flush_are_seen_although_the_clock_went_back() -> None:
 def test_pipelined_commands_share_a_group_and_keep_their_order() -> None:
     """Each sees what those before it did, whatever their replies, and what comes between them."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             words = [
@@ -1014,11 +1014,11 @@ def test_pipelined_commands_share_a_group_and_keep_their_order() -> None:
             client.send(b"".join(command(*one.split()) for one, _ in words))
             assert await client.wait(len(words)) == [reply + b"\r\n" for _, reply in words]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_broken_input_behind_a_run_is_reported_after_its_replies() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             client.send(command(b"INCR", b"n") * 3 + b"*1\r\n!broken\r\n")
@@ -1026,13 +1026,13 @@ def test_broken_input_behind_a_run_is_reported_after_its_replies() -> None:
             assert replies[:3] == [b":1\r\n", b":2\r\n", b":3\r\n"]
             assert replies[3].startswith(b"-ERR Protocol error")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_large_replies_end_a_run() -> None:
     """The commands behind them run once the client has taken what there is; none is lost, or comes twice."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             value = random.Random(6).randbytes(MIB)
@@ -1046,4 +1046,4 @@ def test_large_replies_end_a_run() -> None:
             assert replies == [OK, *(bulk(part) for _, part in parts), bulk(b"x")]
             assert client.transport.unsent_max < 20 * MIB
 
-    asyncio.run(story())
+    asyncio.run(scenario())

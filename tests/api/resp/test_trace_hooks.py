@@ -17,7 +17,7 @@ def noted(lines: Sequence[str], **options: object) -> list[TracedRequest]:
     """The requests of a pipeline. The key ``old`` has 5 bytes before it."""
     found: list[TracedRequest] = []
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(configuration(**options)) as world:
             client = world.connect()
             await client.call(b"SET", b"old", b"12345")
@@ -26,7 +26,7 @@ def noted(lines: Sequence[str], **options: object) -> list[TracedRequest]:
                 assert len(await client.wait(1 + len(lines))) == 1 + len(lines)
             await client.call(b"GET", b"old")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     return found
 
 
@@ -65,7 +65,7 @@ def test_commands_that_run_again_count_once() -> None:
 
 
 def test_a_server_is_as_before_after_its_tap() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             batcher, executor = world.server.batcher, world.server.executor
             with tap(batcher, executor, list):
@@ -73,11 +73,11 @@ def test_a_server_is_as_before_after_its_tap() -> None:
                 assert executor.taps
             assert (batcher.on_answered, executor.taps) == (None, [])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_only_the_asked_node_notes_a_forwarded_command() -> None:
-    async def story(bed: Testbed) -> list[int]:
+    async def scenario(bed: Testbed) -> list[int]:
         found: list[list[TracedRequest]] = [[] for _ in bed.nodes]
         taps = [
             tap(node.serving.resp.batcher, node.serving.resp.executor, own.extend)
@@ -91,4 +91,4 @@ def test_only_the_asked_node_notes_a_forwarded_command() -> None:
                 await client.ask(key, *words)
         return list(map(len, found))
 
-    assert measure(story, steady(nodes=5)) == [40, 0, 0, 0, 0]
+    assert measure(scenario, steady(nodes=5)) == [40, 0, 0, 0, 0]

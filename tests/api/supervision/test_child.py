@@ -97,9 +97,9 @@ def test_an_operator_deals_with_whole_nodes(tmp_path: Path) -> None:
         cluster.join(cluster.nodes)
         assert set(first.pipeline([(b"SET", key, value_of(key)) for key in KEYS])) == {b"+OK"}
         for document in first.explain(KEYS[:50]):
-            primaries = [one["node"] for one in document["replicas"] if one["role"] == "primary"]
+            primaries = [replica["node"] for replica in document["replicas"] if replica["role"] == "primary"]
             assert sorted(name.partition("~")[0] for name in primaries) == ["n1", "n2", "n3"]
-        assert [(one["node"], one["partitions"]) for one in first.layout()["nodes"]] == [
+        assert [(node["node"], node["partitions"]) for node in first.layout()["nodes"]] == [
             (name, 64) for name in ("n1", "n2", "n3")
         ]
 

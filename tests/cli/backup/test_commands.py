@@ -56,7 +56,7 @@ class Source:
                 "contents": {
                     one: base64.b64encode((self.place / one).read_bytes()).decode() for one in small
                 },
-                "files": [{"name": f"{log}/{one.name}", "bytes": one.stat().st_size} for one in files],
+                "files": [{"name": f"{log}/{file.name}", "bytes": file.stat().st_size} for file in files],
             }
         )
 

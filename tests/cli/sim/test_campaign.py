@@ -51,7 +51,7 @@ def test_a_campaign_goes_on_after_the_seeds_that_have_passed(sim, tmp_path):
 
 def test_a_campaign_without_a_first_seed_draws_one_and_ends_with_its_time(sim):
     documents = [json.loads(sim("campaign", "--minutes", 0, "--json")[1]) for _ in range(2)]
-    assert [one["seeds"] for one in documents] == [1, 1]
+    assert [document["seeds"] for document in documents] == [1, 1]
     assert documents[0]["first_seed"] != documents[1]["first_seed"]
 
 

@@ -43,10 +43,10 @@ def test_what_was_not_judged_is_not_kept_in_text_json_and_exit_code(check, tmp_p
     assert "kept" not in out
     assert "Not checked (1 read, 1 key): the key has a TTL" in out
     models = json.loads(check(path, "--json")[1])["models"]
-    assert {(one["verdict"], one["unjudged"], *one["causes"].values()) for one in models} == {
+    assert {(model["verdict"], model["unjudged"], *model["causes"].values()) for model in models} == {
         ("partly judged", 1, 1)
     }
-    assert {check(path, "--require", one["model"])[0] for one in models} == {1}
+    assert {check(path, "--require", model["model"])[0] for model in models} == {1}
 
 
 def test_a_counter_example_of_an_exact_bucket_is_told_and_written(check, tmp_path):
@@ -69,7 +69,7 @@ def test_a_counter_example_is_a_run_file_that_breaks_its_model(check, tmp_path):
     (tmp_path / "run").write_bytes(encode_run(History(operations=[write, *reads])))
     assert check(tmp_path / "run", "--out", tmp_path / "out")[0] == 0
     models = json.loads(check(tmp_path / "out/regular-register.jsonl", "--json")[1])["models"]
-    (found,) = [one for one in models if one["model"] == "regular register"]
+    (found,) = [model for model in models if model["model"] == "regular register"]
     assert (found["verdict"], found["judged"], found["example"]) == ("broken", 1, [0, 2])
 
 

@@ -226,7 +226,7 @@ def test_a_plan_with_every_kind_of_fault_change_and_step_is_told():
         for one in sim_tables.shrunk(plan, plan, result(1), "") + sim_tables.plan(plan)
         if isinstance(one, Table)
     ]
-    told = {one.columns[0].header: one for one in tables}
+    told = {table.columns[0].header: table for table in tables}
     assert len(set(map(str, told["layout"].columns[0].cells))) == len(plan.rearrangements)
     assert len(set(map(str, told["fault"].columns[-1].cells))) == len(plan.disturbances)
     assert (told["client"].row_count, told["strong client"].row_count) == (

@@ -163,10 +163,10 @@ def test_each_simulated_cluster_leaves_a_run_file(study, tmp_path):
         "    return Table(['one', 'other'], options.repeat(once, [b'cart']))\n"
     )
     assert study(path, "--record", tmp_path / "runs", "--repetitions", 2, "--jobs", 1)[0] == 0
-    assert sorted(one.name for one in (tmp_path / "runs").iterdir()) == ["one-1.jsonl", "one-2.jsonl"]
+    assert sorted(path.name for path in (tmp_path / "runs").iterdir()) == ["one-1.jsonl", "one-2.jsonl"]
     history = decode_lines((tmp_path / "runs/one-2.jsonl").read_bytes().splitlines(keepends=True))
     assert history.setup.profile == "seed 1/1, point b'cart'"
-    assert [(one.key, one.outcome) for one in history.operations] == [(b"cart", "done")]
+    assert [(operation.key, operation.outcome) for operation in history.operations] == [(b"cart", "done")]
 
 
 def test_compare_gives_its_differences_to_programs_and_its_plots_to_people(study, tmp_path):

@@ -100,7 +100,7 @@ def counted_by_redis(tmp_path_factory):
     ],
 )
 def test_commands_count_the_lookups_of_redis(counted_by_redis, count, bucket, way):
-    async def story():
+    async def scenario():
         wrong = []
         async with serving(count, bucket) as nodes:
             caller = nodes.caller("n1")
@@ -117,11 +117,11 @@ def test_commands_count_the_lookups_of_redis(counted_by_redis, count, bucket, wa
                     wrong.append(f"{before}; {form}: {found}, not {expected}")
         assert not wrong, "\n".join(wrong)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_of_elements_is_one_lookup_of_their_key():
-    async def story():
+    async def scenario():
         async with serving(1, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller("HSET", "cart", "milk", 1)
@@ -132,12 +132,12 @@ def test_a_read_of_elements_is_one_lookup_of_their_key():
             await done(caller, [["TYPE", "cart"], *reads])
             assert lookups(nodes) == (5, 2)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_internal_reads_count_nothing():
-    async def story():
+    async def scenario():
         async with serving(5, "plain") as nodes:
             caller, keys = nodes.caller("n1"), [b"k%d" % number for number in range(8)]
             await done(caller, [["RPUSH", key, *range(3000)] for key in keys])
@@ -147,4 +147,4 @@ def test_internal_reads_count_nothing():
             await nodes.server("n1").run(b"0", [[b"LLEN", key] for key in keys])
             assert lookups(nodes) == (0, 0)
 
-    run(story())
+    run(scenario())

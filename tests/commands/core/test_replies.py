@@ -64,7 +64,7 @@ def test_texts_are_found_however_deep_they_are(tree) -> None:
 
 VALUES = [OK, [], b"", b"a\r\nb", 1.5, Failure("ERR no"), -5, [b"a", 1], Unordered([1]), {1: 2}]
 VALUES += [Verbatim("text"), None, NO_ARRAY]
-SEVERAL = [*{replies.encode(one, protocol): None for one in VALUES for protocol in (2, 3)}, b"#t\r\n"]
+SEVERAL = [*{replies.encode(value, protocol): None for value in VALUES for protocol in (2, 3)}, b"#t\r\n"]
 
 
 @pytest.mark.parametrize("reply", SEVERAL)

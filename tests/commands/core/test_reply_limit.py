@@ -29,7 +29,7 @@ def test_repetitions_are_refused_at_each_node_and_whole_collections_are_not(monk
     monkeypatch.setattr(whole_collections, "STEP", 2)
     lines = "SRANDMEMBER s -50", "SORT s ALPHA" + " GET #" * 50, "XREAD STREAMS x x 0 0"
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = await narrow(4, resp=RespConfig(output_bytes_max=64 * KIB, output_soft_bytes_max=64 * KIB))
         await nodes.caller("n1").pipeline(
             [["SADD", "s", VALUE], *[["XADD", "x", "*", "f", VALUE], ["RPUSH", "l", VALUE]] * 10]
@@ -46,11 +46,11 @@ def test_repetitions_are_refused_at_each_node_and_whole_collections_are_not(monk
         assert await call("EXISTS", "k") == 0
         await nodes.close()
 
-    run(story())
+    run(scenario())
 
 
 def test_many_repetitions_are_even_and_have_their_values() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             call = nodes.caller("n1")
             await call("HSET", "h", "a", 1, "b", 2, "c", 3)
@@ -59,13 +59,13 @@ def test_many_repetitions_are_even_and_have_their_values() -> None:
             assert counts.total() == 12_000
             assert counts == pytest.approx({("a", "1"): 4000, ("b", "2"): 4000, ("c", "3"): 4000}, abs=300)
 
-    run(story())
+    run(scenario())
 
 
 def test_forwarded_replies_share_a_message_or_say_that_they_do_not_fit(monkeypatch) -> None:
     monkeypatch.setattr(forwarding, "_MESSAGE_BYTES_MIN", 0)
 
-    async def story() -> None:
+    async def scenario() -> None:
         nodes = await narrow(3, limits=LimitsConfig(value_bytes_max=16 * KIB, set_bytes_max=256 * KIB))
         callers = [nodes.caller(nodes.preference(b"l")[1]) for _ in range(4)]
         await callers[0]("RPUSH", "l", *[VALUE] * 60)
@@ -79,4 +79,4 @@ def test_forwarded_replies_share_a_message_or_say_that_they_do_not_fit(monkeypat
         assert (await call("LPOP", "l", 60)).text.endswith("it may have been applied")
         await nodes.close()
 
-    run(story())
+    run(scenario())

@@ -9,7 +9,7 @@ import pytest
 
 from sadik.commands.core.session import CommandError
 from sadik.commands.execution.commit_order import CommitOrder, check_channels, may_publish
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_a_commit_ends_as_soon_as_it_and_the_earlier_ones_on_its_keys_are_acknowledged():
@@ -66,11 +66,11 @@ def test_channels_and_messages_have_limits():
     with pytest.raises(CommandError):
         check_channels([b"short", bytes(65536)])
 
-    async def story():
-        async with cluster(1, limits={"value_bytes_max": 100_000}) as one:
+    async def scenario():
+        async with Cluster(1, limits={"value_bytes_max": 100_000}) as cluster:
             script = b"return redis.call('PUBLISH', string.rep('c', ARGV[1]), string.rep('m', ARGV[2]))"
             for channel, message, reply in ((1, 100_000, b":0"), (1, 100_001, b"-"), (65536, 1, b"-")):
                 words = b"EVAL", script, b"0", b"%d" % channel, b"%d" % message
-                assert (await one.connect("n1").call(*words)).startswith(reply)
+                assert (await cluster.connect("n1").call(*words)).startswith(reply)
 
-    run(story())
+    run(scenario())

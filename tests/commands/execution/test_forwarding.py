@@ -8,7 +8,7 @@ from sadik.commands.core.values import Failure
 from sadik.errors import QuorumMissed, SadikError, StorageFull, Unavailable
 from sadik.node.buckets.registry import BucketProperties
 from tests.commands.messages import Forwarded, served
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 async def reply_after(refusal: Failure | SadikError, *replicas: str, n: int = 3) -> tuple[bytes, list[str]]:
@@ -16,13 +16,13 @@ async def reply_after(refusal: Failure | SadikError, *replicas: str, n: int = 3)
 
     It steps aside only after its refusal.
     """
-    async with cluster(3) as one:
-        await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=n))
-        await one.wait_until(one.is_settled)
-        client, (key,) = (await served(one))["n1"], one.keys_of(["n2", *replicas])
-        forwarded = Forwarded(one, "n1")
+    async with Cluster(3) as cluster:
+        await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=n))
+        await cluster.wait_until(cluster.is_settled)
+        client, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n2", *replicas])
+        forwarded = Forwarded(cluster, "n1")
         forwarded.instead["n2"] = refusal
-        one.loop.call_later(0.02, one.node("n2").health.mark_stopping)
+        cluster.loop.call_later(0.02, cluster.node("n2").health.mark_stopping)
         return await client.call(b"SETRANGE", key, b"0", b"x"), [sent.node for sent in forwarded.sent]
 
 

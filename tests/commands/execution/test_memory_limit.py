@@ -52,7 +52,7 @@ def is_refused(reply: Any) -> bool:
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize(("count", "used_mib"), [(1, FULL), (4, FULL), (3, OVERFULL)])
 def test_only_commands_that_add_are_refused(bucket: str, count: int, used_mib: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             client = nodes.caller("n1")
 
@@ -74,13 +74,13 @@ def test_only_commands_that_add_are_refused(bucket: str, count: int, used_mib: i
             await use(nodes, ROOMY)
             assert await client("SET", "k", "v") == OK
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("count", [1, 3])
 def test_removals_go_on_between_refused_writes(bucket: str, count: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             client = nodes.caller("n1")
             await client.pipeline([["RPUSH", "q", "a", "b"], ["SET", "k", "v"], ["HSET", "h", "f", "v"]])
@@ -98,13 +98,13 @@ def test_removals_go_on_between_refused_writes(bucket: str, count: int) -> None:
             assert answer.status == 200
             assert "memory" in answer.json()["trouble"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("used_mib", [FULL, OVERFULL])
 def test_other_replicas_serve_for_a_full_one(bucket: str, used_mib: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, bucket) as nodes:
             await nodes.caller("n1")("RPUSH", "q0", "old")
             await use(nodes, used_mib, "n1")
@@ -128,11 +128,11 @@ def test_other_replicas_serve_for_a_full_one(bucket: str, used_mib: int) -> None
             await use(nodes, ROOMY)
             await nodes.wait_until(lambda: small.statistics().keys == large.statistics().keys, within_s=100)
 
-    run(story())
+    run(scenario())
 
 
 def test_an_exact_owner_refuses_for_its_full_followers() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "exact") as nodes:
             client = nodes.caller("n1")
             assert await client("SET", "k", "v") == OK
@@ -143,14 +143,14 @@ def test_an_exact_owner_refuses_for_its_full_followers() -> None:
             await use(nodes, ROOMY, "n2")
             assert await client("RPUSH", "k", "v") == 1
 
-    run(story())
+    run(scenario())
 
 
 def test_a_missed_quorum_names_the_memory_of_the_replicas() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, BUCKETS[0]) as nodes:
             await use(nodes, OVERFULL, "n2", "n3")
             reply = await nodes.caller("n1")("SET", "k", "v")
             assert "its memory is full); may have been applied" in reply.text
 
-    run(story())
+    run(scenario())

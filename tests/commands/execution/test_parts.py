@@ -9,7 +9,7 @@ import pytest
 from tests.api.resp_harness import Harness
 from tests.api.resp_node import OK, array, bulk, command, configuration, running
 from tests.commands.messages import fill_disk_after_one_commit
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 SMALL = configuration(resp={"batch_operations_max": 2100})
 """Batches that hold less than the commands here."""
@@ -19,7 +19,7 @@ PAIRS = [word for key in KEYS for word in (key, b"v" + key)]
 
 @pytest.mark.parametrize("operations_max", [100, 2100, 10_000])
 def test_a_command_may_name_thousands_of_keys(operations_max: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(configuration(resp={"batch_operations_max": operations_max})) as world:
             client = world.connect()
             assert await client.call(b"MSET", *PAIRS) == OK
@@ -29,13 +29,13 @@ def test_a_command_may_name_thousands_of_keys(operations_max: int) -> None:
             assert await client.call(b"DEL", *KEYS[1:], KEYS[1]) == b":2999\r\n"
             assert await client.call(b"MGET", *KEYS[:2000]) == array([bulk(b"vk0"), *[bulk(None)] * 1999])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_long_command_lets_others_have_their_turn() -> None:
     """In one piece an MSET of 100,000 keys took seconds, and the other nodes took this one for down."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(SMALL) as world:
             client, other = world.connect(), world.connect()
             client.send(command(b"MSET", *PAIRS) + command(b"GET", KEYS[-1]))
@@ -45,11 +45,11 @@ def test_a_long_command_lets_others_have_their_turn() -> None:
             assert not client.replies()
             assert await client.wait(2) == [OK, bulk(b"v" + KEYS[-1])]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_long_command_within_exec_is_done_in_its_place() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(SMALL) as world:
             client = world.connect()
             commands = [(b"SET", KEYS[7], b"before"), (b"MSET", *PAIRS), (b"GET", KEYS[7]), (b"DEL", *KEYS)]
@@ -58,11 +58,11 @@ def test_a_long_command_within_exec_is_done_in_its_place() -> None:
             replies = [OK, OK, bulk(b"vk7"), b":3000\r\n"]
             assert await client.call(b"EXEC") == array(replies)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_what_fails_in_the_middle_says_what_may_be_done() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(SMALL) as world:
             client = world.connect()
             assert await client.call(b"MSET", *PAIRS) == OK
@@ -73,20 +73,20 @@ def test_what_fails_in_the_middle_says_what_may_be_done() -> None:
             # Here nothing was done before it.
             assert await client.call(b"DEL", *reversed(KEYS)) == b"-OOM the disk is full\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_long_command_without_a_quorum_says_that_nothing_was_done() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
-            await one.isolate("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
+            await cluster.isolate("n1")
             for name in (b"DEL", b"MGET"):
                 reply = await client.call(name, *KEYS * 4)
                 assert reply.startswith(b"-UNAVAILABLE")
                 assert b"may have been applied" not in reply
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_a_part_has_what_belongs_to_its_elements(sadik: Harness, head: str, each
 
 
 def test_a_long_command_is_counted_once_and_refused_as_a_whole() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(SMALL) as world:
             client = world.connect()
             too_long = bytes(world.node.config.limits.value_bytes_max + 1)
@@ -112,13 +112,13 @@ def test_a_long_command_is_counted_once_and_refused_as_a_whole() -> None:
             assert await client.call(b"EXISTS", *KEYS) == b":0\r\n"
             assert b"total_commands_processed:2\r\n" in await client.call(b"INFO", b"stats")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_the_reply_to_a_long_command_is_bounded() -> None:
     """One MGET can name the same value ten thousand times."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(
             configuration(resp={"output_bytes_max": 1 << 20, "output_soft_bytes_max": 1 << 20})
         ) as world:
@@ -127,4 +127,4 @@ def test_the_reply_to_a_long_command_is_bounded() -> None:
             assert b"exceeds the output limit" in await client.call(b"MGET", *[b"big"] * 10_000)
             assert await client.call(b"MGET", *[b"big"] * 1100) == array([bulk(bytes(400))] * 1100)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -71,7 +71,7 @@ class Server:
 @pytest.mark.parametrize("timeout_s", [0.6, 1, 3])
 @pytest.mark.parametrize("factor", [2, 5])
 def test_goodput_stays_at_the_capacity_and_the_queue_recovers(factor, timeout_s):
-    async def story():
+    async def scenario():
         server = Server(timeout_s)
         await server.offer(factor, 9)
         await server.offer(factor, 20)
@@ -80,21 +80,21 @@ def test_goodput_stays_at_the_capacity_and_the_queue_recovers(factor, timeout_s)
         await server.offer(0, 4)
         assert server.queue.is_open()
 
-    run(story())
+    run(scenario())
 
 
 def test_goodput_stays_if_the_smallest_window_takes_longer_than_clients_wait():
-    async def story():
+    async def scenario():
         server = Server(1, window=120)
         await server.offer(3, 9)
         await server.offer(3, 20)
         assert len(server.in_time) > 0.8 * 2000
 
-    run(story())
+    run(scenario())
 
 
 def test_a_burst_of_patient_clients_is_served_in_order():
-    async def story():
+    async def scenario():
         server = Server(60)
         await server.offer(3, 1)
         first = server.in_time
@@ -102,11 +102,11 @@ def test_a_burst_of_patient_clients_is_served_in_order():
         assert len(first + server.in_time) == 300
         assert first + server.in_time == sorted(first + server.in_time)
 
-    run(story())
+    run(scenario())
 
 
 def test_slow_answers_close_the_window_only_at_a_busy_node_and_not_for_ever():
-    async def story():
+    async def scenario():
         server = Server(60)
         for request in range(8):
             server.admit(request)
@@ -118,7 +118,7 @@ def test_slow_answers_close_the_window_only_at_a_busy_node_and_not_for_ever():
         await woken(asyncio.Event(), 0.4)
         assert server.queue.has_room()
 
-    run(story())
+    run(scenario())
 
 
 class Owner:

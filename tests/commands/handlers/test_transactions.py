@@ -9,7 +9,7 @@ from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import NIL, array, bulk, command
 from tests.commands.messages import served
 from tests.commands.nodes import OK, serving
-from tests.node.cluster import cluster, replace_steps, run
+from tests.node.cluster import Cluster, replace_steps, run
 
 pytestmark = pytest.mark.usefixtures("spread_owners")
 
@@ -42,10 +42,10 @@ def test_what_is_refused_while_queueing_aborts_the_batch(sadik: Harness, command
 def test_a_transaction_that_is_too_large_for_one_commit_runs_in_order(asked: str, watches: bool) -> None:
     """Its values would overflow the queues to the replicas. The command behind it still sees all of it."""
 
-    async def story() -> None:
-        async with cluster(3, peers={"peer_queue_bytes_max": 16 << 20}) as one:
-            client, keys = (await served(one))[asked], one.keys_of(["n1"], 20)
-            one.node("n1").store.read_bytes_max = 2 << 20
+    async def scenario() -> None:
+        async with Cluster(3, peers={"peer_queue_bytes_max": 16 << 20}) as cluster:
+            client, keys = (await served(cluster))[asked], cluster.keys_of(["n1"], 20)
+            cluster.node("n1").store.read_bytes_max = 2 << 20
             await (client.call(b"WATCH", keys[0]) if watches else client.call(b"PING"))
             writes = b"".join(command(b"SETRANGE", key, b"999999", b"x") for key in keys)
             client.send(
@@ -53,19 +53,19 @@ def test_a_transaction_that_is_too_large_for_one_commit_runs_in_order(asked: str
             )
             assert (await client.wait(24))[-2:] == [array([b":1000000\r\n"] * 20), bulk(b"x")]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_command_in_a_transaction_keeps_its_own_quorum() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, (key,) = (await served(one))["n1"], one.keys_of(["n1"])
-            await one.isolate("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, (key,) = (await served(cluster))["n1"], cluster.keys_of(["n1"])
+            await cluster.isolate("n3")
             writes = command(b"SET", key, b"v") + command(b"SADIK.PUT", key, b"", b"v", b"W", b"3")
             client.send(command(b"MULTI") + writes + command(b"EXEC"))
             assert (await client.wait(4))[-1].startswith(b"*2\r\n+OK\r\n-UNAVAILABLE")
 
-    run(story())
+    run(scenario())
 
 
 def engine_reads(monkeypatch, nodes):
@@ -87,7 +87,7 @@ def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way
     """The values of all commands would fill the owner's memory, and keep it from its replicas for seconds."""
     monkeypatch.setattr(expiry, "ENTRY_BYTES_MAX", 100_000)
 
-    async def story():
+    async def scenario():
         async with serving(1, "exact") as nodes:
             nodes.node("n1").store.read_bytes_max = 50_000
             caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
@@ -98,14 +98,14 @@ def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way
             assert await caller("EXISTS", *keys) == 0
             assert await caller.run(way, writes[:1] * 100, keys[:1]) == [10_000] * 100
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("bucket", "way"), [("exact", "multi"), ("exact", "eval"), ("plain", "eval")])
 def test_a_step_is_refused_as_soon_as_it_replaces_too_much(monkeypatch, bucket, way):
     """A write loads the old value. MULTI and scripts keep it in memory, because they may undo the write."""
 
-    async def story():
+    async def scenario():
         async with serving(1, bucket) as nodes:
             caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
             await caller.pipeline([["SET", key, "x" * 10_000] for key in keys])
@@ -116,12 +116,12 @@ def test_a_step_is_refused_as_soon_as_it_replaces_too_much(monkeypatch, bucket, 
             assert sum(loaded) < 400_000
             assert await caller("STRLEN", keys[0]) == 10_000
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("bucket", "way"), [("exact", "alone"), ("plain", "alone"), ("plain", "multi")])
 def test_mset_replaces_large_values_in_several_commits(bucket, way):
-    async def story():
+    async def scenario():
         async with serving(1, bucket) as nodes:
             caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
             await caller.pipeline([["SET", key, "x" * 10_000] for key in keys])
@@ -142,4 +142,4 @@ def test_mset_replaces_large_values_in_several_commits(bucket, way):
             assert 0 < max(held) < 150_000
             assert await caller("MGET", *keys) == ["v"] * 100
 
-    run(story())
+    run(scenario())

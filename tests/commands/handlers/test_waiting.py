@@ -9,45 +9,45 @@ from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import blocked_client, words
 from tests.commands.messages import counted, served
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_clients_of_all_nodes_are_served_in_the_order_of_their_arrival(nodes):
-    async def story():
-        async with cluster(nodes) as one:
-            pusher = (await served(one))["n1"]
+    async def scenario():
+        async with Cluster(nodes) as cluster:
+            pusher = (await served(cluster))["n1"]
             clients = [
-                await blocked_client(one, one.names[number * 2 % nodes], "brpop other q 0")
+                await blocked_client(cluster, cluster.names[number * 2 % nodes], "brpop other q 0")
                 for number in range(8)
             ]
             for number, client in enumerate(clients):
                 await pusher.call(b"LPUSH", b"q", b"%d" % number)
                 assert decode((await client.wait(1))[0]) == [b"q", b"%d" % number]
-                await one.pass_s(0.02)
+                await cluster.pass_s(0.02)
             assert await pusher.call(b"EXISTS", b"q") == b":0\r\n"
-            assert not any(len(one.node(name).watches) for name in one.names)
+            assert not any(len(cluster.node(name).watches) for name in cluster.names)
 
-    run(story())
+    run(scenario())
 
 
 def test_many_clients_wait_without_a_message_and_one_push_serves_them():
-    async def story():
-        async with cluster(3) as one:
-            pusher = (await served(one))["n1"]
-            clients = [one.connect(one.names[number % 3]) for number in range(600)]
+    async def scenario():
+        async with Cluster(3) as cluster:
+            pusher = (await served(cluster))["n1"]
+            clients = [cluster.connect(cluster.names[number % 3]) for number in range(600)]
             for client in clients:
                 client.send(command(b"BLPOP", b"q", b"0"))
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             assert b"blocked_clients:200" in await pusher.call(b"INFO", b"clients")
-            found = counted(one)
-            await one.pass_s(3)
+            found = counted(cluster)
+            await cluster.pass_s(3)
             assert not any(found[kind] for kind in (Kind.WATCH, Kind.WAKE, Kind.CALLS, Kind.READS, Kind.NEWS))
             values = [b"%d" % number for number in range(600)]
             await pusher.call(b"RPUSH", b"q", *values)
             assert sorted([decode((await client.wait(1))[0])[1] for client in clients]) == sorted(values)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -64,57 +64,57 @@ def test_many_clients_wait_without_a_message_and_one_push_serves_them():
     ],
 )
 def test_every_write_of_an_element_ends_the_wait(line, writes, reply):
-    async def story():
-        async with cluster(3) as one:
-            other = (await served(one))["n2"]
-            client = await blocked_client(one, "n3", line)
+    async def scenario():
+        async with Cluster(3) as cluster:
+            other = (await served(cluster))["n2"]
+            client = await blocked_client(cluster, "n3", line)
             for write in writes:
                 await other.call(*words(write))
             assert decode((await client.wait(1))[0]) == reply
 
-    run(story())
+    run(scenario())
 
 
 def test_a_client_that_has_gone_takes_no_element():
-    async def story():
-        async with cluster(3) as one:
-            other = (await served(one))["n2"]
+    async def scenario():
+        async with Cluster(3) as cluster:
+            other = (await served(cluster))["n2"]
             gone, second = (
-                await blocked_client(one, "n1", "blpop q 0"),
-                await blocked_client(one, "n3", "blpop q 0"),
+                await blocked_client(cluster, "n1", "blpop q 0"),
+                await blocked_client(cluster, "n3", "blpop q 0"),
             )
             gone.shut_writing()
-            await one.pass_s(0.02)
+            await cluster.pass_s(0.02)
             await other.call(b"RPUSH", b"q", b"a")
-            await one.pass_s(0.02)
+            await cluster.pass_s(0.02)
             assert [decode(reply) for reply in second.replies()] == [[b"q", b"a"]]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("line", ["blpop q 0", "brpop q 0", "blmpop 0 1 q left count 2"])
 def test_elements_go_back_if_the_client_is_lost_during_its_first_pop(line):
-    async def story():
-        async with cluster(3) as one:
-            other = (await served(one))["n2"]
+    async def scenario():
+        async with Cluster(3) as cluster:
+            other = (await served(cluster))["n2"]
             await other.call(*words("rpush q a b c"))
-            one.delay = lambda: 0.05
-            for name in one.names:
-                lost = one.connect(name)
+            cluster.delay = lambda: 0.05
+            for name in cluster.names:
+                lost = cluster.connect(name)
                 lost.send(command(*words(line)))
-                await one.pass_s(0.01)
+                await cluster.pass_s(0.01)
                 lost.transport.abort()
-                await one.pass_s(2)
+                await cluster.pass_s(2)
                 assert decode(await other.call(*words("lrange q 0 -1"))) == [b"a", b"b", b"c"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_wait_is_in_no_slow_log():
-    async def story():
-        async with cluster(1) as one:
-            client = one.connect("n1")
+    async def scenario():
+        async with Cluster(1) as cluster:
+            client = cluster.connect("n1")
             await client.call(b"BLPOP", b"q", b"3")
             assert await client.call(b"SLOWLOG", b"LEN") == b":0\r\n"
 
-    run(story())
+    run(scenario())

@@ -12,7 +12,7 @@ from tests.api.resp_node import OK, command
 from tests.api.typed_replies import compare, lines_of, needs_redis, words
 from tests.commands.messages import served
 from tests.commands.nodes import serving
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 LINES = """
 watch|watch a b a|multi|set a 1|exec|watch a|set a 1|multi|set a 2|exec|get a|multi|get a|exec|watch a|incr a
@@ -37,27 +37,27 @@ def test_replies_are_those_of_redis(redis, resp3):
     ],
 )
 def test_exec_fails_after_a_change_through_another_node_and_only_then(before, change):
-    async def story():
-        async with cluster(5) as one:
-            clients, order = await served(one), one.preference(b"k")
+    async def scenario():
+        async with Cluster(5) as cluster:
+            clients, order = await served(cluster), cluster.preference(b"k")
             client, other = clients[order[4]], clients[order[1]]
             await other.call(*words(before))
             outcomes = []
             for line, wait_s in (("get other", 0.01), (change, 0.6)):
                 assert await client.call(b"WATCH", b"k") == OK
                 await other.call(*words(line))
-                await one.pass_s(wait_s)
+                await cluster.pass_s(wait_s)
                 outcomes.append([await client.call(word) for word in (b"MULTI", b"PING", b"EXEC")][-1])
             assert outcomes == [b"*1\r\n+PONG\r\n", b"*-1\r\n"]
 
-    run(story())
+    run(scenario())
 
 
 def test_clients_at_all_nodes_lose_no_increment_that_they_make_by_get_and_set():
-    async def story():
-        async with cluster(3) as one:
-            rng, first = random.Random(2), (await served(one))["n1"]
-            one.delay = lambda: rng.uniform(0.0001, 0.002)
+    async def scenario():
+        async with Cluster(3) as cluster:
+            rng, first = random.Random(2), (await served(cluster))["n1"]
+            cluster.delay = lambda: rng.uniform(0.0001, 0.002)
 
             async def count(client):
                 done = 0
@@ -70,15 +70,15 @@ def test_clients_at_all_nodes_lose_no_increment_that_they_make_by_get_and_set():
                     )
                     done += (await client.wait(before + 3))[-1] != b"*-1\r\n"
 
-            await asyncio.gather(*(count(one.connect(name)) for name in one.names * 2))
+            await asyncio.gather(*(count(cluster.connect(name)) for name in cluster.names * 2))
             assert decode(await first.call(b"GET", b"n")) == b"36"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("entry", ["n2", "n3"])
 def test_exec_is_one_step_at_a_node_that_has_started_while_a_member_is_down(entry):
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             await nodes.kill("n1")
             await nodes.kill(entry)
@@ -94,4 +94,4 @@ def test_exec_is_one_step_at_a_node_that_has_started_while_a_member_is_down(entr
                 await program.take(3)
                 assert await administrator("GET", key) == "new"
 
-    run(story())
+    run(scenario())

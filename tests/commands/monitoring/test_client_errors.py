@@ -82,7 +82,7 @@ def is_called(nodes: Nodes, name: str) -> bool:
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_each_error_is_counted_once_while_nodes_die(bucket: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         rng, got = random.Random(1), Counter[str]()
         async with serving(3, bucket) as nodes:
             nodes.jitter(1)
@@ -103,11 +103,11 @@ def test_each_error_is_counted_once_while_nodes_die(bucket: str) -> None:
                     assert counter_of(nodes, "n1").counts() == {}
             assert got.keys() >= {"WRONGTYPE", "ERR"}
 
-    run(story())
+    run(scenario())
 
 
 def test_an_update_whose_coordinator_dies_is_in_the_overview_of_every_node() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             clients = [nodes.caller("n2") for _ in range(12)]
             assert isinstance(await nodes.caller("n1")("NOSUCH"), Error)
@@ -121,8 +121,8 @@ def test_an_update_whose_coordinator_dies_is_in_the_overview_of_every_node() -> 
                 )
                 for name in ("n1", "n2")
             ]
-            for one in overviews:
-                one.start()
+            for overview in overviews:
+                overview.start()
             assert isinstance(await nodes.caller("n1")("NOSUCH"), Error)
             nodes.cut("n3")
             for number, client in enumerate(clients):
@@ -132,22 +132,22 @@ def test_an_update_whose_coordinator_dies_is_in_the_overview_of_every_node() -> 
             failed = len(codes_in([await client.take() for client in clients]))
             assert failed > 1
             await nodes.pass_s(13)
-            for one in overviews:
-                document = await one.document()
+            for overview in overviews:
+                document = await overview.document()
                 assert document["total"]["errors"] == [
                     {"code": "UNAVAILABLE", "cause": "cluster", "count": failed},
                     {"code": "ERR", "cause": "request", "count": 1},
                 ]
                 text = f"{failed} requests failed in the last minute on n2, with UNAVAILABLE"
                 assert document["troubles"][0]["text"] == text
-                assert sum(filter(None, one.history.document()["failed"])) == failed
+                assert sum(filter(None, overview.history.document()["failed"])) == failed
             await nodes.pass_s(60)
-            for one in overviews:
-                assert (await one.document())["total"]["errors"] == []
-            for one in overviews:
-                one.stop()
+            for overview in overviews:
+                assert (await overview.document())["total"]["errors"] == []
+            for overview in overviews:
+                overview.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_failures_have_their_series_before_the_first_one() -> None:

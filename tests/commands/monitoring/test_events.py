@@ -72,10 +72,10 @@ def compare(port: int, letters: str, blocks: list[list[Command]], count: int, bu
         for block in blocks:
             redis.pipeline([*map(encode_words, block), [b"PUBLISH", b"__key", b"end"]])
             messages = iter(lambda: " ".join(parse(listener.reply())[0][2:]), "__key end")
-            expected.append([one.removeprefix("__keyevent@0__:") for one in messages])
+            expected.append([message.removeprefix("__keyevent@0__:") for message in messages])
     assert any(expected)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             listener = await subscriber(nodes, letters)
             callers = [nodes.caller(name) for name in nodes.names]
@@ -88,7 +88,7 @@ def compare(port: int, letters: str, blocks: list[list[Command]], count: int, bu
                 order = list if count == 1 or (tag and way != "pipeline") else sorted
                 assert order(await heard(listener)) == order(events), (way, block, replies)
 
-    run(story())
+    run(scenario())
 
 
 CLUSTERS = pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_each_command_that_writes_has_a_rule() -> None:
 
 @pytest.mark.deep
 def test_only_committed_writes_have_events_and_only_once() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, caller = await subscriber(nodes, "E$l"), nodes.caller("n3")
             await nodes.cut_off("n3")
@@ -146,11 +146,11 @@ def test_only_committed_writes_have_events_and_only_once() -> None:
             assert await caller("RPUSH", "long", *range(2500)) == 2500
             assert await heard(listener) == [f"rpush {key}" for key in (*range(9), "long")]
 
-    run(story())
+    run(scenario())
 
 
 def test_http_and_waiting_clients_have_events() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, http = await subscriber(nodes, "EA"), nodes.plain("n2")
             written = await http.write(b"0", b"k", b"v", context=None, metadata=b"", options=DEFAULT)
@@ -162,13 +162,13 @@ def test_http_and_waiting_clients_have_events() -> None:
             assert await pop == ["l", "a"]
             assert await heard(listener) == ["lpush l", "rpop l", "del l"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize(("count", "dead"), [(1, ""), (3, "n2"), pytest.param(5, "", marks=pytest.mark.deep)])
 def test_each_key_expires_once(bucket: str, count: int, dead: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n1")
             if dead:
@@ -183,13 +183,13 @@ def test_each_key_expires_once(bucket: str, count: int, dead: str) -> None:
             await caller.run("alone", writes[:5] * 2)
             assert Counter(await heard(listener, 4)) == {f"expired {key}": 1 for key in (*range(18), "short")}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.deep
 def test_fields_expire_once_and_invalidate(bucket: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, bucket) as nodes:
             listener, cache = await subscriber(nodes, "EA"), nodes.caller("n1")
             await cache.run("alone", [["HELLO", 3], ["CLIENT", "TRACKING", "ON"]])
@@ -201,12 +201,12 @@ def test_fields_expire_once_and_invalidate(bucket: str) -> None:
                 assert await heard(listener, 2.7) == events
                 assert await cache.drain() == [["invalidate", ["h"]]]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_each_evicted_key_is_announced_once_and_invalidated() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, caller, cache = await subscriber(nodes, "Eegx"), nodes.caller("n1"), nodes.caller("n2")
             await caller.pipeline([["SET", key, "v" * 900] for key in range(100)])
@@ -218,22 +218,22 @@ def test_each_evicted_key_is_announced_once_and_invalidated() -> None:
             assert sorted(events) == sorted(f"evicted {key}" for key in gone)
             assert sorted(await cache.drain()) == sorted(["invalidate", [key]] for key in gone)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_subscriber_hears_only_of_its_buckets() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             listener = await subscriber(nodes, "K$")
             nodes.server("n1").sessions()[-1].user = Account("ann", 1, read=(b"own",)).user()
             await nodes.caller("n1").pipeline([["SET", "a", 1], ["SADIK.USE", "own"], ["SET", "b", 1]])
             assert await heard(listener) == ["__keyspace@own__:b set"]
 
-    run(story())
+    run(scenario())
 
 
 def test_the_setting_reaches_a_node_that_was_down_and_survives_restarts() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.kill("n3")
             assert await nodes.caller("n1")("CONFIG", "SET", SETTING, "Exg") == OK
@@ -246,16 +246,16 @@ def test_the_setting_reaches_a_node_that_was_down_and_survives_restarts() -> Non
             assert await nodes.caller("n3")("CONFIG", "SET", SETTING, "") == OK
             assert not any(nodes.node(name).store.changes.has_listeners for name in nodes.names)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("portless", [[], ["n3"]])
 def test_a_cluster_client_that_subscribes_at_each_master_hears_an_event_once(portless: list[str]) -> None:
-    async def story() -> None:
-        async with slot_cluster(3, portless=portless) as one:
-            writer, ordinary = one.connect("n1"), one.connect("n2")
-            masters = {name: one.client(name) for name in one.names if name not in portless}
-            owners = await one.client("n1").owners()
+    async def scenario() -> None:
+        async with slot_cluster(3, portless=portless) as cluster:
+            writer, ordinary = cluster.connect("n1"), cluster.connect("n2")
+            masters = {name: cluster.client(name) for name in cluster.names if name not in portless}
+            owners = await cluster.client("n1").owners()
             keys = {name: next(keys_at(owners, name)) for name in masters}
             await writer.call(b"CONFIG", b"SET", SETTING.encode(), b"E$")
             for client in (ordinary, *masters.values()):
@@ -263,16 +263,16 @@ def test_a_cluster_client_that_subscribes_at_each_master_hears_an_event_once(por
             for key in keys.values():
                 await writer.call(b"SET", key, b"1")
             await writer.call(b"PUBLISH", b"__keyevent@0__:set", b"no event")
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             for name, client in masters.items():
                 assert [decode(reply)[2] for reply in client.replies()[1:]] == [keys[name], b"no event"]
             assert [decode(reply)[2] for reply in ordinary.replies()[1:]] == [*keys.values(), b"no event"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_value_that_hides_a_sibling_expires_and_invalidates() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, cache = await subscriber(nodes, "Ex"), nodes.caller("n1")
             await nodes.caller("n2")("SADIK.PUT", "k", "", "older")
@@ -286,11 +286,11 @@ def test_a_value_that_hides_a_sibling_expires_and_invalidates() -> None:
             await nodes.caller("n2")("SET", "k", "again")
             assert await heard(listener) == []
 
-    run(story())
+    run(scenario())
 
 
 def test_the_next_owner_announces_keys_that_expire_while_their_owner_is_silent() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "exact") as nodes:
             listener = await subscriber(nodes, "Ex")
             await nodes.caller("n1").pipeline([["SET", key, 1, "PX", 100] for key in range(20)])
@@ -298,12 +298,12 @@ def test_the_next_owner_announces_keys_that_expire_while_their_owner_is_silent()
             await nodes.cut_off("n2")
             assert Counter(await heard(listener, 6)) == {f"expired {key}": 1 for key in range(20)}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_a_hash_that_has_ended_with_its_fields_does_not_expire(bucket: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, bucket) as nodes:
             listener, caller = await subscriber(nodes, "Egx"), nodes.caller("n1")
             for key, field_ms in (("ended", 100), ("lasting", 90_000)):
@@ -312,22 +312,22 @@ def test_a_hash_that_has_ended_with_its_fields_does_not_expire(bucket: str) -> N
             await heard(listener)
             assert await heard(listener, 6) == ["del ended", "expired lasting"]
 
-    run(story())
+    run(scenario())
 
 
 def test_the_operand_of_a_condition_is_no_expiry() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Eg"), nodes.caller("n1")
             await caller.pipeline([["SET", "a", 1, "IFNE", "ex"], ["SET", "b", 1, "IFNE", "ifeq", "EX", 9]])
             assert await heard(listener) == ["expire b"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_a_replica_that_reaches_only_a_fallback_announces_no_old_expiry() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(4, "plain") as nodes:
             keys = [key for key in range(99) if nodes.preference(b"%d" % key)[3] == "n1"]
             listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n2")
@@ -344,11 +344,11 @@ def test_a_replica_that_reaches_only_a_fallback_announces_no_old_expiry() -> Non
             await nodes.heal()
             assert await heard(listener, 6) == []
 
-    run(story())
+    run(scenario())
 
 
 def test_the_processes_of_a_node_that_is_cut_off_announce_no_old_expiry() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await arrange(nodes, n3=2)
             listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n1")
@@ -358,7 +358,7 @@ def test_the_processes_of_a_node_that_is_cut_off_announce_no_old_expiry() -> Non
             assert await caller.pipeline([["PERSIST", key] for key in range(20)]) == [1] * 20
             assert await heard(listener, 5) == []
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -370,7 +370,7 @@ def test_the_processes_of_a_node_that_is_cut_off_announce_no_old_expiry() -> Non
     ],
 )
 def test_a_node_that_has_missed_a_later_expiry_does_not_announce_the_old_one(write, prolong, event) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Exh"), nodes.caller("n1")
             await caller.pipeline([words.format(key).split() for key in range(40) for words in write])
@@ -381,4 +381,4 @@ def test_a_node_that_has_missed_a_later_expiry_does_not_announce_the_old_one(wri
             await heard(listener)
             assert Counter(await heard(listener, 23)) == {f"{event} {key}": 1 for key in range(20, 40)}
 
-    run(story())
+    run(scenario())

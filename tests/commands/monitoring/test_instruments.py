@@ -25,7 +25,7 @@ async def information(client: Client, *sections: bytes) -> dict[str, str]:
 def test_every_error_reply_is_counted() -> None:
     """Whether a command ran, was refused before, or did not exist; in MULTI, and for what is no command."""
 
-    async def story(world: World, client: Client) -> None:
+    async def scenario(world: World, client: Client) -> None:
         for words in (["XGROUP", "k"], ["NOSUCH"], ["GET"], ["SET", "a", "b", "c"], ["CONFIG", "NOSUCH"]):
             assert (await client.call(*map(str.encode, words))).startswith(b"-ERR")
         for words in (["MULTI"], ["SETRANGE", "k", "x", "y"], ["SADIK.GET", "k", "R", "9"]):
@@ -44,7 +44,7 @@ def test_every_error_reply_is_counted() -> None:
         assert not any(name.startswith("errorstat_") for name in found)
         assert world.server.instruments.error_replies.value == 8
 
-    run_with_client(story)
+    run_with_client(scenario)
 
 
 def test_errors_of_any_first_word_are_counted() -> None:
@@ -78,7 +78,7 @@ def test_first_words_of_all_errors_are_known() -> None:
 def test_failed_operations_of_a_batch_are_counted() -> None:
     """They are answered one by one, and each is an error reply."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         worker, files = HandWorker(), SimFiles()
         async with running(configuration(storage={"sync": "always"}), worker=worker, files=files) as world:
             client = world.connect()
@@ -93,13 +93,13 @@ def test_failed_operations_of_a_batch_are_counted() -> None:
             assert (world.server.instruments.hits.value, world.server.instruments.misses.value) == (0, 1)
             assert world.server.instruments.ok_replies.value == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_commands_are_counted_by_name() -> None:
     """As redis_exporter and Datadog read them; a refused command is no call."""
 
-    async def story(world: World, client: Client) -> None:
+    async def scenario(world: World, client: Client) -> None:
         client.send(command(b"SET", b"k", b"v") * 3 + command(b"GET", b"k") + command(b"GET", b"none") * 2)
         await client.wait(6)
         await client.call(b"MGET", b"k", b"none")
@@ -123,11 +123,11 @@ def test_commands_are_counted_by_name() -> None:
             *(b"config|get", [b"calls", 1, b"histogram_usec", [1, 1]]),
         ]
 
-    run_with_client(story)
+    run_with_client(scenario)
 
 
 def test_rates_are_of_the_last_second() -> None:
-    async def story(world: World, client: Client) -> None:
+    async def scenario(world: World, client: Client) -> None:
         world.server.instruments.rate(world.clock.monotonic_ns())
         client.send(command(b"GET", b"k") * 50)
         await client.wait(50)
@@ -135,4 +135,4 @@ def test_rates_are_of_the_last_second() -> None:
         world.server.instruments.rate(world.clock.monotonic_ns())
         assert (await information(client, b"stats"))["instantaneous_ops_per_sec"] == "100"
 
-    run_with_client(story)
+    run_with_client(scenario)

@@ -14,7 +14,7 @@ from tests.api.resp_node import Client, World, command, run_with_client
 def test_client_list_tells_who_is_busy() -> None:
     """To the second; GETs and SETs count, too, although they run without a look at their connection."""
 
-    async def story(world: World, client: Client) -> None:
+    async def scenario(world: World, client: Client) -> None:
         idle, slow = world.connect(), world.connect()
         slow.transport.taking = False
         await idle.call(b"PING")
@@ -29,7 +29,7 @@ def test_client_list_tells_who_is_busy() -> None:
         found = [dict(pair.split("=", 1) for pair in line.split(" ")) for line in lines]
         assert [(one["idle"], one["omem"]) for one in found] == [("0", "0"), ("3", "0"), ("1", "15")]
 
-    run_with_client(story)
+    run_with_client(scenario)
 
 
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), min_size=1, max_size=30))

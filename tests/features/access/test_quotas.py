@@ -16,7 +16,7 @@ from sadik.features.access.quotas import Quotas, fair_share
 from sadik.features.access.users import Account
 from sadik.hashing.digest import BLAKE3
 from sadik.node.buckets.registry import BucketProperties
-from tests.node.cluster import SET, Cluster, cluster, run
+from tests.node.cluster import SET, Cluster, run
 
 BUCKET = b"shop"
 LIMIT = 300
@@ -37,10 +37,10 @@ def test_a_node_alone_has_the_whole_limit() -> None:
     assert fair_share(100, [1000, 10]) == 45
 
 
-def quotas_of(one: Cluster) -> list[Quotas]:
+def quotas_of(cluster: Cluster) -> list[Quotas]:
     """Those of all nodes."""
-    one.connect("n1")
-    found = [life.quotas for life in one.lives.values()]
+    cluster.connect("n1")
+    found = [life.quotas for life in cluster.lives.values()]
     assert None not in found
     return found  # type: ignore[return-value]
 
@@ -66,11 +66,11 @@ async def ask(quotas: Quotas, rate: int, seconds: int) -> list[int]:
     ("rates", "settled"), [((1000, 0, 0), 300), ((1000, 1000, 1000), 100), ((1000, 100, 0), 200)]
 )
 def test_a_tenant_has_its_rate_once_wherever_it_asks(rates: Sequence[int], settled: int) -> None:
-    async def story() -> None:
-        async with cluster(3, has_limits=True) as one:
-            one.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=LIMIT))
-            quotas = quotas_of(one)
-            await one.pass_s(3)
+    async def scenario() -> None:
+        async with Cluster(3, has_limits=True) as cluster:
+            cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=LIMIT))
+            quotas = quotas_of(cluster)
+            await cluster.pass_s(3)
             passed = await asyncio.gather(
                 *(ask(each, rate, 8) for each, rate in zip(quotas, rates, strict=True))
             )
@@ -80,48 +80,48 @@ def test_a_tenant_has_its_rate_once_wherever_it_asks(rates: Sequence[int], settl
             assert sum(rates_then) == pytest.approx(LIMIT, rel=0.05)
             assert rates_then[0] == pytest.approx(settled, rel=0.05)
 
-    run(story())
+    run(scenario())
 
 
 def test_others_take_over_what_a_dead_node_had() -> None:
-    async def story() -> None:
-        async with cluster(3, has_limits=True) as one:
-            one.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=LIMIT))
-            quotas = quotas_of(one)
-            await one.pass_s(2)
+    async def scenario() -> None:
+        async with Cluster(3, has_limits=True) as cluster:
+            cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=LIMIT))
+            quotas = quotas_of(cluster)
+            await cluster.pass_s(2)
             await asyncio.gather(*(ask(each, 1000, 4) for each in quotas))
-            one.crash("n3")
+            cluster.crash("n3")
             passed = await asyncio.gather(*(ask(each, 1000, 9) for each in quotas[:2]))
             assert [second[-1] for second in passed] == pytest.approx([150, 150], rel=0.05)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_command_with_many_keys_counts_against_those_behind_it() -> None:
-    async def story() -> None:
-        async with cluster(1, has_limits=True) as one:
-            one.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=100))
-            (quotas,) = quotas_of(one)
+    async def scenario() -> None:
+        async with Cluster(1, has_limits=True) as cluster:
+            cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(requests_per_second=100))
+            (quotas,) = quotas_of(cluster)
             allowance = quotas.allowance("", BUCKET)
             assert allowance is not None
             allowance.take(400)
             with pytest.raises(TooManyRequests, match="bucket 'shop' may make 100 requests") as refused:
                 allowance.take()
             assert refused.value.retry_after_ms == pytest.approx(3100, abs=20)
-            await one.pass_s(3)
+            await cluster.pass_s(3)
             assert not allowance.room()
-            await one.pass_s(0.2)
+            await cluster.pass_s(0.2)
             assert allowance.room()
             # A moment has passed between the look and the refusal.
             assert allowance.refuse(1).retry_after_ms == 1
 
-    run(story())
+    run(scenario())
 
 
-async def fill(one: Cluster, bucket: bytes, keys: Sequence[int], length: int = 10_000) -> None:
+async def fill(cluster: Cluster, bucket: bytes, keys: Sequence[int], length: int = 10_000) -> None:
     """Write values behind the limits, as they are checked where clients come in."""
     operations = [(SET, b"%d" % key, bytes(length)) for key in keys]
-    assert all(reply.ok for reply in await one.answer(one.submit("n1", operations, bucket=bucket)))
+    assert all(reply.ok for reply in await cluster.answer(cluster.submit("n1", operations, bucket=bucket)))
 
 
 def is_full(quotas: Quotas, user: str = "", bucket: bytes = BUCKET) -> bool:
@@ -131,89 +131,89 @@ def is_full(quotas: Quotas, user: str = "", bucket: bytes = BUCKET) -> bool:
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_bytes_of_a_bucket_count_once_whatever_its_copies(nodes: int) -> None:
-    async def story() -> None:
-        async with cluster(nodes, has_limits=True, engine="log") as one:
-            one.node("n1").buckets.set_properties(BUCKET, BucketProperties(bytes_max=1_000_000))
-            quotas = quotas_of(one)
-            await fill(one, BUCKET, range(90))
-            await one.pass_s(3)
+    async def scenario() -> None:
+        async with Cluster(nodes, has_limits=True, engine="log") as cluster:
+            cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(bytes_max=1_000_000))
+            quotas = quotas_of(cluster)
+            await fill(cluster, BUCKET, range(90))
+            await cluster.pass_s(3)
             assert [is_full(each) for each in quotas] == [False] * nodes
             for each in quotas:
                 assert each.use(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(910_000, rel=0.02)
-            await fill(one, BUCKET, range(90, 110))
-            await one.pass_s(3)
+            await fill(cluster, BUCKET, range(90, 110))
+            await cluster.pass_s(3)
             assert [is_full(each) for each in quotas] == [True] * nodes
-            client = one.connect(f"n{nodes}")
+            client = cluster.connect(f"n{nodes}")
             await client.call(b"SADIK.USE", BUCKET)
             assert (await client.call(b"SET", b"one", b"more")).startswith(b"-QUOTA bucket 'shop' holds 11")
             assert (await client.call(b"GET", b"one")) == b"$-1\r\n"
             assert (await client.call(b"DEL", *(b"%d" % key for key in range(30)))) == b":30\r\n"
-            await one.pass_s(3)
+            await cluster.pass_s(3)
             assert (await client.call(b"SET", b"one", b"more")) == b"+OK\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_bytes_are_known_again_after_a_restart() -> None:
-    async def story() -> None:
-        async with cluster(1, has_limits=True, engine="log") as one:
-            one.node("n1").buckets.set_properties(BUCKET, BucketProperties(bytes_max=100_000))
-            await fill(one, BUCKET, range(10))
-            await one.pass_s(1)
-            one.crash("n1")
-            await one.restart("n1")
-            (quotas,) = quotas_of(one)
-            await one.pass_s(0.1)
+    async def scenario() -> None:
+        async with Cluster(1, has_limits=True, engine="log") as cluster:
+            cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(bytes_max=100_000))
+            await fill(cluster, BUCKET, range(10))
+            await cluster.pass_s(1)
+            cluster.crash("n1")
+            await cluster.restart("n1")
+            (quotas,) = quotas_of(cluster)
+            await cluster.pass_s(0.1)
             assert is_full(quotas)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("copies", ["a=2", "a=1,b=2"])
 def test_a_restart_while_a_site_is_down_does_not_change_the_usage(copies: str) -> None:
-    async def story() -> None:
-        async with cluster(4, zones="aabb", has_limits=True, engine="log") as one:
-            one.node("n1").buckets.set_properties(BUCKET, BucketProperties(n=copies, bytes_max=300_000))
-            await one.pass_s(1)
-            await fill(one, BUCKET, range(20))
-            await one.pass_s(2)
-            await one.kill("n1", "n3", "n4")
-            await one.restart("n1")
-            quotas = quotas_of(one)
-            await one.pass_s(12)
+    async def scenario() -> None:
+        async with Cluster(4, zones="aabb", has_limits=True, engine="log") as cluster:
+            cluster.node("n1").buckets.set_properties(BUCKET, BucketProperties(n=copies, bytes_max=300_000))
+            await cluster.pass_s(1)
+            await fill(cluster, BUCKET, range(20))
+            await cluster.pass_s(2)
+            await cluster.kill("n1", "n3", "n4")
+            await cluster.restart("n1")
+            quotas = quotas_of(cluster)
+            await cluster.pass_s(12)
             for each in quotas:
                 assert each.use(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(202_000, rel=0.02)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_user_holds_what_is_in_the_buckets_that_the_user_may_write() -> None:
-    async def story() -> None:
-        async with cluster(3, has_limits=True) as one:
-            quotas = quotas_of(one)
+    async def scenario() -> None:
+        async with Cluster(3, has_limits=True) as cluster:
+            quotas = quotas_of(cluster)
             account = Account("ann", 1, read=(b"*",), write=(b"ann-*",), bytes_max=100_000)
-            one.node("n2").users.put(account)
-            await fill(one, b"ann-1", range(5))
-            await fill(one, b"other", range(50))
-            await one.pass_s(3)
+            cluster.node("n2").users.put(account)
+            await fill(cluster, b"ann-1", range(5))
+            await fill(cluster, b"other", range(50))
+            await cluster.pass_s(3)
             assert not any(is_full(each, "ann", b"ann-1") for each in quotas)
             # One that comes later counts as well.
-            await fill(one, b"ann-2", range(6))
-            await one.pass_s(3)
+            await fill(cluster, b"ann-2", range(6))
+            await cluster.pass_s(3)
             assert all(is_full(each, "ann", b"ann-1") for each in quotas)
             assert not any(is_full(each, "ben", b"ann-1") for each in quotas)
-            one.node("n1").users.put(Account("ann", 2, write=(b"ann-1",), bytes_max=100_000))
-            await one.pass_s(3)
+            cluster.node("n1").users.put(Account("ann", 2, write=(b"ann-1",), bytes_max=100_000))
+            await cluster.pass_s(3)
             assert not any(is_full(each, "ann", b"ann-1") for each in quotas)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("limit", [0, -1, 1 << 61])
 def test_limits_out_of_range_are_refused(limit: int) -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            node = one.node("n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            node = cluster.node("n1")
             for name in ("requests_per_second", "bytes_max"):
                 with pytest.raises(InvalidRequest, match=name):
                     node.buckets.set_properties(BUCKET, BucketProperties(**{name: limit}))  # type: ignore[arg-type]
@@ -221,15 +221,15 @@ def test_limits_out_of_range_are_refused(limit: int) -> None:
                     with pytest.raises(SadikError, match=name):
                         node.users.put(Account("ann", 1, **{name: limit}))  # type: ignore[arg-type]
 
-    run(story())
+    run(scenario())
 
 
 def test_documents_without_limits_are_those_of_earlier_versions() -> None:
     """They know no such fields, and nodes compare sums of what they have."""
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            node = one.node("n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            node = cluster.node("n1")
             for limits, fields in (({"bytes_max": 5}, 10), ({}, 8)):
                 node.users.put(Account("ann", 1, write=(b"a",), **limits))
                 (row,) = msgspec.msgpack.decode(node.users.export())
@@ -239,4 +239,4 @@ def test_documents_without_limits_are_those_of_earlier_versions() -> None:
             (properties,) = [shared[3] for shared in msgspec.msgpack.decode(node.buckets.export([BUCKET]))]
             assert properties.keys() == {"n", "r", "w", "pr", "pw", "lww", "ttl_ms", "siblings_max"}
 
-    run(story())
+    run(scenario())

@@ -55,7 +55,7 @@ def test_files_are_released_by_request_in_time_and_where_the_disk_fills(monkeypa
             return str(refused.value)
 
         asked, idle, full = [(await service.begin("log"))["checkpoint"] for _ in range(3)]
-        assert max(one.holders for one in engine._log.segments.values()) == 3
+        assert max(segment.holders for segment in engine._log.segments.values()) == 3
         service.release(asked)
         service.release(asked)
         assert "was released" in await reason(asked)
@@ -66,7 +66,7 @@ def test_files_are_released_by_request_in_time_and_where_the_disk_fills(monkeypa
         monkeypatch.setattr(files, "free_bytes", lambda directory: engine.reserve_bytes)
         service._release_idle()
         assert "nearly full" in await reason(full)
-        assert max(one.holders for one in engine._log.segments.values()) == 0
+        assert max(segment.holders for segment in engine._log.segments.values()) == 0
 
     run_with_backups(test)
 

@@ -60,9 +60,9 @@ def test_copy_is_a_log_of_the_moment_of_its_begin(tmp_path: Path) -> None:
         (tmp_path / "copy/log").mkdir(parents=True)
         for name, data in held["contents"].items():
             (tmp_path / "copy" / name).write_bytes(base64.b64decode(data))
-        for one in held["files"]:
-            (tmp_path / "copy" / one["name"]).write_bytes(
-                await service.read(held["checkpoint"], one["name"], 0)
+        for file in held["files"]:
+            (tmp_path / "copy" / file["name"]).write_bytes(
+                await service.read(held["checkpoint"], file["name"], 0)
             )
         service.release(held["checkpoint"])
         assert json.loads((tmp_path / "copy/BIRTH").read_text())["engine"] == "log"

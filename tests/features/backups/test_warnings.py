@@ -9,25 +9,25 @@ from sadik.cli.remote import HttpReply, RemoteError
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
 from tests.backup.stories import restoring_at
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_a_node_warns_of_another_cluster_and_of_losses_of_all_replicas():
-    async def story():
-        async with cluster(3, engine="log") as one:
-            restoring = restoring_at(one, "n1")
-            origin = one.node("n1").identity.cluster_id, one.lives["n1"].clock.wall_ms()
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            restoring = restoring_at(cluster, "n1")
+            origin = cluster.node("n1").identity.cluster_id, cluster.lives["n1"].clock.wall_ms()
             first = await restoring.begin("another", 0)
             assert (first["is_first"], first["warnings"]) == (True, [])
             (warning,) = (await restoring.begin("another", 0))["warnings"]
             assert "from another cluster" in warning
-            for name in one.names:
+            for name in cluster.names:
                 assert (await restoring.begin(*origin))["warnings"] == []
-                one.node(name).proofs.note_loss()
+                cluster.node(name).proofs.note_loss()
             (warning,) = (await restoring.begin(*origin))["warnings"]
             assert "have lost data since the backup (n1, n2, n3)" in warning
 
-    run(story())
+    run(scenario())
 
 
 class Node:

@@ -17,7 +17,7 @@ from sadik.node.data.records import Record
 from sadik.sim.runtime.outside import SeededEntropy
 from tests.clocks import HandClock
 from tests.kernels.fuzz_resp import command
-from tests.node.cluster import BUCKET, Cluster, cluster
+from tests.node.cluster import BUCKET, Cluster
 from tests.node.store import BUCKET as STORE_BUCKET
 from tests.node.store import add, put, record_of, store_of
 
@@ -29,8 +29,8 @@ OK, NULL = b"+OK\r\n", b"$-1\r\n"
 class Cache:
     """A cluster whose bucket is a cache."""
 
-    def __init__(self, one: Cluster) -> None:
-        self.one = one
+    def __init__(self, cluster: Cluster) -> None:
+        self.one = cluster
         self._numbers = count()
 
     def size(self) -> float:
@@ -73,13 +73,15 @@ class Cache:
 async def cache_on(
     nodes: int, *, together: bool = False, policy: Any = None, **options: Any
 ) -> AsyncIterator[Cache]:
-    async with cluster(nodes, **{"engine": "log", "has_limits": True, "peers": HEARTBEATS, **options}) as one:
-        one.connect("n1")
-        await one.wait_until(lambda: all(life.node.moves.is_over() for life in one.lives.values()))
+    async with Cluster(
+        nodes, **{"engine": "log", "has_limits": True, "peers": HEARTBEATS, **options}
+    ) as cluster:
+        cluster.connect("n1")
+        await cluster.wait_until(lambda: all(life.node.moves.is_over() for life in cluster.lives.values()))
         properties = BucketProperties(evict=True, bytes_max=LIMIT, together=together, eviction=policy)
-        await one.node("n1").bucket_changes.set_properties(BUCKET, properties)
-        await one.wait_until(lambda: all(life.node.buckets.caches for life in one.lives.values()))
-        yield Cache(one)
+        await cluster.node("n1").bucket_changes.set_properties(BUCKET, properties)
+        await cluster.wait_until(lambda: all(life.node.buckets.caches for life in cluster.lives.values()))
+        yield Cache(cluster)
 
 
 def pairs(numbers: Iterable[int], value: object = "v") -> str:

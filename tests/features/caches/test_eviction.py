@@ -15,7 +15,7 @@ from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
 from tests.backup.stories import disk_of, merged_of, restoring_at
 from tests.features.caches.harness import LIMIT, NULL, OK, Cache, cache_on, pairs
-from tests.node.cluster import BUCKET, SET, cluster, run
+from tests.node.cluster import BUCKET, SET, Cluster, run
 
 
 @pytest.mark.parametrize(
@@ -23,18 +23,18 @@ from tests.node.cluster import BUCKET, SET, cluster, run
     [(1, 900, {}), (3, 1, {}), (3, 900, {"engine": "memory"}), (5, 900, {}), (5, 900, {"together": True})],
 )
 def test_a_cache_keeps_its_limit_and_no_tombstone(nodes: int, size: int, options: dict[str, Any]) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(nodes, **options) as cache:
             assert await cache.fill(10 if nodes == 1 else 2.5, size=size) < 1.2
             await cache.one.pass_s(3)
             assert 0.8 < cache.size() <= 1
             assert (cache.tombstones(), cache.one.differences(), cache.was_emptied()) == (0, [], False)
 
-    run(story())
+    run(scenario())
 
 
 def test_keys_of_all_types_stay_while_they_are_read_and_go_whole_afterwards() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(3) as cache:
             await cache.send(
                 "n1", "SET s v", "INCR c", f"HSET h {pairs(range(20))}", "RPUSH l a b", "SADD t a b"
@@ -47,7 +47,7 @@ def test_keys_of_all_types_stay_while_they_are_read_and_go_whole_afterwards() ->
             assert await cache.read_everywhere("EXISTS s c h l t") == {b":0\r\n"}
             assert await cache.send("n3", "INCR c", "HSET h new v", "HLEN h", "RPUSH l c") == [b":1\r\n"] * 4
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("stays_cache", [True, False])
@@ -55,7 +55,7 @@ def test_keys_of_all_types_stay_while_they_are_read_and_go_whole_afterwards() ->
 def test_a_restore_after_evictions_brings_back_no_deleted_or_replaced_key(nodes, stays_cache):
     keys = [f"k{number}" for number in range(200)]
 
-    async def story():
+    async def scenario():
         async with cache_on(nodes) as cache:
             one = cache.one
             await cache.send("n1", *(f"SET {key} v" for key in keys), "HSET h f v", "SET replaced old")
@@ -77,11 +77,11 @@ def test_a_restore_after_evictions_brings_back_no_deleted_or_replaced_key(nodes,
                 await restoring.merge(packet, *origin)
             assert await cache.read_everywhere(f"EXISTS h replaced {' '.join(keys)}") == {b":0\r\n"}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_lower_limit_evicts_a_large_collection_without_any_write() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(3) as cache:
             await cache.send("n1", "CONFIG SET maxmemory 10mb")
             await cache.one.pass_s(0.5)
@@ -90,21 +90,21 @@ def test_a_lower_limit_evicts_a_large_collection_without_any_write() -> None:
             await cache.one.pass_s(3)
             assert cache.size() == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_writes_wait_for_a_slow_replica() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(3) as cache:
             cache.one.node("n3").sync.secure = lambda ticket: cache.one.pass_s(0.3)  # type: ignore[method-assign]
             assert await cache.fill(2, size=10) < 1.2
             assert not cache.was_emptied()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(3) as cache:
             one = cache.one
             await one.set("n1", b"k", b"old", w=3)
@@ -117,7 +117,7 @@ def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
             await one.run_purge_round()
             assert await cache.read_everywhere("GET k") == {b"$3\r\nnew\r\n"}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
 def test_a_node_that_was_away_brings_no_older_value_back(times: int, read: str) -> None:
     """Not even in the moment of its return. After a long outage the node is refilled."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(3) as cache:
             one = cache.one
             await one.set("n1", b"k", b"old", w=3)
@@ -145,11 +145,11 @@ def test_a_node_that_was_away_brings_no_older_value_back(times: int, read: str) 
             await one.pass_s(3)
             assert (await cache.read_everywhere(read), cache.tombstones()) == ({NULL}, 0)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_late_hint_brings_no_older_value_back() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(4) as cache:
             one = cache.one
             first, _, third, fallback = one.preference(b"k")
@@ -166,12 +166,12 @@ def test_a_late_hint_brings_no_older_value_back() -> None:
             await one.run_purge_round()
             assert await cache.read_everywhere("GET k") == {NULL}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("disk", ["power cut", "old copy", "empty"])
 def test_a_disk_that_has_lost_writes_brings_no_older_value_back(disk: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(3, storage={"sync_interval_ms": 60_000}) as cache:
             one = cache.one
             await one.set("n1", b"k", b"old", w=3)
@@ -188,11 +188,11 @@ def test_a_disk_that_has_lost_writes_brings_no_older_value_back(disk: str) -> No
             assert await cache.read_everywhere("GET k") == {NULL}
             assert not cache.was_emptied()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_joins_a_full_cache() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(4, spares=1) as cache:
             await cache.send("n1", "SET hot v")
             await cache.fill(2, "GET hot")
@@ -208,11 +208,11 @@ def test_a_node_joins_a_full_cache() -> None:
             assert cache.size() > 0.8
             assert await cache.read_everywhere("GET hot") == {b"$1\r\nv\r\n"}
 
-    run(story())
+    run(scenario())
 
 
 def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(3) as cache:
             await cache.fill(2)
             await cache.one.pass_s(2)
@@ -234,33 +234,33 @@ def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
             assert await cache.send("n3", "DBSIZE", "CONFIG SET maxmemory 0") == [keys, OK]
             assert cache.one.node("n3").buckets.get(BUCKET).properties == BucketProperties()
 
-    run(story())
+    run(scenario())
 
 
 def test_evict_is_refused_for_exact_buckets() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with cache_on(3) as cache:
             node = cache.one.node("n1")
             with pytest.raises(InvalidRequest, match="evict cannot be combined with consistent"):
                 await node.bucket_changes.set_properties(b"b", BucketProperties(evict=True, consistent=True))
 
-    run(story())
+    run(scenario())
 
 
 def test_the_bytes_of_a_bucket_include_its_tombstones() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            await one.answer(one.submit("n1", [(SET, b"k", bytes(1000))]))
-            await Cache(one).send("n1", "DEL k")
-            await one.pass_s(0.1)
-            assert 60 < Cache(one).size() * LIMIT < 150
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.answer(cluster.submit("n1", [(SET, b"k", bytes(1000))]))
+            await Cache(cluster).send("n1", "DEL k")
+            await cluster.pass_s(0.1)
+            assert 60 < Cache(cluster).size() * LIMIT < 150
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_busy_keys_stay_through_a_long_outage(nodes):
-    async def story():
+    async def scenario():
         async with cache_on(nodes) as cache:
             one, keys = cache.one, " ".join(f"f{number}" for number in range(20))
             await cache.send("n1", f"MSET {pairs(range(20))}", "SET cold old")
@@ -273,7 +273,7 @@ def test_busy_keys_stay_through_a_long_outage(nodes):
             assert await cache.read_everywhere(f"EXISTS {keys}") == {b":20\r\n"}
             assert (await cache.read_everywhere("GET cold"), cache.was_emptied()) == ({NULL}, False)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
@@ -281,7 +281,7 @@ def test_busy_keys_stay_through_a_long_outage(nodes):
 def test_a_burst_of_writes_waits_for_the_purge_when_a_node_stops_and_when_it_returns(nodes, size, delay_s):
     """Small values leave tombstones of almost their own size, which fill the cache within a second."""
 
-    async def story():
+    async def scenario():
         async with cache_on(nodes) as cache:
             one, keys = cache.one, " ".join(f"f{number}" for number in range(20))
             await cache.send("n1", f"MSET {pairs(range(20))}")
@@ -294,11 +294,11 @@ def test_a_burst_of_writes_waits_for_the_purge_when_a_node_stops_and_when_it_ret
             assert not cache.was_emptied()
             assert await cache.send("n1", f"EXISTS {keys}") == [b":20\r\n"]
 
-    run(story())
+    run(scenario())
 
 
 def test_writes_wait_only_for_a_while_if_the_other_nodes_never_agree_to_an_exclusion():
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             one = cache.one
             await cache.fill(1, size=200)
@@ -312,12 +312,12 @@ def test_writes_wait_only_for_a_while_if_the_other_nodes_never_agree_to_an_exclu
             await cache.fill(2, size=200)
             assert one.loop.time() - began_s < 2
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("policy", ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"])
 def test_a_volatile_policy_keeps_the_keys_without_a_time_to_live(policy):
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             await cache.send("n1", f"CONFIG SET maxmemory-policy {policy}")
             await cache.one.pass_s(1)
@@ -329,19 +329,19 @@ def test_a_volatile_policy_keeps_the_keys_without_a_time_to_live(policy):
             if policy != "volatile-random":
                 assert await cache.send("n2", "EXISTS late") == [b":%d\r\n" % (policy == "volatile-ttl")]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
 def test_only_lfu_keeps_a_frequent_key_through_a_scan(policy):
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             await cache.send("n1", f"CONFIG SET maxmemory-policy {policy}", "SET k v")
             await cache.fill(3, "GET k")
             await cache.fill(3)
             assert await cache.send("n1", "EXISTS k") == [b":%d\r\n" % (policy == "allkeys-lfu")]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ async def stopped(cache):
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(("percent", "least", "most"), [(97, 0.96, 1), (104, 0.94, 1.005), (130, 0.85, 0.94)])
 def test_an_excess_goes_at_once_and_a_burst_leaves_headroom(policy, nodes, percent, least, most):
-    async def story():
+    async def scenario():
         async with cache_on(nodes, policy=policy) as cache:
             await cache.one.pass_s(0.01)
             await load(cache, percent)
@@ -46,11 +46,11 @@ def test_an_excess_goes_at_once_and_a_burst_leaves_headroom(policy, nodes, perce
             await cache.one.pass_s(1)
             assert cache.tombstones() == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_a_small_excess_stays_during_an_outage_and_a_minority_evicts_nothing():
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             one = cache.one
             await one.isolate("n3")
@@ -64,23 +64,23 @@ def test_a_small_excess_stays_during_an_outage_and_a_minority_evicts_nothing():
             assert not (cache.was_emptied())
             assert not (one.node("n1").evictor._caches[BUCKET].excludes)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("together", [True, False])
 def test_the_shares_of_all_nodes_add_up_to_the_limit_of_each_replica(together):
-    async def story():
+    async def scenario():
         async with cache_on(4, together=together) as cache:
             await cache.one.pass_s(0.01)
             states = [life.node.evictor._caches[BUCKET] for life in cache.one.lives.values()]
             assert sum(state.share for state in states) == 3 * LIMIT
             assert sorted(state.evicting_replicas for state in states) == [0 if together else 3, 3, 3, 3]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_former_replica_keeps_its_share_until_rebalancing_ends():
-    async def story():
+    async def scenario():
         async with cache_on(4) as cache:
             evictor, state = await stopped(cache)
             for is_over in (False, True):
@@ -88,11 +88,11 @@ def test_a_former_replica_keeps_its_share_until_rebalancing_ends():
                 evictor._compute_share(state)
                 assert (state.share < LIMIT) == is_over
 
-    run(story())
+    run(scenario())
 
 
 def test_a_cache_holds_shrinks_and_grows_with_the_memory_of_its_node():
-    async def story():
+    async def scenario():
         async with cache_on(1) as cache:
             evictor, state = await stopped(cache)
             for used, is_due, stored, room in [
@@ -110,13 +110,13 @@ def test_a_cache_holds_shrinks_and_grows_with_the_memory_of_its_node():
                 evictor._fit_memory(state, is_due=is_due)
                 assert state.memory_cap == pytest.approx(room * MIB)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_cache_without_a_limit_evicts_when_memory_is_short(monkeypatch):
     monkeypatch.setattr("sadik.features.caches.evictor._MEMORY_CAP_MIN", LIMIT // 10)
 
-    async def story():
+    async def scenario():
         async with cache_on(1) as cache:
             await cache.send("n1", "CONFIG SET maxmemory 0")
             await load(cache, 20)
@@ -128,12 +128,12 @@ def test_a_cache_without_a_limit_evicts_when_memory_is_short(monkeypatch):
                 await cache.one.pass_s(0.01)
             assert cache.size() < 0.3
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("end", ["timeout", "error", "policy"])
 def test_writes_wait_above_the_ceiling_but_not_forever(end):
-    async def story():
+    async def scenario():
         async with cache_on(1) as cache:
             evictor, state = await stopped(cache)
             await cache.one.pass_s(3)
@@ -154,33 +154,33 @@ def test_writes_wait_above_the_ceiling_but_not_forever(end):
                 await evictor._step()
             assert not state.bucket.is_write_throttled
 
-    run(story())
+    run(scenario())
 
 
 def test_purging_resumes_after_a_failed_settlement():
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             replicas = cache.one.node("n1").evictor._protocol
             replicas.has_failed = True
             await cache.one.pass_s(1.1)
             assert not replicas.has_failed
 
-    run(story())
+    run(scenario())
 
 
 def test_all_replicas_learn_of_a_read():
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             one = cache.one
             await one.get("n1", b"k", r=1)
             await one.pass_s(1.1)
             assert all(life.node.evictor._recency.ticks(one.digest(b"k"))[0] for life in one.lives.values())
 
-    run(story())
+    run(scenario())
 
 
 def test_eviction_waits_at_its_limits_of_pending_work(monkeypatch):
-    async def story():
+    async def scenario():
         async with cache_on(1) as cache:
             evictor, state = await stopped(cache)
             await load(cache, 105)
@@ -197,11 +197,11 @@ def test_eviction_waits_at_its_limits_of_pending_work(monkeypatch):
             await evictor._evict(state)
             assert evictor.evicted
 
-    run(story())
+    run(scenario())
 
 
 def test_headroom_is_kept_only_before_its_deadline():
-    async def story():
+    async def scenario():
         async with cache_on(1) as cache:
             evictor, state = await stopped(cache)
             await load(cache, 97)
@@ -211,11 +211,11 @@ def test_headroom_is_kept_only_before_its_deadline():
                 await evictor._evict(state)
                 assert bool(evictor.evicted.total()) == evicts
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_does_not_visit_idle_caches():
-    async def story():
+    async def scenario():
         async with cache_on(1) as cache:
             node, visited = cache.one.node("n1"), []
             await node.bucket_changes.set_properties(b"idle", BucketProperties(evict=True, bytes_max=MIB))
@@ -228,4 +228,4 @@ def test_a_write_does_not_visit_idle_caches():
             assert visited.count(BUCKET) >= 20
             assert visited.count(b"idle") <= 1
 
-    run(story())
+    run(scenario())

@@ -14,11 +14,11 @@ from sadik.features.caches.messages import EvictionHistory, EvictRequest, Exclus
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketProperties
 from tests.features.caches.harness import cache_on
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 
 def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             one, node = cache.one, cache.one.node("n1")
             exclusions, exclusion = node.evictor.exclusions, Exclusion("n3", 1, (BUCKET,))
@@ -40,13 +40,13 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
                 exclusions.check(exclusion)
             assert one.node("n3").evictor.exclusions.absent() == ""
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_of_the_excluded_node_reaches_both_other_replicas_first():
     """The node drops its copy and its hints, so a read quorum with it would miss a write with one copy."""
 
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             one = cache.one
             roll_back = one.snapshot("n2")
@@ -59,11 +59,11 @@ def test_a_write_of_the_excluded_node_reaches_both_other_replicas_first():
                 await one.pass_s(0.3)
             assert one.holds("n2", b"k") == one.holds("n1", b"k")
 
-    run(story())
+    run(scenario())
 
 
 def test_only_an_allkeys_cache_with_two_copies_of_each_write_excludes():
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             node = cache.one.node("n1")
             assert not node.evictor._protocol.can_exclude(node.buckets.get(BUCKET))
@@ -72,11 +72,11 @@ def test_only_an_allkeys_cache_with_two_copies_of_each_write_excludes():
                 node.buckets.set_properties(b"b", BucketProperties(evict=True, **properties))
                 assert node.evictor._protocol.can_exclude(node.buckets.get(b"b")) == (not properties)
 
-    run(story())
+    run(scenario())
 
 
 def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_settlement():
-    async def story():
+    async def scenario():
         async with cache_on(1) as cache:
             for exclusion in (
                 Exclusion("n2", 1, (b"c",)),
@@ -102,14 +102,14 @@ def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_settlement
             exclusions.apply(own)
             assert (exclusions.applies_to_this_node(own), dropped) == (False, [b"a"])
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("obstacle", ["data sync", "hint sync", "bucket table"])
 def test_an_excluded_node_durably_drops_its_copy_despite_an_obstacle(obstacle):
     """The notice comes only once per link, and a copy that stays brings deleted keys back."""
 
-    async def story():
+    async def scenario():
         async with cache_on(3) as cache:
             one, node = cache.one, cache.one.node("n1")
             await one.set("n1", b"k", b"deleted", w=3)
@@ -125,31 +125,33 @@ def test_an_excluded_node_durably_drops_its_copy_despite_an_obstacle(obstacle):
             assert node.evictor.exclusions.latest.stamp == 7
             assert all(log.durable_ticket >= ticket for log, ticket in tickets.items())
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("home", [None, "b"])
 def test_a_site_keeps_its_other_buckets_while_its_only_node_refills_a_cache(home):
     """No other site has the node's latest writes yet."""
 
-    async def story():
-        async with cluster(3, zones=("a", "b", "c")) as one:
-            node = one.node("n2")
+    async def scenario():
+        async with Cluster(3, zones=("a", "b", "c")) as cluster:
+            node = cluster.node("n2")
             local = BucketProperties(r="local", w="local", home=home or UNSET)
             await node.bucket_changes.set_properties(b"local", local)
             await node.bucket_changes.set_properties(BUCKET, BucketProperties(evict=True))
-            await one.pass_s(5)
+            await cluster.pass_s(5)
             for name in ("n1", "n3"):
-                one.deafen(name)
-            assert (await one.set("n2", b"k", b"v", bucket=b"local")).ok
+                cluster.deafen(name)
+            assert (await cluster.set("n2", b"k", b"v", bucket=b"local")).ok
             node.exchange._run_round = AsyncMock()
             node.evictor.exclusions.drop_copies([BUCKET])
-            await one.pass_s(0.2)
-            assert [life.node.batches.routes.refilling for life in one.lives.values()] == [{"n2"}] * 3
-            for name in one.names if home else ["n2"]:
-                assert (await one.get(name, b"k", bucket=b"local")).value == b"v"
+            await cluster.pass_s(0.2)
+            assert [life.node.batches.routes.refilling for life in cluster.lives.values()] == [{"n2"}] * 3
+            for name in cluster.names if home else ["n2"]:
+                assert (await cluster.get(name, b"k", bucket=b"local")).value == b"v"
             node.evictor.exclusions.drop_copies([b"local"])
-            await one.pass_s(0.2)
-            assert [life.node.batches.routes.site.inputs.unfit for life in one.lives.values()] == [{"n2"}] * 3
+            await cluster.pass_s(0.2)
+            assert [life.node.batches.routes.site.inputs.unfit for life in cluster.lives.values()] == [
+                {"n2"}
+            ] * 3
 
-    run(story())
+    run(scenario())

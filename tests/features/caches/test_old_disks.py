@@ -23,7 +23,7 @@ async def evict(cache: Cache) -> None:
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_an_old_disk_takes_no_key_from_a_former_cache(nodes):
-    async def story():
+    async def scenario():
         async with cache_on(nodes) as cache:
             one = cache.one
             await one.node("n1").bucket_changes.set_properties(b"other", BucketProperties(evict=True))
@@ -42,14 +42,14 @@ def test_an_old_disk_takes_no_key_from_a_former_cache(nodes):
             assert await cache.read_everywhere(COUNT) == {b":40\r\n"}
             assert await cache.read_everywhere(f"GET {key.decode()}") == {NULL}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("bucket", "reply"), [(b"other", NULL), (BUCKET, b"$3\r\nold\r\n")])
 def test_only_a_gap_in_a_cache_makes_an_old_disk_keep_its_copy(bucket, reply):
     """A restore can leave gaps on all running nodes. They stay until the stopped node has returned."""
 
-    async def story():
+    async def scenario():
         async with cache_on(3, policy="volatile-lru") as cache:
             one = cache.one
             await one.set("n1", b"k", b"old", w=3)
@@ -67,13 +67,13 @@ def test_only_a_gap_in_a_cache_makes_an_old_disk_keep_its_copy(bucket, reply):
             await one.repair()
             assert await cache.read_everywhere("GET k") == {reply}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("is_backup", [True, False])
 @pytest.mark.deep
 def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_backup):
-    async def story():
+    async def scenario():
         async with cache_on(5, policy="volatile-lru") as cache:
             one, disks = cache.one, {}
             await cache.send("n1", f"MSET {pairs(range(40))}")
@@ -91,7 +91,7 @@ def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_ba
             assert await cache.read_everywhere(COUNT) == {b":40\r\n"}
             assert (spaces == [one.node(name).buckets.get(BUCKET).space for name in one.names]) == is_backup
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_ba
     ],
 )
 def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(nodes, timestamp, reports, drops):
-    async def story():
+    async def scenario():
         async with cache_on(nodes) as cache:
             one = cache.one
             await cache.send("n1", f"MSET {pairs(range(40))}", "SELECT 1", f"MSET {pairs(range(40))}")
@@ -121,11 +121,11 @@ def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(node
             await one.pass_s(0.01)
             assert dropped == [BUCKET] * drops
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
-    async def story():
+    async def scenario():
         async with cache_on(4) as cache:
             one, told = cache.one, []
             await evict(cache)
@@ -140,11 +140,11 @@ def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
                 replicas._send_history(["n4"])
             assert told == [["n1", "n2", "n3"], ["n1"], []]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_has_joined_after_the_last_eviction_keeps_its_copy_at_a_restart():
-    async def story():
+    async def scenario():
         async with cache_on(4, spares=1, policy="volatile-lru") as cache:
             one = cache.one
             await cache.send("n1", f"MSET {pairs(range(40))}")
@@ -159,12 +159,12 @@ def test_a_node_that_has_joined_after_the_last_eviction_keeps_its_copy_at_a_rest
             await one.stop("n4")
             assert (await one.restart("n4")).buckets.get(BUCKET).space == space
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
-    async def story():
+    async def scenario():
         async with cache_on(4) as cache:
             one = cache.one
             first, _, third, fallback = one.preference(b"k")
@@ -183,12 +183,12 @@ def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
             await one.run_purge_round()
             assert (await cache.read_everywhere("GET k"), cache.was_emptied()) == ({NULL}, False)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("policy", "is_flushed"), [("allkeys-lru", True), ("volatile-lru", False)])
 def test_only_an_allkeys_cache_is_flushed_when_tombstones_fill_it(policy, is_flushed):
-    async def story():
+    async def scenario():
         async with cache_on(3, policy=policy) as cache:
             coordinator = cache.one.node("n1")
             properties = msgspec.structs.replace(
@@ -201,11 +201,11 @@ def test_only_an_allkeys_cache_is_flushed_when_tombstones_fill_it(policy, is_flu
                 await cache.one.pass_s(0.05)
             assert cache.was_emptied() == is_flushed
 
-    run(story())
+    run(scenario())
 
 
 def test_a_linked_node_is_told_of_earlier_evictions_when_it_enters_the_layout():
-    async def story():
+    async def scenario():
         async with cache_on(4, spares=1) as cache:
             one, told = cache.one, []
             await evict(cache)
@@ -218,4 +218,4 @@ def test_a_linked_node_is_told_of_earlier_evictions_when_it_enters_the_layout():
                 ("n4", True)
             ]
 
-    run(story())
+    run(scenario())

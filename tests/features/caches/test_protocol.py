@@ -52,7 +52,7 @@ def pending(cache):
 def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypatch, purges):
     monkeypatch.setattr("sadik.features.caches.protocol._UNANSWERED_MAX", 2)
 
-    async def story():
+    async def scenario():
         async with by_hand() as (cache, replicas):
             await delete_keys(cache, purges=purges)
             assert (replicas.has_purgeable_lots, replicas.is_busy) == (False, True)
@@ -69,12 +69,12 @@ def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypa
             await cache.one.pass_s(0.01)
             assert (cache.size() == 0, pending(cache), replicas.has_failed) == (purges, 0, False)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("fault", ["refusal", "restart", "hint", "broken link", "move"])
 def test_tombstones_stay_after_a_fault(fault):
-    async def story():
+    async def scenario():
         async with by_hand() as (cache, replicas):
             one, other = cache.one, cache.one.node("n2")
             old = one.holds("n1", b"k")
@@ -103,12 +103,12 @@ def test_tombstones_stay_after_a_fault(fault):
             assert replicas.has_failed == (fault not in ("refusal", "restart"))
             assert (bool(one.holds("n1", b"k")), pending(cache)) == (True, 0)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("is_away", [True, False])
 def test_a_node_is_excluded_only_if_all_others_miss_it(is_away):
-    async def story():
+    async def scenario():
         async with by_hand() as (cache, replicas):
             one = cache.one
             await one.isolate("n3", *(() if is_away else ("n1",)))
@@ -127,22 +127,22 @@ def test_a_node_is_excluded_only_if_all_others_miss_it(is_away):
             await replicas.run_purge_round()
             assert not replicas.exclusions.latest.node
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_refuses_to_settle_under_another_layout_or_without_a_live_node():
-    async def story():
+    async def scenario():
         async with by_hand() as (cache, replicas):
             mark = cache.one.node("n1").members.view.layout.mark
             for order in (PreparePurge(mark + 1, 5), PreparePurge(mark, 5, Exclusion("n3", 5, ()))):
                 with pytest.raises(Unavailable):
                     await replicas._endpoint.call("n2", EvictRequest(order))
 
-    run(story())
+    run(scenario())
 
 
 def test_the_settled_timestamp_only_rises_and_survives_a_power_cut():
-    async def story():
+    async def scenario():
         async with by_hand() as (cache, replicas):
             mark = cache.one.node("n1").members.view.layout.mark
             for timestamp in (5, 4):
@@ -150,11 +150,11 @@ def test_the_settled_timestamp_only_rises_and_survives_a_power_cut():
             cache.one.crash("n2").power_cut(random.Random(1), "none")
             assert (await cache.one.restart("n2")).store.backdating.evicted == 5
 
-    run(story())
+    run(scenario())
 
 
 def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_timestamp():
-    async def story():
+    async def scenario():
         async with by_hand() as (cache, replicas):
             store, mark = cache.one.node("n2").store, cache.one.node("n1").members.view.layout.mark
             timestamp = store.hybrid.wall() + timestamp_at(300)
@@ -169,7 +169,7 @@ def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_tim
             )
             assert store.timestamp_above(0) < timestamp + timestamp_at(1000)
 
-    run(story())
+    run(scenario())
 
 
 def test_malformed_messages_are_rejected():

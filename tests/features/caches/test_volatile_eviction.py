@@ -62,7 +62,7 @@ async def miss(cache: Cache, names: list[str], *commands: str) -> None:
 @pytest.mark.parametrize("creation", CREATIONS)
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_only_the_coordinator_evicts_and_only_a_key_with_a_ttl(creation, nodes):
-    async def story():
+    async def scenario():
         async with volatile(nodes) as cache:
             first, second, _ = replicas_of(cache)
             assert not await nominate(cache, first)
@@ -78,13 +78,13 @@ def test_only_the_coordinator_evicts_and_only_a_key_with_a_ttl(creation, nodes):
             await cache.one.pass_s(1.1)
             assert cache.size() == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_a_coordinator_that_cannot_purge_refuses_to_evict_a_tombstone():
     """After a success the sender nominates again at once, so it would rewrite the tombstone in a loop."""
 
-    async def story():
+    async def scenario():
         async with volatile() as cache:
             first = replicas_of(cache)[0]
             await write(cache, "SET k v", "DEL k")
@@ -93,11 +93,11 @@ def test_a_coordinator_that_cannot_purge_refuses_to_evict_a_tombstone():
             assert not await nominate(cache, first)
             assert cache.one.holds(first, b"k") == tombstone
 
-    run(story())
+    run(scenario())
 
 
 def test_a_refused_key_is_not_nominated_again_at_once():
-    async def story():
+    async def scenario():
         async with volatile(1) as cache:
             nominated = []
 
@@ -113,13 +113,13 @@ def test_a_refused_key_is_not_nominated_again_at_once():
             await cache.one.pass_s(1.05)
             assert 0 < max(map(nominated.count, nominated)) <= 12
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("creation", CREATIONS)
 @pytest.mark.parametrize("stale", [0, 2])
 def test_a_replica_that_has_missed_a_persist_evicts_nothing(creation, stale):
-    async def story():
+    async def scenario():
         async with volatile() as cache:
             await write(cache, creation, "EXPIRE k 100")
             await miss(cache, [replicas_of(cache)[stale]], "PERSIST k")
@@ -127,12 +127,12 @@ def test_a_replica_that_has_missed_a_persist_evicts_nothing(creation, stale):
             await cache.one.pass_s(1.1)
             assert await cache.read_everywhere("TTL k") == {b":-1\r\n"}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("w", [1, "local"])
 def test_a_low_write_quorum_makes_the_coordinator_read_all_live_replicas(w):
-    async def story():
+    async def scenario():
         async with volatile() as cache:
             one, (first, second, third) = cache.one, replicas_of(cache)
             await set_properties(cache, w=w)
@@ -144,14 +144,14 @@ def test_a_low_write_quorum_makes_the_coordinator_read_all_live_replicas(w):
             await one.isolate(third)
             assert await nominate(cache, first)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("updates", ["spread", "anywhere"])
 @pytest.mark.parametrize("lag_ms", [-3, -1, 0, 1, 3])
 @pytest.mark.parametrize("creation", CREATIONS)
 def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms, updates):
-    async def story():
+    async def scenario():
         async with volatile() as cache:
             first, second, _ = replicas_of(cache)
             await set_properties(cache, updates=updates)
@@ -167,12 +167,12 @@ def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms, up
             )
             assert await cache.read_everywhere("EXISTS k") == {reply} == {ZERO if is_evicted else ONE}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("change", ["policy", "demotion", "partition"])
 def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
-    async def story():
+    async def scenario():
         async with volatile() as cache:
             one, first = cache.one, replicas_of(cache)[0]
             await write(cache, "HSET k f v", "EXPIRE k 100")
@@ -188,7 +188,7 @@ def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
                 one.cut(first)
             assert not await eviction
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("policy", ["volatile-lru", "allkeys-lru"])
@@ -196,7 +196,7 @@ def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
     "commands", [("HSET k f v", "PEXPIRE k 100", "HSET k g v"), ("SET k 0 PX 100", "INCR k")]
 )
 def test_evicting_the_tombstone_of_an_expired_key_revives_nothing(policy, commands):
-    async def story():
+    async def scenario():
         async with cache_on(3, policy=policy) as cache:
             one = cache.one
             for command in commands:
@@ -213,12 +213,12 @@ def test_evicting_the_tombstone_of_an_expired_key_revives_nothing(policy, comman
             assert await cache.read_everywhere("EXISTS k") == {ZERO}
             assert cache.size() == 0
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("policy", ["volatile-lru", "allkeys-lru"])
 def test_a_replica_that_has_missed_an_increment_evicts_the_whole_counter(policy):
-    async def story():
+    async def scenario():
         async with cache_on(3, policy=policy) as cache:
             *others, stale = replicas_of(cache)
             await write(cache, "SET k 10 EX 100")
@@ -229,7 +229,7 @@ def test_a_replica_that_has_missed_an_increment_evicts_the_whole_counter(policy)
             await cache.one.pass_s(0.3)
             assert await cache.read_everywhere("GET k") == {NULL}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -238,7 +238,7 @@ def test_a_replica_that_has_missed_an_increment_evicts_the_whole_counter(policy)
     ids=["counter", "sibling"],
 )
 def test_a_permanent_value_beside_an_expiry_is_not_evicted(commands):
-    async def story():
+    async def scenario():
         async with volatile(1) as cache:
             for command in commands:
                 client = cache.one.connect("n1")
@@ -247,21 +247,21 @@ def test_a_permanent_value_beside_an_expiry_is_not_evicted(commands):
                 await cache.one.pass_s(0.01)
             assert not await nominate(cache, "n1")
 
-    run(story())
+    run(scenario())
 
 
 def test_the_elements_of_an_expired_key_are_left_to_garbage_collection():
-    async def story():
+    async def scenario():
         async with volatile(1) as cache:
             await write(cache, "HSET k f v", "PEXPIRE k 5")
             assert not await nominate(cache, "n1")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [1, pytest.param(5, marks=pytest.mark.deep)])
 def test_hot_keys_stay_when_few_keys_have_a_ttl(nodes):
-    async def story():
+    async def scenario():
         async with volatile(nodes) as cache:
             await write(cache, "CONFIG SET maxmemory 1000000")
             await cache.one.pass_s(0.5)
@@ -275,13 +275,13 @@ def test_hot_keys_stay_when_few_keys_have_a_ttl(nodes):
                 await cache.one.pass_s(0.01)
             assert 4.4 < cache.size() < 5.1
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("creation", CREATIONS)
 @pytest.mark.parametrize("delay_s", [0.8, 60])
 def test_an_eviction_that_is_cut_off_loses_to_a_persist_at_the_next_coordinator(creation, delay_s):
-    async def story():
+    async def scenario():
         async with volatile(peers={**HEARTBEATS, "peer_timeout_ms": 2500}) as cache:
             one, (first, second, _) = cache.one, replicas_of(cache)
             await write(cache, creation, "EXPIRE k 100")
@@ -306,11 +306,11 @@ def test_an_eviction_that_is_cut_off_loses_to_a_persist_at_the_next_coordinator(
             assert await cache.read_everywhere("TTL k") == {b":-1\r\n"}
             assert one.differences() == []
 
-    run(story())
+    run(scenario())
 
 
 def test_an_eviction_that_all_other_replicas_refuse_is_revoked():
-    async def story():
+    async def scenario():
         async with volatile() as cache:
             first, *others = replicas_of(cache)
             await write(cache, "HSET k f v", "EXPIRE k 100")
@@ -319,4 +319,4 @@ def test_an_eviction_that_all_other_replicas_refuse_is_revoked():
             await nominate(cache, first)
             assert await cache.read_everywhere("HLEN k") == {ONE}
 
-    run(story())
+    run(scenario())

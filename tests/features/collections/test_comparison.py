@@ -78,7 +78,9 @@ class Pair:
     def copy(self, source: int, target: int) -> None:
         """Bring all that one node has to the other one."""
         entries = self.nodes[source].engine.scan(b"", b"\xff" * 16, 100)
-        self.nodes[target].merge_items([(one.digest, one.name, one.value) for one in entries if one.value])
+        self.nodes[target].merge_items(
+            [(entry.digest, entry.name, entry.value) for entry in entries if entry.value]
+        )
 
     def kept(self, number: int) -> CacheEntry:
         found = self.nodes[number].observer.current(self.key, typed.HASH, 0)
@@ -120,52 +122,52 @@ def fields(node: Store) -> set[bytes]:
 
 
 def test_equal_collections_cost_one_message_each_way_for_all_who_ask() -> None:
-    async def story(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         assert await asyncio.gather(*pair.begin(50)) == [True] * 50
         assert (pair.wires[0].sent, pair.wires[1].sent) == (1, 1)
         assert not await pair.ask(need=2)
 
-    tell(story)
+    tell(scenario)
 
 
 def test_news_of_the_other_node_come_with_its_answer() -> None:
-    async def story(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         assert await pair.ask()
         add(pair.nodes[1], b"k", typed.HASH, {b"c": b"3"})
         assert await pair.begin()[0] is False
         assert fields(pair.nodes[0]) == {b"a", b"b", b"c"}
         assert len(pair.kept(0).collection) == 3
 
-    tell(story)
+    tell(scenario)
 
 
 def test_other_node_that_lacks_something_for_long_is_looked_at() -> None:
     """Once it may be a write on its way; the closer look then mends it."""
 
-    async def story(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         assert await pair.ask()
         add(pair.nodes[0], b"k", typed.HASH, {b"d": b"4"})
         assert [await pair.ask(), await pair.ask()] == [True, False]
         pair.copy(0, 1)
         assert await pair.ask()
 
-    tell(story)
+    tell(scenario)
 
 
 @pytest.mark.parametrize(
     "answer", [None, b"", b"\x91\x90", b"\x91\x91\x94\x02\x01\x01\x91\x93\xc4\x00\xc4\x00\xc4\x00"]
 )
 def test_silence_and_nonsense_are_no_agreement(answer: bytes | None) -> None:
-    async def story(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         pair.wires[1].distort = lambda payload: answer
         assert not await pair.ask()
         assert fields(pair.nodes[0]) == {b"a", b"b"}
 
-    tell(story)
+    tell(scenario)
 
 
 def test_broken_link_ends_the_wait_at_once() -> None:
-    async def story(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         pair.wires[0].distort = lambda payload: None
         asked = asyncio.ensure_future(pair.ask())
         for _ in range(3):
@@ -176,18 +178,18 @@ def test_broken_link_ends_the_wait_at_once() -> None:
         assert not await asked
         assert asyncio.get_running_loop().time() == began
 
-    tell(story)
+    tell(scenario)
 
 
 def test_malformed_questions_get_no_answer_and_harm_nobody(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         handler = pair.wires[1].handlers[int(Kind.NEWS)]
         handler([(NodeId("bad"), Frame(Kind.NEWS, 1, b"\xc1"))])
         assert (pair.wires[1].sent, Kind.NEWS | REPLY in pair.wires[0].handlers) == (0, True)
         assert "node bad sent a malformed request" in caplog.text
         assert await pair.ask()
 
-    tell(story)
+    tell(scenario)
 
 
 def test_element_of_another_key_is_none_of_this_one() -> None:

@@ -13,7 +13,7 @@ from sadik.node.buckets.registry import ELEMENTS, BucketProperties
 from tests.api.node_reports import overview_of
 from tests.commands.nodes import Caller, Nodes, Words, done, serving, slow_link
 from tests.mutants import endings
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 ADDS = {
     "hash": lambda key, name: ["HSET", key, name, "v"],
@@ -129,7 +129,7 @@ def test_keys_that_are_kept_alive_lose_nothing_while_each_node_is_away_in_turn(h
 
 
 def test_a_replica_with_an_outdated_expiry_coordinates_writes() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             counters = [f"c{i}" for i in range(12)]
             caller = nodes.caller("n1")
@@ -150,11 +150,11 @@ def test_a_replica_with_an_outdated_expiry_coordinates_writes() -> None:
                 assert await nodes.caller(name)("MGET", *counters) == ["8"] * len(counters)
                 assert await lengths(nodes.caller(name)) == dict.fromkeys(ADDS, 6)
 
-    run(story())
+    run(scenario())
 
 
 def test_expired_elements_go_once_a_majority_has_confirmed_the_expiry() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await fill(nodes.caller("n1"), 5)
             await done(nodes.caller("n1"), [["EXPIRE", kind, 4] for kind in ADDS])
@@ -166,11 +166,11 @@ def test_expired_elements_go_once_a_majority_has_confirmed_the_expiry() -> None:
             await nodes.pass_s(10)
             assert stored_elements(nodes, "n3") == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_that_has_removed_a_living_collection_fetches_it_before_another_node_may_stop() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await fill(nodes.caller("n1"), 5)
@@ -186,13 +186,13 @@ def test_a_replica_that_has_removed_a_living_collection_fetches_it_before_anothe
             await nodes.terminate("n1")
             assert await lengths(nodes.caller("n2")) == dict.fromkeys(ADDS, 5)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_with_an_outdated_expiry_hands_over_its_elements() -> None:
     """An exchange must not leave out elements that may only seem to have expired."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             caller, node = nodes.caller("n1"), nodes.node("n1")
             await done(caller, [["HSET", "k", "f", "v"], ["PEXPIRE", "k", 4000]])
@@ -202,7 +202,7 @@ def test_a_replica_with_an_outdated_expiry_hands_over_its_elements() -> None:
             (field,) = node.engine.scan(b"", b"\xff" * 16, 9, 1 << 20, space)
             assert node.collector.without_purgeable(field.name, field.value) == field.value
 
-    run(story())
+    run(scenario())
 
 
 # Stamps that lie after the expiry.
@@ -241,7 +241,7 @@ def test_an_expiry_ends_what_a_fast_clock_has_stamped_after_it(bucket: str, *, i
 
 
 def test_the_time_to_live_of_a_bucket_ends_what_a_fast_clock_has_stamped_after_it() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=100))
             await nodes.pass_s(3)
@@ -255,12 +255,12 @@ def test_the_time_to_live_of_a_bucket_ends_what_a_fast_clock_has_stamped_after_i
             await done(caller, [add(kind, "new") for kind, add in ADDS.items()])
             assert await lengths(caller) == dict.fromkeys(ADDS, 1)
 
-    run(story())
+    run(scenario())
 
 
 def test_an_expiry_ends_an_element_of_a_clock_that_only_a_larger_bound_allows() -> None:
-    async def story() -> None:
-        async with cluster(3, limits={"clock_offset_max_ms": 5000}) as nodes:
+    async def scenario() -> None:
+        async with Cluster(3, limits={"clock_offset_max_ms": 5000}) as nodes:
             (key,) = nodes.keys_of(["n1"])
             first, second, _ = (Caller(nodes, name) for name in nodes.names)
             await first("HSET", key, "old", 1)
@@ -273,7 +273,7 @@ def test_an_expiry_ends_an_element_of_a_clock_that_only_a_larger_bound_allows() 
             assert await first("HSET", key, "new", 1) == 1
             assert await first("HKEYS", key) == ["new"]
 
-    run(story())
+    run(scenario())
 
 
 # Elements beside a delete.
@@ -281,7 +281,7 @@ def test_an_expiry_ends_an_element_of_a_clock_that_only_a_larger_bound_allows() 
 
 @pytest.mark.parametrize("size", [3, 3000])
 def test_a_delete_ends_an_acknowledged_element_of_a_fast_clock_that_its_coordinator_lacks(size: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
             await nodes.caller("n1")("HSET", key, *(word for i in range(size) for word in (i, i)))
@@ -293,7 +293,7 @@ def test_a_delete_ends_an_acknowledged_element_of_a_fast_clock_that_its_coordina
             await nodes.pass_s(1)
             assert await nodes.caller("n3")("HGETALL", key) in ([], {})
 
-    run(story())
+    run(scenario())
 
 
 async def add_beside_delete(kind: str, end: str, look: str) -> None:
@@ -332,7 +332,7 @@ def test_an_element_that_a_client_has_missed_after_a_delete_never_comes_back(
 
 @pytest.mark.parametrize("end", [["DEL"], ["PEXPIRE", 0], ["PEXPIRE", 1]])
 def test_a_delete_ends_an_earlier_element_that_its_coordinator_lacks(end: list[Any]) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             keys = [f"k{i}" for i in range(12)]
             await done(nodes.caller("n2"), [["HSET", key, "first", "v"] for key in keys])
@@ -346,13 +346,13 @@ def test_a_delete_ends_an_earlier_element_that_its_coordinator_lacks(end: list[A
             await done(caller, [["HSET", key, "next", "v"] for key in keys])
             assert await done(caller, [["HKEYS", key] for key in keys]) == [["next"]] * len(keys)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_large_collection_goes_on_with_an_element_that_is_newer_than_its_delete() -> None:
     """The search at the merge gives up, and the removal of the hidden elements finds the element."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             for life in nodes.lives.values():
                 life.node.store.on_ended = lambda digests: None
@@ -368,11 +368,11 @@ def test_a_large_collection_goes_on_with_an_element_that_is_newer_than_its_delet
             for name in nodes.names:
                 assert await nodes.caller(name)("SMEMBERS", "k") == ["newer"]
 
-    run(story())
+    run(scenario())
 
 
 def test_the_elements_of_a_kind_that_has_lost_do_not_come_back_with_that_kind() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await nodes.pass_s(3)
@@ -385,13 +385,13 @@ def test_the_elements_of_a_kind_that_has_lost_do_not_come_back_with_that_kind() 
             assert await done(caller, [["HDEL", "k", "f"], ["EXISTS", "k"]]) == [1, 0]
             assert await done(caller, [["SADD", "k", "new"], ["SMEMBERS", "k"]]) == [1, ["new"]]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_delete_of_the_other_side_leaves_no_element_hidden() -> None:
     """The newer element shows once the hints are delivered, so the next DEL removes it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             caller = nodes.caller("n2")
@@ -407,11 +407,11 @@ def test_a_delete_of_the_other_side_leaves_no_element_hidden() -> None:
             await nodes.collect(0.25)
             assert await caller("EXISTS", *ADDS) == await caller("DBSIZE") == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_an_element_that_is_newer_than_a_delete_has_the_time_to_live_of_its_bucket() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(
                 BUCKET, BucketProperties(r=1, w=1, ttl_ms=20_000)
@@ -429,7 +429,7 @@ def test_an_element_that_is_newer_than_a_delete_has_the_time_to_live_of_its_buck
             assert await caller("EXISTS", "k") == 0
             assert [stored_elements(nodes, name) for name in nodes.names] == [0, 0, 0]
 
-    run(story())
+    run(scenario())
 
 
 # Long trims.
@@ -442,7 +442,7 @@ def test_an_element_that_is_newer_than_a_delete_has_the_time_to_live_of_its_buck
 def test_a_long_trim_leaves_what_the_other_side_of_a_split_has_added(
     trim: list[Any], *, is_healed: bool
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await nodes.pass_s(3)
@@ -461,7 +461,7 @@ def test_a_long_trim_leaves_what_the_other_side_of_a_split_has_added(
             for name in nodes.names:
                 assert await nodes.caller(name)("ZSCORE", "jobs", "tomorrow") is not None
 
-    run(story())
+    run(scenario())
 
 
 # Planted bugs.

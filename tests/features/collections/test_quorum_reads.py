@@ -14,18 +14,20 @@ from sadik.errors import QuorumMissed, SadikError, WrongType
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
-from tests.node.cluster import BUCKET, Cluster, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 
-async def command(one: Cluster, name: str, *arguments: bytes) -> bytes:
-    return await one.connect(name).call(*arguments)
+async def command(cluster: Cluster, name: str, *arguments: bytes) -> bytes:
+    return await cluster.connect(name).call(*arguments)
 
 
-async def members(one: Cluster, name: str, key: bytes, kind: int = typed.HASH, **options: Any) -> dict | None:
+async def members(
+    cluster: Cluster, name: str, key: bytes, kind: int = typed.HASH, **options: Any
+) -> dict | None:
     """What a node says is in a collection."""
-    asked = one.members(name, key, kind, options=RequestOptions(**options))
+    asked = cluster.members(name, key, kind, options=RequestOptions(**options))
     task = asyncio.ensure_future(asked)
-    await one.wait_until(task.done)
+    await cluster.wait_until(task.done)
     found = task.result()
     return None if found is None else dict(found.items())
 
@@ -35,133 +37,135 @@ def fields(first: int, stop: int, value: bytes = b"v") -> list[bytes]:
 
 
 def test_every_node_knows_the_whole_collection():
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert await members(one, "n1", b"h") is None
-            assert await command(one, "n1", b"HSET", b"h", *fields(0, 700)) == b":700\r\n"
-            for name in one.names:
-                assert await members(one, name, b"h") == {b"f%d" % i: b"v" for i in range(700)}
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert await members(cluster, "n1", b"h") is None
+            assert await command(cluster, "n1", b"HSET", b"h", *fields(0, 700)) == b":700\r\n"
+            for name in cluster.names:
+                assert await members(cluster, name, b"h") == {b"f%d" % i: b"v" for i in range(700)}
             # From here on it is in memory.
-            await command(one, "n2", b"HSET", b"h", b"f1", b"new", b"more", b"1")
-            await command(one, "n3", b"HDEL", b"h", b"f2")
+            await command(cluster, "n2", b"HSET", b"h", b"f1", b"new", b"more", b"1")
+            await command(cluster, "n3", b"HDEL", b"h", b"f2")
             expected = {b"f%d" % i: b"v" for i in range(700) if i != 2} | {b"f1": b"new", b"more": b"1"}
-            for name in one.names:
-                assert await members(one, name, b"h") == expected
-            await command(one, "n1", b"DEL", b"h")
-            assert [await members(one, name, b"h") for name in one.names] == [None] * 3
-            await command(one, "n1", b"HSET", b"h", b"a", b"b")
-            assert [await members(one, name, b"h") for name in one.names] == [{b"a": b"b"}] * 3
+            for name in cluster.names:
+                assert await members(cluster, name, b"h") == expected
+            await command(cluster, "n1", b"DEL", b"h")
+            assert [await members(cluster, name, b"h") for name in cluster.names] == [None] * 3
+            await command(cluster, "n1", b"HSET", b"h", b"a", b"b")
+            assert [await members(cluster, name, b"h") for name in cluster.names] == [{b"a": b"b"}] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_what_one_replica_has_missed_is_read_and_repaired():
-    async def story() -> None:
-        async with cluster(3) as one:
-            await command(one, "n1", b"HSET", b"h", *fields(0, 500))
-            assert len(await members(one, "n3", b"h") or {}) == 500
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await command(cluster, "n1", b"HSET", b"h", *fields(0, 500))
+            assert len(await members(cluster, "n3", b"h") or {}) == 500
             # Behind its back, as after a write that never reached it.
-            node = one.node("n3")
+            node = cluster.node("n3")
             lost = [entry for entry in node.engine.scan(b"", b"\xff" * 16, 10_000) if b"f1" in entry.name]
             node.store.remove(lost)
             assert len(lost) == 111
-            assert len(await members(one, "n3", b"h", r=1) or {}) == 389
-            assert len(await members(one, "n3", b"h") or {}) == 500
-            assert len(await members(one, "n3", b"h", r=1) or {}) == 500
+            assert len(await members(cluster, "n3", b"h", r=1) or {}) == 389
+            assert len(await members(cluster, "n3", b"h") or {}) == 500
+            assert len(await members(cluster, "n3", b"h", r=1) or {}) == 500
             node.store.remove(lost)
-            assert len(await members(one, "n1", b"h", r=3) or {}) == 500
-            await one.wait_until(one.equal, "the other one is repaired")
+            assert len(await members(cluster, "n1", b"h", r=3) or {}) == 500
+            await cluster.wait_until(cluster.equal, "the other one is repaired")
 
-    run(story())
+    run(scenario())
 
 
 def test_what_collection_takes_away_is_no_loss():
-    async def story() -> None:
-        async with cluster(3) as one:
-            node, digest = one.node("n1"), one.digest(b"h")
-            await command(one, "n1", b"HSET", b"h", *fields(0, 10))
-            assert len(await members(one, "n1", b"h") or {}) == 10
-            await command(one, "n1", b"HDEL", b"h", b"f3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            node, digest = cluster.node("n1"), cluster.digest(b"h")
+            await command(cluster, "n1", b"HSET", b"h", *fields(0, 10))
+            assert len(await members(cluster, "n1", b"h") or {}) == 10
+            await command(cluster, "n1", b"HDEL", b"h", b"f3")
             node.store.remove(
                 [entry for entry in node.engine.scan(b"", b"\xff" * 16, 99) if b"f3" in entry.name]
             )
             kept = node.collections.cache.get(digest)
-            assert len(await members(one, "n1", b"h") or {}) == 9
+            assert len(await members(cluster, "n1", b"h") or {}) == 9
             # It was neither read again nor compared by parts.
             assert kept is not None
             assert kept is node.collections.cache.get(digest)
             assert kept.collection.record is not None
             assert kept.known.incarnation
 
-    run(story())
+    run(scenario())
 
 
 def test_keys_with_tags():
-    async def story() -> None:
-        async with cluster(3) as one:
-            node = one.node("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            node = cluster.node("n1")
             await node.bucket_changes.set_properties(BUCKET, BucketProperties(tags=True))
-            await one.wait_until(lambda: all(one.node(n).buckets.properties(BUCKET).tags for n in one.names))
+            await cluster.wait_until(
+                lambda: all(cluster.node(n).buckets.properties(BUCKET).tags for n in cluster.names)
+            )
             for key in (b"{t}a", b"{t}b"):
-                await command(one, "n1", b"HSET", key, *fields(0, 50, key))
+                await command(cluster, "n1", b"HSET", key, *fields(0, 50, key))
             lost = [entry for entry in node.engine.scan(b"", b"\xff" * 16, 10_000) if b"f1" in entry.name]
             node.store.remove(lost)
-            for name in one.names:
+            for name in cluster.names:
                 for key in (b"{t}a", b"{t}b"):
-                    assert await members(one, name, key) == {b"f%d" % i: key for i in range(50)}
+                    assert await members(cluster, name, key) == {b"f%d" % i: key for i in range(50)}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_holds_no_replica_asks_those_that_do():
-    async def story() -> None:
-        async with cluster(5) as one:
-            first, _, _, _, last = one.preference(b"h")
-            await command(one, first, b"HSET", b"h", *fields(0, 100))
-            assert await members(one, last, b"h") == {b"f%d" % i: b"v" for i in range(100)}
-            assert len(one.node(last).collections.cache) == 0
-            assert one.node(last).engine.scan(b"", b"\xff" * 16, 10) == []
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            first, _, _, _, last = cluster.preference(b"h")
+            await command(cluster, first, b"HSET", b"h", *fields(0, 100))
+            assert await members(cluster, last, b"h") == {b"f%d" % i: b"v" for i in range(100)}
+            assert len(cluster.node(last).collections.cache) == 0
+            assert cluster.node(last).engine.scan(b"", b"\xff" * 16, 10) == []
 
-    run(story())
+    run(scenario())
 
 
 def test_fallbacks_tell_what_they_keep():
-    async def story() -> None:
-        async with cluster(5) as one:
-            first, second, third, *others = one.preference(b"h")
-            await command(one, first, b"HSET", b"h", b"old", b"1")
-            one.crash(first)
-            await one.kill(second)
-            assert await command(one, third, b"HSET", b"h", b"new", b"2") == b":1\r\n"
-            assert await members(one, third, b"h") == {b"old": b"1", b"new": b"2"}
-            await one.kill(third)
-            await command(one, others[0], b"HSET", b"h", b"late", b"3")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            first, second, third, *others = cluster.preference(b"h")
+            await command(cluster, first, b"HSET", b"h", b"old", b"1")
+            cluster.crash(first)
+            await cluster.kill(second)
+            assert await command(cluster, third, b"HSET", b"h", b"new", b"2") == b":1\r\n"
+            assert await members(cluster, third, b"h") == {b"old": b"1", b"new": b"2"}
+            await cluster.kill(third)
+            await command(cluster, others[0], b"HSET", b"h", b"late", b"3")
             for name in others:
-                assert await members(one, name, b"h") == {b"new": b"2", b"late": b"3"}
+                assert await members(cluster, name, b"h") == {b"new": b"2", b"late": b"3"}
 
-    run(story())
+    run(scenario())
 
 
 def test_refusals():
-    async def story() -> None:
-        async with cluster(3, limits={"collections_bytes_max": 1 << 20}) as one:
-            await command(one, "n1", b"SET", b"s", b"text")
-            await command(one, "n1", b"HSET", b"h", b"f", b"v")
+    async def scenario() -> None:
+        async with Cluster(3, limits={"collections_bytes_max": 1 << 20}) as cluster:
+            await command(cluster, "n1", b"SET", b"s", b"text")
+            await command(cluster, "n1", b"HSET", b"h", b"f", b"v")
             for key, kind in [(b"s", typed.HASH), (b"h", typed.SET)]:
                 with pytest.raises(WrongType):
-                    await members(one, "n1", key, kind)
+                    await members(cluster, "n1", key, kind)
             for first in range(0, 1200, 100):
-                await command(one, "n1", b"HSET", b"big", *fields(first, first + 100, b"v" * 1000))
-            assert await members(one, "n1", b"big") == {b"f%d" % at: b"v" * 1000 for at in range(1200)}
-            assert one.node("n1").collections.cache.bytes_used < 1 << 20
-            one.crash("n2")
-            one.crash("n3")
-            await one.wait_until(lambda: not one.sees("n1", "n2") and not one.sees("n1", "n3"))
+                await command(cluster, "n1", b"HSET", b"big", *fields(first, first + 100, b"v" * 1000))
+            assert await members(cluster, "n1", b"big") == {b"f%d" % at: b"v" * 1000 for at in range(1200)}
+            assert cluster.node("n1").collections.cache.bytes_used < 1 << 20
+            cluster.crash("n2")
+            cluster.crash("n3")
+            await cluster.wait_until(lambda: not cluster.sees("n1", "n2") and not cluster.sees("n1", "n3"))
             with pytest.raises(SadikError) as caught:
-                await members(one, "n1", b"h")
+                await members(cluster, "n1", b"h")
             assert isinstance(caught.value, QuorumMissed)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -170,9 +174,9 @@ def test_reads_see_every_write_that_was_acknowledged_before_they_began(seed: int
     network with all delays, of which one node is cut off now and then.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(seed)
-        async with cluster(3, seed=seed) as one:
+        async with Cluster(3, seed=seed) as one:
             await command(one, "n1", b"HSET", b"h", b"first", b"1")
             await one.settle()
             one.delay = lambda: rng.choice([0.0001, 0.001, 0.02])
@@ -233,51 +237,51 @@ def test_reads_see_every_write_that_was_acknowledged_before_they_began(seed: int
             one.delay = None
             await one.settle()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_first_read_of_a_whole_collection_waits_for_no_more_than_r_replicas():
-    async def story() -> None:
-        async with cluster(3) as one:
-            await command(one, "n2", b"HSET", b"h", b"f", b"v")
-            await one.wait_until(one.equal)
-            one.cut("n1", "n3")
-            began_s = one.loop.time()
-            assert await members(one, "n1", b"h") == {b"f": b"v"}
-            assert one.loop.time() - began_s < 0.1
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await command(cluster, "n2", b"HSET", b"h", b"f", b"v")
+            await cluster.wait_until(cluster.equal)
+            cluster.cut("n1", "n3")
+            began_s = cluster.loop.time()
+            assert await members(cluster, "n1", b"h") == {b"f": b"v"}
+            assert cluster.loop.time() - began_s < 0.1
 
-    run(story())
+    run(scenario())
 
 
 def test_a_collection_that_replicas_agree_on_is_compared_once_a_read():
-    async def story() -> None:
-        async with cluster(2) as one:
-            await command(one, "n1", b"HSET", b"h", b"f", b"v")
+    async def scenario() -> None:
+        async with Cluster(2) as cluster:
+            await command(cluster, "n1", b"HSET", b"h", b"f", b"v")
             for _ in range(2):
-                await members(one, "n1", b"h")
-            one.delay = lambda: 0.01
-            began_s = one.loop.time()
-            assert await members(one, "n1", b"h") == {b"f": b"v"}
-            assert one.loop.time() - began_s < 0.035
+                await members(cluster, "n1", b"h")
+            cluster.delay = lambda: 0.01
+            began_s = cluster.loop.time()
+            assert await members(cluster, "n1", b"h") == {b"f": b"v"}
+            assert cluster.loop.time() - began_s < 0.035
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_of_a_whole_collection_gives_a_primary_what_it_lacks():
-    async def story() -> None:
-        async with cluster(3) as one:
-            await command(one, "n1", b"HSET", b"h", b"f", b"v")
-            await one.wait_until(one.equal)
-            hear = one.deafen("n3")
-            await command(one, "n1", b"HSET", b"h", b"g", b"v")
-            await one.pass_s(0.01)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await command(cluster, "n1", b"HSET", b"h", b"f", b"v")
+            await cluster.wait_until(cluster.equal)
+            hear = cluster.deafen("n3")
+            await command(cluster, "n1", b"HSET", b"h", b"g", b"v")
+            await cluster.pass_s(0.01)
             hear()
-            assert await members(one, "n1", b"h", r=3) == {b"f": b"v", b"g": b"v"}
-            await one.pass_s(0.01)
-            await one.isolate("n3")
-            assert await members(one, "n3", b"h", r=1) == {b"f": b"v", b"g": b"v"}
+            assert await members(cluster, "n1", b"h", r=3) == {b"f": b"v", b"g": b"v"}
+            await cluster.pass_s(0.01)
+            await cluster.isolate("n3")
+            assert await members(cluster, "n3", b"h", r=1) == {b"f": b"v", b"g": b"v"}
 
-    run(story())
+    run(scenario())
 
 
 WRONG = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
@@ -298,79 +302,79 @@ WRONG = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n
     ],
 )
 def test_commands_on_a_key_whose_elements_are_elsewhere(words, reply, left):
-    async def story():
-        async with cluster(5) as one:
-            first, second, *_, last = one.preference(b"h")
-            await one.connect(second).call(b"HSET", b"h", b"a", b"1", b"b", b"2")
-            await one.wait_until(one.equal)
+    async def scenario():
+        async with Cluster(5) as cluster:
+            first, second, *_, last = cluster.preference(b"h")
+            await cluster.connect(second).call(b"HSET", b"h", b"a", b"1", b"b", b"2")
+            await cluster.wait_until(cluster.equal)
             # Behind its back, as after writes that never reached it.
-            node = one.node(first)
+            node = cluster.node(first)
             node.store.remove(
                 [entry for entry in node.engine.scan(b"", b"\xff" * 16, 9) if b"h\x02" in entry.name]
             )
             sent = words.encode().split(b" ")
             for name in (first, last) if left == b":2\r\n" else (first,):
-                assert await one.connect(name).call(*sent) == reply, name
-            assert await one.connect(second).call(b"HLEN", b"h") == left
+                assert await cluster.connect(name).call(*sent) == reply, name
+            assert await cluster.connect(second).call(b"HLEN", b"h") == left
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("emptying", ["SREM s a b", "SPOP s 9", "SMOVE s t a|SMOVE s t b"])
 def test_a_collection_without_elements_exists_nowhere(emptying):
     """And what begins in its place has no expiry."""
 
-    async def story():
-        async with cluster(5) as one:
-            client = one.connect("n1")
+    async def scenario():
+        async with Cluster(5) as cluster:
+            client = cluster.connect("n1")
             for words in ("SADD s a b", "EXPIRE s 100", *emptying.split("|")):
                 await client.call(*words.encode().split())
-            for name in one.names:
-                assert await one.connect(name).call(b"EXISTS", b"s") == b":0\r\n"
-                assert await one.connect(name).call(b"TYPE", b"s") == b"+none\r\n"
+            for name in cluster.names:
+                assert await cluster.connect(name).call(b"EXISTS", b"s") == b":0\r\n"
+                assert await cluster.connect(name).call(b"TYPE", b"s") == b"+none\r\n"
             assert await client.call(b"SADD", b"s", b"a") == b":1\r\n"
             assert await client.call(b"TTL", b"s") == b":-1\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_fallback_does_not_outrun_a_primary_that_is_up():
-    async def story() -> None:
-        async with cluster(5) as one:
-            behind, knowing, away = one.preference(b"h")[:3]
-            await command(one, behind, b"HSET", b"h", b"old", b"1")
-            await one.settle()
-            roll_back = one.snapshot(behind)
-            await command(one, knowing, b"HSET", b"h", b"new", b"2")
-            await one.settle()
-            await one.isolate(away)
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            behind, knowing, away = cluster.preference(b"h")[:3]
+            await command(cluster, behind, b"HSET", b"h", b"old", b"1")
+            await cluster.settle()
+            roll_back = cluster.snapshot(behind)
+            await command(cluster, knowing, b"HSET", b"h", b"new", b"2")
+            await cluster.settle()
+            await cluster.isolate(away)
             roll_back()
-            requests = one.node(knowing).collection_reader
+            requests = cluster.node(knowing).collection_reader
             here = requests._local_copy
 
             async def slowly(*arguments: Any) -> Any:
-                await one.pass_s(0.01)
+                await cluster.pass_s(0.01)
                 return await here(*arguments)
 
             requests._local_copy = slowly
-            assert await members(one, behind, b"h") == {b"old": b"1", b"new": b"2"}
+            assert await members(cluster, behind, b"h") == {b"old": b"1", b"new": b"2"}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_large_sorted_set_is_loaded_before_its_first_read(monkeypatch):
     monkeypatch.setattr("sadik.features.collections.preloading._RECORDS_MIN", 10_000)
 
-    async def story():
-        async with cluster(1, engine="log") as one:
+    async def scenario():
+        async with Cluster(1, engine="log") as cluster:
             for first in range(0, 12_000, 1000):
-                await command(one, "n1", b"ZADD", b"z", *fields(first, first + 1000, b"1")[::-1])
-                await command(one, "n1", b"HSET", b"h", *fields(first, first + 1000))
-            await one.stop("n1")
-            await one.restart("n1")
-            await one.pass_s(2)
-            cache = one.node("n1").collections.cache
+                await command(cluster, "n1", b"ZADD", b"z", *fields(first, first + 1000, b"1")[::-1])
+                await command(cluster, "n1", b"HSET", b"h", *fields(first, first + 1000))
+            await cluster.stop("n1")
+            await cluster.restart("n1")
+            await cluster.pass_s(2)
+            cache = cluster.node("n1").collections.cache
             assert len(cache) == 1
-            assert (await command(one, "n1", b"ZCARD", b"z"), len(cache)) == (b":12000\r\n", 1)
+            assert (await command(cluster, "n1", b"ZCARD", b"z"), len(cache)) == (b":12000\r\n", 1)
 
-    run(story())
+    run(scenario())

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from tests.network import in_virtual_time
-from tests.node.cluster import cluster
+from tests.node.cluster import Cluster
 
 
 @pytest.mark.parametrize(("add", "read"), [(b"HSET k %b x", b"HKEYS"), (b"SADD k %b", b"SMEMBERS")])
 @in_virtual_time
 async def test_a_fallbacks_element_arrives_after_the_delete(add, read):
-    async with cluster(4) as nodes:
+    async with Cluster(4) as nodes:
         primary, *_, fallback = nodes.preference(b"k")
         near, far = nodes.connect(primary), nodes.connect(fallback)
         await nodes.isolate(fallback)

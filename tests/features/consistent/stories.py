@@ -13,17 +13,17 @@ from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import INTACT
 from sadik.members.layout_change import LayoutChange
 from sadik.node.buckets.registry import BucketProperties
-from tests.node.cluster import BUCKET, EVERYTHING, cluster
+from tests.node.cluster import BUCKET, EVERYTHING, Cluster
 
 UNKNOWN = b"may have been applied"
 
 
 @asynccontextmanager
 async def exact_cluster(count, n=3, **options):
-    async with cluster(count, **options) as one:
-        await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=n, consistent=True))
-        await at_rest(one)
-        yield one
+    async with Cluster(count, **options) as cluster:
+        await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=n, consistent=True))
+        await at_rest(cluster)
+        yield cluster
 
 
 def bucket_at(one, name):

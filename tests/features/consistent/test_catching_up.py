@@ -77,35 +77,35 @@ def test_a_replica_that_was_away_ends_with_the_records_of_the_others(kind, seed,
     monkeypatch.setattr(state_transfer, "PAGE_RECORDS", rng.randint(2, 5))
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", rng.choice((0, 300, 1 << 20)))
 
-    async def story():
-        async with exact_cluster(3, partitions=4, seed=seed) as one:
-            owner, away, third = replicas_of(one, b"k")
+    async def scenario():
+        async with exact_cluster(3, partitions=4, seed=seed) as cluster:
+            owner, away, third = replicas_of(cluster, b"k")
             await until_served(
-                one, owner, "MSET", *(it for key in range(KEYS) for it in (key_of(key), "old"))
+                cluster, owner, "MSET", *(it for key in range(KEYS) for it in (key_of(key), "old"))
             )
             await until_served(
-                one, owner, "HSET", "{k}hash", *(it for key in range(KEYS) for it in (key, "old"))
+                cluster, owner, "HSET", "{k}hash", *(it for key in range(KEYS) for it in (key, "old"))
             )
-            await at_rest(one)
-            before = records_at(one, away)
-            await one.isolate(away)
-            await contents(one, owner)
+            await at_rest(cluster)
+            before = records_at(cluster, away)
+            await cluster.isolate(away)
+            await contents(cluster, owner)
             for words in KINDS[kind](rng):
-                assert not (await until_served(one, owner, *words)).startswith(b"-")
-            await one.pass_s(0.01)
-            expected = await contents(one, owner)
+                assert not (await until_served(cluster, owner, *words)).startswith(b"-")
+            await cluster.pass_s(0.01)
+            expected = await contents(cluster, owner)
             # The owners remove the records that no request can see: first elements, and then their keys.
             for name in (owner, third) * 2:
-                while one.node(name).collect():
+                while cluster.node(name).collect():
                     pass
-            await contents(one, owner)
-            records = records_at(one, third)
+            await contents(cluster, owner)
+            records = records_at(cluster, third)
             assert records != before
             if seed % 2:
-                one.crash(owner)
-            await one.heal()
-            await at_rest(one)
-            assert await contents(one, away) == expected
-            assert records_at(one, away) == records_at(one, third) == records
+                cluster.crash(owner)
+            await cluster.heal()
+            await at_rest(cluster)
+            assert await contents(cluster, away) == expected
+            assert records_at(cluster, away) == records_at(cluster, third) == records
 
-    run(story())
+    run(scenario())

@@ -69,46 +69,46 @@ async def check_only_the_large_one_waits(one, name, large, others):
 @pytest.mark.parametrize("behind", ["candidate", "follower"])
 @pytest.mark.parametrize("place", [0, 2, -1])
 def test_only_the_large_partition_waits_after_its_owner_has_died(behind, place):
-    async def story():
-        async with exact_cluster(3) as one:
-            keys = keys_of_one_term(one)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            keys = keys_of_one_term(cluster)
             large = keys.pop(place)
-            owner, second, third = replicas_of(one, large)
-            await fall_behind(one, second if behind == "candidate" else third, large, keys[1:])
-            one.crash(owner)
-            await one.heal()
-            await check_only_the_large_one_waits(one, second, large, keys)
+            owner, second, third = replicas_of(cluster, large)
+            await fall_behind(cluster, second if behind == "candidate" else third, large, keys[1:])
+            cluster.crash(owner)
+            await cluster.heal()
+            await check_only_the_large_one_waits(cluster, second, large, keys)
             for key in keys[1:]:
-                assert await until_served(one, third, "GET", key) == bulk(b"missed")
-            await at_rest(one)
-            await one.pass_s(5)
-            assert records_at(one, second) == records_at(one, third)
+                assert await until_served(cluster, third, "GET", key) == bulk(b"missed")
+            await at_rest(cluster)
+            await cluster.pass_s(5)
+            assert records_at(cluster, second) == records_at(cluster, third)
             for name in (second, third):
-                firsts = [term.assigned[0] for term in bucket_at(one, name).terms]
+                firsts = [term.assigned[0] for term in bucket_at(cluster, name).terms]
                 assert len(firsts) == len({*firsts}), "the parts are one term again"
 
-    run(story())
+    run(scenario())
 
 
 def test_only_the_large_partition_waits_if_the_follower_that_has_it_dies():
     """A write to the large partition that is under way waits for the copy, because only the owner has it."""
 
-    async def story():
-        async with exact_cluster(3, limits={"request_timeout_ms": 8000}) as one:
-            keys = keys_of_one_term(one)
+    async def scenario():
+        async with exact_cluster(3, limits={"request_timeout_ms": 8000}) as cluster:
+            keys = keys_of_one_term(cluster)
             large = keys.pop(1)
-            owner, second, third = replicas_of(one, large)
-            await fall_behind(one, third, large, [])
-            await one.heal()
-            partition, follower = partition_of(one, large), bucket_at(one, third)
-            await one.wait_until(lambda: isinstance(follower.roles[partition], Following))
-            one.cut(second)
-            write = asyncio.ensure_future(call(one, owner, "HSET", large, "missed", 2))
-            await one.pass_s(0.05)
-            one.crash(second)
-            waits = asyncio.ensure_future(check_only_the_large_one_waits(one, owner, large, keys))
+            owner, second, third = replicas_of(cluster, large)
+            await fall_behind(cluster, third, large, [])
+            await cluster.heal()
+            partition, follower = partition_of(cluster, large), bucket_at(cluster, third)
+            await cluster.wait_until(lambda: isinstance(follower.roles[partition], Following))
+            cluster.cut(second)
+            write = asyncio.ensure_future(call(cluster, owner, "HSET", large, "missed", 2))
+            await cluster.pass_s(0.05)
+            cluster.crash(second)
+            waits = asyncio.ensure_future(check_only_the_large_one_waits(cluster, owner, large, keys))
             assert await write == b":0\r\n"
-            assert records_at(one, owner) == records_at(one, third)
+            assert records_at(cluster, owner) == records_at(cluster, third)
             await waits
 
-    run(story())
+    run(scenario())

@@ -36,137 +36,143 @@ def salvaged(one):
 
 
 def test_a_partition_serves_again_soon_after_its_owner_is_killed():
-    async def story():
-        async with exact_cluster(4) as one:
-            owner = replicas_of(one, b"k")[0]
-            others = [name for name in one.names if name != owner]
-            async with counting(one, others, [b"k"]):
-                await one.pass_s(0.1)
-                one.crash(owner)
-                began = one.loop.time()
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            owner = replicas_of(cluster, b"k")[0]
+            others = [name for name in cluster.names if name != owner]
+            async with counting(cluster, others, [b"k"]):
+                await cluster.pass_s(0.1)
+                cluster.crash(owner)
+                began = cluster.loop.time()
                 for name in others:
-                    await until_served(one, name, "GET", "k")
-                assert one.loop.time() - began < 0.5
+                    await until_served(cluster, name, "GET", "k")
+                assert cluster.loop.time() - began < 0.5
 
-    run(story())
+    run(scenario())
 
 
 def test_a_candidate_that_is_behind_copies_before_it_serves():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            await write_without(one, second, "new")
-            one.crash(owner)
-            await one.heal()
-            assert await until_served(one, second, "GET", "k") == bulk(b"new")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            await write_without(cluster, second, "new")
+            cluster.crash(owner)
+            await cluster.heal()
+            assert await until_served(cluster, second, "GET", "k") == bulk(b"new")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_that_cannot_reach_the_owner_goes_by_way_of_another_one():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, third = replicas_of(one, b"k")
-            await one.isolate(owner, second)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, third = replicas_of(cluster, b"k")
+            await cluster.isolate(owner, second)
             # Both ends of the link are passed over, so the owner changes once.
-            await one.pass_s(6)
-            assert await until_served(one, second, "GET", "k") == b"$-1\r\n"
-            ballot = bucket_at(one, third).hard_state.promised[partition_of(one, b"k")]
+            await cluster.pass_s(6)
+            assert await until_served(cluster, second, "GET", "k") == b"$-1\r\n"
+            ballot = bucket_at(cluster, third).hard_state.promised[partition_of(cluster, b"k")]
             for number, words in enumerate(["INCR k", "INCRBYFLOAT k 1"] * 10, 1):
-                assert (await call(one, second, *words.split())).split()[-1].lstrip(b":") == b"%d" % number
-                await one.pass_s(0.3)
-            assert bucket_at(one, third).hard_state.promised[partition_of(one, b"k")] == ballot
+                assert (await call(cluster, second, *words.split())).split()[-1].lstrip(
+                    b":"
+                ) == b"%d" % number
+                await cluster.pass_s(0.3)
+            assert bucket_at(cluster, third).hard_state.promised[partition_of(cluster, b"k")] == ballot
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("loss", ["wiped", "restored"])
 def test_a_replica_that_has_lost_its_disk_does_not_vote(loss):
     """Together with a replica that is behind it would be a majority without the last write."""
 
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            owner, second, third = replicas_of(one, b"k")
-            await call(one, owner, "SET", "k", "old")
-            await one.stop(second)
-            old = one.disks[second].fork()
-            await one.restart(second)
-            await at_rest(one)
-            await write_without(one, third, "new")
-            one.crash(second)
-            await one.isolate(owner, third)
-            one.network.heal()
-            one.cut(owner)
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            owner, second, third = replicas_of(cluster, b"k")
+            await call(cluster, owner, "SET", "k", "old")
+            await cluster.stop(second)
+            old = cluster.disks[second].fork()
+            await cluster.restart(second)
+            await at_rest(cluster)
+            await write_without(cluster, third, "new")
+            cluster.crash(second)
+            await cluster.isolate(owner, third)
+            cluster.network.heal()
+            cluster.cut(owner)
             if loss == "restored":
-                config = one.configs[second]
-                one.configs[second] = replace(config, storage=replace(config.storage, accept_loss=True))
-            await one.restart(second, files=old if loss == "restored" else SimFiles(), agreed=False)
-            await one.pass_s(5)
-            assert (await call(one, third, "GET", "k")).startswith(b"-UNAVAILABLE")
-            await one.heal()
-            await at_rest(one)
-            one.crash(owner)
-            assert await until_served(one, third, "GET", "k") == bulk(b"new")
-            assert salvaged(one) == 0
+                config = cluster.configs[second]
+                cluster.configs[second] = replace(config, storage=replace(config.storage, accept_loss=True))
+            await cluster.restart(second, files=old if loss == "restored" else SimFiles(), agreed=False)
+            await cluster.pass_s(5)
+            assert (await call(cluster, third, "GET", "k")).startswith(b"-UNAVAILABLE")
+            await cluster.heal()
+            await at_rest(cluster)
+            cluster.crash(owner)
+            assert await until_served(cluster, third, "GET", "k") == bulk(b"new")
+            assert salvaged(cluster) == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_a_partition_goes_on_from_the_last_copy_and_says_so(caplog):
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            await call(one, "n1", "SET", "k", "v")
-            await at_rest(one)
-            one.crash("n2")
-            one.crash("n3")
-            one.cut("n1")
-            await one.wait_until(lambda: not owners_of(one, b"k") and not bucket_at(one, "n1").terms)
-            one.network.heal()
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            await call(cluster, "n1", "SET", "k", "v")
+            await at_rest(cluster)
+            cluster.crash("n2")
+            cluster.crash("n3")
+            cluster.cut("n1")
+            await cluster.wait_until(
+                lambda: not owners_of(cluster, b"k") and not bucket_at(cluster, "n1").terms
+            )
+            cluster.network.heal()
             for name in ("n2", "n3"):
-                await one.restart(name, files=SimFiles(), agreed=False)
-            await at_rest(one)
-            assert await call(one, "n3", "GET", "k") == bulk(b"v")
-            assert salvaged(one) >= 16
+                await cluster.restart(name, files=SimFiles(), agreed=False)
+            await at_rest(cluster)
+            assert await call(cluster, "n3", "GET", "k") == bulk(b"v")
+            assert salvaged(cluster) >= 16
 
     with caplog.at_level(logging.WARNING, "sadik.exact"):
-        run(story())
+        run(scenario())
     assert "may lack acknowledged writes" in caplog.text
 
 
 def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged():
-    async def story():
-        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as one:
-            async with counting(one, one.names, [b"a", b"b", b"c"]):
+    async def scenario():
+        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
+            async with counting(cluster, cluster.names, [b"a", b"b", b"c"]):
                 for seed in range(3):
-                    await one.pass_s(0.5)
-                    disks = {name: one.crash(name) for name in one.names}
+                    await cluster.pass_s(0.5)
+                    disks = {name: cluster.crash(name) for name in cluster.names}
                     for name, disk in disks.items():
                         disk.power_cut(random.Random(seed))
-                        await one.restart(name, files=disk, agreed=False)
-                    await at_rest(one, under_load=True)
-            assert salvaged(one) == 0
+                        await cluster.restart(name, files=disk, agreed=False)
+                    await at_rest(cluster, under_load=True)
+            assert salvaged(cluster) == 0
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("sync", ["interval", "never"])
 @pytest.mark.parametrize("words", ["INCR k", "INCRBYFLOAT k 1"])
 def test_a_power_cut_of_the_only_follower_with_the_last_writes_loses_none(sync, words):
-    async def story():
-        async with exact_cluster(3, engine="log", storage={"sync": sync, "sync_interval_ms": 60_000}) as one:
-            owner, second, third = replicas_of(one, b"k")
+    async def scenario():
+        async with exact_cluster(
+            3, engine="log", storage={"sync": sync, "sync_interval_ms": 60_000}
+        ) as cluster:
+            owner, second, third = replicas_of(cluster, b"k")
             for number in range(20):
                 if number == 10:
-                    await one.isolate(third)
-                    await one.node(second).sync.on_disk(one.node(second).store.ticket_last)
-                assert not (await call(one, owner, *words.split())).startswith(b"-")
-            one.crash(owner)
-            one.crash(second).power_cut(random.Random(1))
-            one.network.heal()
-            await one.restart(second)
-            assert await until_served(one, third, "GET", "k") == bulk(b"20")
+                    await cluster.isolate(third)
+                    await cluster.node(second).sync.on_disk(cluster.node(second).store.ticket_last)
+                assert not (await call(cluster, owner, *words.split())).startswith(b"-")
+            cluster.crash(owner)
+            cluster.crash(second).power_cut(random.Random(1))
+            cluster.network.heal()
+            await cluster.restart(second)
+            assert await until_served(cluster, third, "GET", "k") == bulk(b"20")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -178,27 +184,27 @@ def test_a_power_cut_of_the_only_follower_with_the_last_writes_loses_none(sync, 
     ],
 )
 def test_an_answer_waits_for_the_disks_unless_the_nodes_are_told_otherwise(storage, waits):
-    async def story():
-        async with exact_cluster(3, engine="log", storage=storage) as one:
-            for life in one.lives.values():
+    async def scenario():
+        async with exact_cluster(3, engine="log", storage=storage) as cluster:
+            for life in cluster.lives.values():
                 life.worker.delay_s = 0.1
-            began = one.loop.time()
-            assert await call(one, "n1", "SET", "k", "v") == OK
-            assert (one.loop.time() - began >= 0.1) == waits
-            await one.pass_s(0.5)
-            began = one.loop.time()
-            assert await call(one, "n1", "GET", "k") == bulk(b"v")
-            assert one.loop.time() - began < 0.1
+            began = cluster.loop.time()
+            assert await call(cluster, "n1", "SET", "k", "v") == OK
+            assert (cluster.loop.time() - began >= 0.1) == waits
+            await cluster.pass_s(0.5)
+            began = cluster.loop.time()
+            assert await call(cluster, "n1", "GET", "k") == bulk(b"v")
+            assert cluster.loop.time() - began < 0.1
 
-    run(story())
+    run(scenario())
 
 
 def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
     """Such a node would store the promise, and later ask all replicas whether it may remove its copy."""
 
-    async def story():
-        async with exact_cluster(5) as one:
-            buckets = [bucket_at(one, name) for name in one.names[1:]]
+    async def scenario():
+        async with exact_cluster(5) as cluster:
+            buckets = [bucket_at(cluster, name) for name in cluster.names[1:]]
 
             def foreign_promises():
                 return [
@@ -209,8 +215,8 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
                 ]
 
             before = foreign_promises()
-            one.crash(one.names[0])
-            await one.pass_s(1)
+            cluster.crash(cluster.names[0])
+            await cluster.pass_s(1)
             assert all(
                 bucket.routes()[at] not in (None, "n1")
                 for bucket in buckets
@@ -218,24 +224,24 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
             )
             assert foreign_promises() == before
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("lag_s", "limit_s"), [(0, 0.015), (0.02, 0.1)])
 @pytest.mark.parametrize("phase_ms", range(0, 50, 7))
 def test_a_handover_waits_neither_for_a_tick_nor_long_for_a_late_follower(phase_ms, lag_s, limit_s):
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, heir, third = replicas_of(one, b"k")
-            partition = partition_of(one, b"k")
-            await one.pass_s(3 + phase_ms / 1000)
-            one.delay = lambda: 0.001
-            following = bucket_at(one, third).roles[partition]
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, heir, third = replicas_of(cluster, b"k")
+            partition = partition_of(cluster, b"k")
+            await cluster.pass_s(3 + phase_ms / 1000)
+            cluster.delay = lambda: 0.001
+            following = bucket_at(cluster, third).roles[partition]
             if lag_s:
-                following._on_end = partial(one.loop.call_later, lag_s, following._on_end)
-            bucket_at(one, heir).degraded = bucket_at(one, third).degraded = {owner}
-            bucket_at(one, owner).resign()
-            await one.pass_s(limit_s)
-            assert bucket_at(one, heir).routes()[partition] in bucket_at(one, heir).terms
+                following._on_end = partial(cluster.loop.call_later, lag_s, following._on_end)
+            bucket_at(cluster, heir).degraded = bucket_at(cluster, third).degraded = {owner}
+            bucket_at(cluster, owner).resign()
+            await cluster.pass_s(limit_s)
+            assert bucket_at(cluster, heir).routes()[partition] in bucket_at(cluster, heir).terms
 
-    run(story())
+    run(scenario())

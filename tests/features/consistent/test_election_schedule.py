@@ -51,85 +51,88 @@ def work(monkeypatch):
     ("nodes", "n", "down"), [(1, 1, 0), (3, 3, 0), (5, 3, 0), (3, 3, 1), (2, 2, 1), (3, 3, 2), (5, 5, 3)]
 )
 def test_a_bucket_without_requests_does_nothing_and_wakes_up(nodes, n, down, work):
-    async def story():
-        async with exact_cluster(nodes, n=n, engine="log") as one:
-            assert await call(one, "n1", "SET", "k", "v") == OK
-            gone = one.names[nodes - down :]
+    async def scenario():
+        async with exact_cluster(nodes, n=n, engine="log") as cluster:
+            assert await call(cluster, "n1", "SET", "k", "v") == OK
+            gone = cluster.names[nodes - down :]
             for name in gone:
-                one.crash(name)
-            await one.pass_s(8)
+                cluster.crash(name)
+            await cluster.pass_s(8)
             work.clear()
-            await one.pass_s(5)
+            await cluster.pass_s(5)
             assert not work
             for name in gone:
-                await one.restart(name, agreed=False)
-            await at_rest(one, within_s=5)
-            assert await call(one, "n1", "GET", "k") == bulk(b"v")
+                await cluster.restart(name, agreed=False)
+            await at_rest(cluster, within_s=5)
+            assert await call(cluster, "n1", "GET", "k") == bulk(b"v")
 
-    run(story())
+    run(scenario())
 
 
 def test_an_election_that_fails_again_and_again_becomes_rare(work):
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            assert await call(one, "n1", "SET", "k", "v") == OK
-            one.crash("n2")
-            one.crash("n3")
-            await one.restart("n2", files=SimFiles())
-            await one.pass_s(12)
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            assert await call(cluster, "n1", "SET", "k", "v") == OK
+            cluster.crash("n2")
+            cluster.crash("n3")
+            await cluster.restart("n2", files=SimFiles())
+            await cluster.pass_s(12)
             work.clear()
-            await one.pass_s(12)
+            await cluster.pass_s(12)
             assert 0 < work["elections"] <= 2 * 4
-            await one.restart("n3")
-            assert await until_served(one, "n2", "GET", "k", within_s=2) == bulk(b"v")
+            await cluster.restart("n3")
+            assert await until_served(cluster, "n2", "GET", "k", within_s=2) == bulk(b"v")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_holds_few_elections_at_once_and_each_bucket_gets_its_turn():
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
             for number in range(15):
-                await one.node("n1").bucket_changes.set_properties(
+                await cluster.node("n1").bucket_changes.set_properties(
                     b"b%d" % number, BucketProperties(consistent=True)
                 )
-            for name in one.names:
-                await one.stop(name)
-            one.delay = lambda: 0.01
-            for name in one.names:
-                await one.restart(name, agreed=False)
-            nodes = [one.node(name).strong.buckets.values() for name in one.names]
+            for name in cluster.names:
+                await cluster.stop(name)
+            cluster.delay = lambda: 0.01
+            for name in cluster.names:
+                await cluster.restart(name, agreed=False)
+            nodes = [cluster.node(name).strong.buckets.values() for name in cluster.names]
             at_once = set()
 
             def are_served():
                 at_once.update(sum(len(bucket.elections) for bucket in buckets) for buckets in nodes)
                 return all(None not in bucket.routes() for buckets in nodes for bucket in buckets)
 
-            await one.wait_until(are_served, within_s=3)
+            await cluster.wait_until(are_served, within_s=3)
             assert max(at_once) == 4
 
-    run(story())
+    run(scenario())
 
 
 def test_a_follower_hears_that_it_is_dropped_once_the_link_has_room(monkeypatch):
     """The follower would send its requests to a node that is no owner any more."""
     send = ReplicaSession.send
 
-    async def story():
-        async with exact_cluster(3) as one:
-            follower, partition = bucket_at(one, replicas_of(one, b"k")[1]), partition_of(one, b"k")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            follower, partition = (
+                bucket_at(cluster, replicas_of(cluster, b"k")[1]),
+                partition_of(cluster, b"k"),
+            )
             following = follower.roles[partition]
             assert isinstance(following, Following)
-            for name in one.names:
-                monkeypatch.setattr(bucket_at(one, name), "_may_elect", lambda: False)
+            for name in cluster.names:
+                monkeypatch.setattr(bucket_at(cluster, name), "_may_elect", lambda: False)
             with monkeypatch.context() as full:
                 full.setattr(
                     ReplicaSession, "send", lambda talk, it: not isinstance(it, End) and send(talk, it)
                 )
-                term_of(one, b"k").close("a test")
-                await one.pass_s(0.2)
+                term_of(cluster, b"k").close("a test")
+                await cluster.pass_s(0.2)
                 assert follower.roles[partition] is following
-            await one.pass_s(0.2)
+            await cluster.pass_s(0.2)
             assert follower.roles[partition] is None
 
-    run(story())
+    run(scenario())

@@ -115,12 +115,14 @@ def test_requests_without_a_majority_fail_soon_and_truthfully_when_their_term_en
 ):
     rng = random.Random(f"{ending} {timeout_ms} {seed}")
 
-    async def story():
-        async with exact_cluster(4, spares=1, partitions=8, limits={"request_timeout_ms": timeout_ms}) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            assert await call(one, owner, "SET", "k", "confirmed") == OK
-            await one.pass_s(rng.choice((0.1, 2.5)))
-            term, waiting = term_of(one, b"k"), {}
+    async def scenario():
+        async with exact_cluster(
+            4, spares=1, partitions=8, limits={"request_timeout_ms": timeout_ms}
+        ) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            assert await call(cluster, owner, "SET", "k", "confirmed") == OK
+            await cluster.pass_s(rng.choice((0.1, 2.5)))
+            term, waiting = term_of(cluster, b"k"), {}
             with monkeypatch.context() as patch:
                 on_round, ballot = Following._on_round, term.cursor.ballot
                 patch.setattr(
@@ -129,24 +131,26 @@ def test_requests_without_a_majority_fail_soon_and_truthfully_when_their_term_en
                 for number, text in enumerate(rng.sample(WRITES + READS, len(WRITES + READS))):
                     # A node that forwards a read would repeat it at the next owner.
                     name = rng.choice((owner, second)) if text in WRITES else owner
-                    waiting[text, b"{k}key%d" % number] = send(one, name, text, b"{k}key%d" % number)
+                    waiting[text, b"{k}key%d" % number] = send(cluster, name, text, b"{k}key%d" % number)
                     await asyncio.sleep(rng.choice((0, 0.002)))
-                await one.pass_s(rng.choice((0.05, 0.3)))
+                await cluster.pass_s(rng.choice((0.05, 0.3)))
                 assert all(len(client.replies()) < count for client, count in waiting.values())
-                await ENDINGS[ending](one, owner, second)
-                await one.wait_until(
+                await ENDINGS[ending](cluster, owner, second)
+                await cluster.wait_until(
                     lambda: all(len(client.replies()) == count for client, count in waiting.values()),
                     "all requests have their answers",
                     within_s=1 + NO_MAJORITY_NS / 1e9,
                 )
-                await one.wait_until(lambda: term.is_closed, "the term ends", within_s=NO_MAJORITY_NS / 1e9)
-            await one.heal()
+                await cluster.wait_until(
+                    lambda: term.is_closed, "the term ends", within_s=NO_MAJORITY_NS / 1e9
+                )
+            await cluster.heal()
             for (text, key), (client, _) in waiting.items():
                 reply = client.replies()[-1]
                 assert reply.startswith(b"-UNAVAILABLE"), (text, reply)
                 if UNKNOWN not in reply:
-                    assert await until_served(one, second, "EXISTS", key) == b":0\r\n", (text, reply)
+                    assert await until_served(cluster, second, "EXISTS", key) == b":0\r\n", (text, reply)
                 assert UNKNOWN in reply or text in READS
-            assert b"confirmed" in await until_served(one, second, "GET", "k")
+            assert b"confirmed" in await until_served(cluster, second, "GET", "k")
 
-    run(story())
+    run(scenario())

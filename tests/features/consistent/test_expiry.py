@@ -28,76 +28,76 @@ from tests.node.cluster import run
     ],
 )
 def test_a_key_that_was_seen_expired_stays_gone_when_clocks_go_back(write, read, nothing):
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            await call(one, owner, *write.split())
-            assert await call(one, owner, "EXPIRE", "k", 600) == b":1\r\n"
-            one.set_clocks(1)
-            assert await call(one, second, *read.split()) == nothing
-            one.crash(owner)
-            one.set_clocks(0)
-            assert await until_served(one, second, *read.split()) == nothing
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            await call(cluster, owner, *write.split())
+            assert await call(cluster, owner, "EXPIRE", "k", 600) == b":1\r\n"
+            cluster.set_clocks(1)
+            assert await call(cluster, second, *read.split()) == nothing
+            cluster.crash(owner)
+            cluster.set_clocks(0)
+            assert await until_served(cluster, second, *read.split()) == nothing
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_whose_clock_is_ahead_drops_no_lock():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            assert await call(one, owner, "SET", "k", "mine", "NX", "EX", 600) == OK
-            one.lives[second].clock.offset_ms = 3_600_000
-            await one.pass_s(3)
-            assert await call(one, second, "GETRANGE", "k", 0, -1) == bulk(b"mine")
-            assert records_at(one, second) == records_at(one, owner) != {}
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            assert await call(cluster, owner, "SET", "k", "mine", "NX", "EX", 600) == OK
+            cluster.lives[second].clock.offset_ms = 3_600_000
+            await cluster.pass_s(3)
+            assert await call(cluster, second, "GETRANGE", "k", 0, -1) == bulk(b"mine")
+            assert records_at(cluster, second) == records_at(cluster, owner) != {}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_key_without_its_expiry_stays():
-    async def story():
-        async with exact_cluster(3) as one:
+    async def scenario():
+        async with exact_cluster(3) as cluster:
             for key, write in (("a", "SET a 1"), ("b", "INCR b"), ("c", "SADD c m")):
-                await call(one, "n1", *write.split())
-                await call(one, "n1", "EXPIRE", key, 1)
-                await call(one, "n1", "PERSIST", key)
-            await one.pass_s(5)
-            assert await call(one, "n1", "EXISTS", "a", "b", "c") == b":3\r\n"
+                await call(cluster, "n1", *write.split())
+                await call(cluster, "n1", "EXPIRE", key, 1)
+                await call(cluster, "n1", "PERSIST", key)
+            await cluster.pass_s(5)
+            assert await call(cluster, "n1", "EXISTS", "a", "b", "c") == b":3\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_nothing_stays_of_keys_that_are_deleted_expired_emptied_or_replaced():
     lines = """SET a v | DEL a | SET b v PX 10 | HSET c f v | DEL c | SADD d m | SREM d m | RPUSH e x y
     PEXPIRE e 10 | ZADD f 1 m | SET f v | INCR g | DEL g | HSET h f v g w | HDEL h f"""
 
-    async def story():
-        async with exact_cluster(3) as one:
+    async def scenario():
+        async with exact_cluster(3) as cluster:
             for line in lines.replace("\n", "|").split("|"):
-                assert not (await call(one, "n1", *line.split())).startswith(b"-")
-            await one.pass_s(2)
+                assert not (await call(cluster, "n1", *line.split())).startswith(b"-")
+            await cluster.pass_s(2)
             for _ in range(3):
-                for life in one.lives.values():
-                    await one.wait_until(lambda node=life.node: not node.collect())
-            await at_rest(one)
+                for life in cluster.lives.values():
+                    await cluster.wait_until(lambda node=life.node: not node.collect())
+            await at_rest(cluster)
             # f, h and its field
-            assert [len(records_at(one, name)) for name in one.names] == [3, 3, 3]
-            assert await call(one, "n2", "HGETALL", "h") == b"*2\r\n" + bulk(b"g") + bulk(b"w")
+            assert [len(records_at(cluster, name)) for name in cluster.names] == [3, 3, 3]
+            assert await call(cluster, "n2", "HGETALL", "h") == b"*2\r\n" + bulk(b"g") + bulk(b"w")
 
-    run(story())
+    run(scenario())
 
 
 def test_popped_jobs_and_expired_fields_go_without_the_walk():
-    async def story():
-        async with exact_cluster(3) as one:
-            await one.pass_s(2)
-            for life in one.lives.values():
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await cluster.pass_s(2)
+            for life in cluster.lives.values():
                 life.node.scans.step = lambda: False
             for line in ("RPUSH q a b c", "LPOP q 2", "HSET h f v g w", "PEXPIRE h 10"):
-                assert not (await call(one, "n1", *line.split())).startswith(b"-")
-            await one.pass_s(65)
+                assert not (await call(cluster, "n1", *line.split())).startswith(b"-")
+            await cluster.pass_s(65)
             # q and its last job
-            assert [len(records_at(one, name)) for name in one.names] == [2, 2, 2]
+            assert [len(records_at(cluster, name)) for name in cluster.names] == [2, 2, 2]
 
-    run(story())
+    run(scenario())

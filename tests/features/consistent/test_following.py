@@ -22,50 +22,50 @@ from tests.node.cluster import BUCKET, run
 
 
 def test_a_follower_that_misses_a_round_leaves_and_catches_up():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            talk = term_of(one, b"k")._followers[second].session
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            talk = term_of(cluster, b"k")._followers[second].session
             talk.send = lambda message: delattr(talk, "send") or True
-            assert await call(one, owner, "SET", "k", "lost on the way") == OK
-            assert await call(one, owner, "SET", "{k}2", "v") == OK
-            await at_rest(one)
-            assert records_at(one, second) == records_at(one, owner)
+            assert await call(cluster, owner, "SET", "k", "lost on the way") == OK
+            assert await call(cluster, owner, "SET", "{k}2", "v") == OK
+            await at_rest(cluster)
+            assert records_at(cluster, second) == records_at(cluster, owner)
 
-    run(story())
+    run(scenario())
 
 
 def test_an_invitation_under_an_old_ballot_is_refused():
-    async def story():
-        async with exact_cluster(3) as one:
+    async def scenario():
+        async with exact_cluster(3) as cluster:
             heard, old = [], NO_POSITION._replace(ballot=Ballot(0, "n1", 0))
-            role = bucket_at(one, "n2").roles[0]
-            bucket_at(one, "n1").sessions.begin("n2", heard.append).send(
+            role = bucket_at(cluster, "n2").roles[0]
+            bucket_at(cluster, "n1").sessions.begin("n2", heard.append).send(
                 Join(BUCKET, 1, old, [Origin(0, old, 0)])
             )
-            await one.wait_until(lambda: bool(heard))
+            await cluster.wait_until(lambda: bool(heard))
             assert heard == [End("this replica has promised a higher ballot", is_outbid=True)]
-            assert bucket_at(one, "n2").roles[0] is role
+            assert bucket_at(cluster, "n2").roles[0] is role
 
-    run(story())
+    run(scenario())
 
 
 def test_no_write_is_acknowledged_before_a_majority_has_synced_it():
-    async def story():
-        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as one:
-            owner, second, third = replicas_of(one, b"k")
-            one.lives[second].worker.delay_s = 1.5
-            assert await call(one, owner, "SET", "k", "1") == OK
-            one.lives[third].worker.delay_s = 1.5
-            assert UNKNOWN in await call(one, owner, "SET", "k", "2")
-            one.lives[second].worker.delay_s = one.lives[third].worker.delay_s = 0
-            assert await until_served(one, owner, "GET", "k") == bulk(b"2")
+    async def scenario():
+        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
+            owner, second, third = replicas_of(cluster, b"k")
+            cluster.lives[second].worker.delay_s = 1.5
+            assert await call(cluster, owner, "SET", "k", "1") == OK
+            cluster.lives[third].worker.delay_s = 1.5
+            assert UNKNOWN in await call(cluster, owner, "SET", "k", "2")
+            cluster.lives[second].worker.delay_s = cluster.lives[third].worker.delay_s = 0
+            assert await until_served(cluster, owner, "GET", "k") == bulk(b"2")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_that_comes_back_compares_only_the_partitions_that_have_changed(monkeypatch):
-    async def story():
+    async def scenario():
         async with exact_cluster(3) as one:
             await call(one, "n1", "MSET", *range(200))
             last = replicas_of(one, b"k")[-1]
@@ -88,4 +88,4 @@ def test_a_replica_that_comes_back_compares_only_the_partitions_that_have_change
     async def at_rest_without(one, name):
         await one.wait_until(lambda: not bucket_at(one, name).terms)
 
-    run(story())
+    run(scenario())

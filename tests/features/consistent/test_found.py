@@ -26,109 +26,109 @@ from tests.features.consistent.stories import (
     replicas_of,
     until_served,
 )
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
-@pytest.mark.parametrize(("start", "count"), [(exact_cluster, 3), (cluster, 3), (cluster, 1)])
+@pytest.mark.parametrize(("start", "count"), [(exact_cluster, 3), (Cluster, 3), (Cluster, 1)])
 @pytest.mark.parametrize(
     ("add", "length"), [("'RPUSH', KEYS[1], 'v'", "LLEN"), ("'XADD', KEYS[1], '*', 'f', 'v'", "XLEN")]
 )
 def test_a_script_stores_the_first_element_of_a_list_or_a_stream(start, count, add, length):
-    async def story():
+    async def scenario():
         async with start(count) as one:
             await call(one, "n1", "EVAL", f"return redis.call({add})", 1, "key")
             assert await call(one, "n1", length, "key") == b":1\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_pops_that_wait_for_an_election_go_to_the_new_owner(caplog):
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, _, third = replicas_of(one, b"k")
-            await call(one, owner, "RPUSH", "k", "a", "b", "c")
-            one.crash(owner)
-            one.delay = lambda: 0.01
-            await one.wait_until(lambda: not one.sees(third, owner))
-            replies = await asyncio.gather(*(call(one, third, "LPOP", "k", 1) for _ in range(3)))
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, _, third = replicas_of(cluster, b"k")
+            await call(cluster, owner, "RPUSH", "k", "a", "b", "c")
+            cluster.crash(owner)
+            cluster.delay = lambda: 0.01
+            await cluster.wait_until(lambda: not cluster.sees(third, owner))
+            replies = await asyncio.gather(*(call(cluster, third, "LPOP", "k", 1) for _ in range(3)))
             assert sorted(replies) == [b"*1\r\n" + bulk(value) for value in (b"a", b"b", b"c")]
 
-    run(story())
+    run(scenario())
     assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 
 
 def test_a_transaction_that_has_waited_for_an_owner_sees_its_own_short_lived_key():
-    async def story():
-        async with exact_cluster(3) as one:
-            _, second, third = replicas = replicas_of(one, b"k")
-            one.crash(replicas[0])
-            one.cut(third)
-            client = one.connect(second)
-            await one.wait_until(lambda: not one.sees(second, replicas[0]))
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            _, second, third = replicas = replicas_of(cluster, b"k")
+            cluster.crash(replicas[0])
+            cluster.cut(third)
+            client = cluster.connect(second)
+            await cluster.wait_until(lambda: not cluster.sees(second, replicas[0]))
             for words in ([b"MULTI"], [b"SET", b"k", b"v", b"PX", b"20"], [b"GET", b"k"]):
                 await client.call(*words)
-            one.loop.call_later(0.1, one.network.heal)
+            cluster.loop.call_later(0.1, cluster.network.heal)
             assert await client.call(b"EXEC") == b"*2\r\n" + OK + bulk(b"v")
 
-    run(story())
+    run(scenario())
 
 
 def test_an_acknowledged_flush_deletes_no_later_write():
     """The first owner stops with the request in its hands, and passes it on when it wakes up."""
 
-    async def story():
-        async with exact_cluster(3, limits={"request_timeout_ms": 5000}) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            records, awake = one.node(owner).strong_records, asyncio.Event()
+    async def scenario():
+        async with exact_cluster(3, limits={"request_timeout_ms": 5000}) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            records, awake = cluster.node(owner).strong_records, asyncio.Event()
             pass_on = records._run_or_forward
 
             async def late(request, *arguments, **named):
                 if isinstance(request, Clear):
-                    one.cut(owner)
+                    cluster.cut(owner)
                     await awake.wait()
                 return await pass_on(request, *arguments, **named)
 
             records._run_or_forward = late
-            flushed = await call(one, second, "FLUSHDB")
-            assert await until_served(one, second, "SET", "k", "later") == OK
-            await one.heal()
-            await at_rest(one)
+            flushed = await call(cluster, second, "FLUSHDB")
+            assert await until_served(cluster, second, "SET", "k", "later") == OK
+            await cluster.heal()
+            await at_rest(cluster)
             awake.set()
-            await one.pass_s(0.5)
-            assert UNKNOWN in flushed or await call(one, second, "GET", "k") == bulk(b"later")
+            await cluster.pass_s(0.5)
+            assert UNKNOWN in flushed or await call(cluster, second, "GET", "k") == bulk(b"later")
 
-    run(story())
+    run(scenario())
 
 
 def test_one_start_with_accept_loss_is_enough_whatever_follows():
-    async def story():
-        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as one:
-            life = bucket_at(one, "n2").hard_state.incarnation
-            await one.stop("n2")
-            accept_loss(one, "n2", True)
-            await one.open("n2")
-            one.crash("n2").power_cut(random.Random(1), "none")
-            accept_loss(one, "n2", False)
-            await one.restart("n2")
-            assert bucket_at(one, "n2").hard_state.incarnation != life
+    async def scenario():
+        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as cluster:
+            life = bucket_at(cluster, "n2").hard_state.incarnation
+            await cluster.stop("n2")
+            accept_loss(cluster, "n2", True)
+            await cluster.open("n2")
+            cluster.crash("n2").power_cut(random.Random(1), "none")
+            accept_loss(cluster, "n2", False)
+            await cluster.restart("n2")
+            assert bucket_at(cluster, "n2").hard_state.incarnation != life
 
-    run(story())
+    run(scenario())
 
 
 def test_a_start_with_accept_loss_fails_if_the_disk_does_not_take_the_new_life(monkeypatch):
     def refuse(*arguments):
         raise StorageFull("the disk is full")
 
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            await one.stop("n2")
-            accept_loss(one, "n2", True)
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            await cluster.stop("n2")
+            accept_loss(cluster, "n2", True)
             with monkeypatch.context() as patch:
                 patch.setattr("sadik.features.consistent.hard_state.store_step", refuse)
                 with pytest.raises(StorageFull):
-                    await one.open("n2")
+                    await cluster.open("n2")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_follower_whose_question_is_not_sent_catches_up(monkeypatch):
@@ -140,18 +140,18 @@ def test_a_follower_whose_question_is_not_sent_catches_up(monkeypatch):
             return False
         return send(talk, message)
 
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, _, third = replicas_of(one, b"k")
-            await one.isolate(third)
-            assert await call(one, owner, "SET", "k", "v") == OK
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, _, third = replicas_of(cluster, b"k")
+            await cluster.isolate(third)
+            assert await call(cluster, owner, "SET", "k", "v") == OK
             monkeypatch.setattr(ReplicaSession, "send", refuse_once)
-            await one.heal()
-            await at_rest(one)
+            await cluster.heal()
+            await at_rest(cluster)
             assert refused
-            assert records_at(one, third) == records_at(one, owner)
+            assert records_at(cluster, third) == records_at(cluster, owner)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -170,94 +170,94 @@ def test_a_follower_whose_question_is_not_sent_catches_up(monkeypatch):
     ],
 )
 def test_watch_notices_each_change_also_one_that_was_taken_back(before, meanwhile, runs):
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            client = one.connect(second)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            client = cluster.connect(second)
             for commands, wait_s, last in ((before, 0.05, b"WATCH k"), (meanwhile, 3, b"MULTI")):
                 for command in filter(None, commands.split(", ")):
-                    await call(one, owner, *command.split())
-                await one.pass_s(wait_s)
+                    await call(cluster, owner, *command.split())
+                await cluster.pass_s(wait_s)
                 assert await client.call(*last.split()) == OK
             await client.call(b"SET", b"k", b"mine")
             assert await client.call(b"EXEC") == (b"*1\r\n" + OK if runs else b"*-1\r\n")
 
-    run(story())
+    run(scenario())
 
 
 def test_no_request_goes_to_a_replica_that_has_only_a_link(monkeypatch):
-    async def story():
-        async with exact_cluster(4) as one:
-            first, second, _ = replicas = replicas_of(one, b"k")
-            (outsider,) = {*one.names} - {*replicas}
-            one.crash(first)
-            await one.wait_until(lambda: not one.sees(outsider, first))
-            bucket = bucket_at(one, outsider)
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            first, second, _ = replicas = replicas_of(cluster, b"k")
+            (outsider,) = {*cluster.names} - {*replicas}
+            cluster.crash(first)
+            await cluster.wait_until(lambda: not cluster.sees(outsider, first))
+            bucket = bucket_at(cluster, outsider)
             with monkeypatch.context() as patch:
                 patch.setattr(bucket.sessions.peers, "is_up", lambda node: True)
                 bucket.on_change()
-                assert bucket.routes()[partition_of(one, b"k")] == second
+                assert bucket.routes()[partition_of(cluster, b"k")] == second
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("place", [0, 1])
 def test_a_read_of_two_collections_in_one_slot_sees_one_state(place):
-    async def story():
-        async with exact_cluster(3) as one:
-            replicas, rng = replicas_of(one, b"k"), random.Random(1)
-            await call(one, replicas[0], "SADD", "{k}a", "x")
-            one.delay = lambda: rng.uniform(0, 0.004)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            replicas, rng = replicas_of(cluster, b"k"), random.Random(1)
+            await call(cluster, replicas[0], "SADD", "{k}a", "x")
+            cluster.delay = lambda: rng.uniform(0, 0.004)
 
             async def move():
                 for source, target in [("{k}a", "{k}b"), ("{k}b", "{k}a")] * 20:
-                    assert await call(one, replicas[0], "SMOVE", source, target, "x") == b":1\r\n"
+                    assert await call(cluster, replicas[0], "SMOVE", source, target, "x") == b":1\r\n"
 
             moves, seen = asyncio.ensure_future(move()), set()
             while not moves.done():
-                seen.add(await call(one, replicas[place], "SUNION", "{k}a", "{k}b"))
+                seen.add(await call(cluster, replicas[place], "SUNION", "{k}a", "{k}b"))
             await moves
             assert seen == {b"*1\r\n" + bulk(b"x")}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_wiped_replica_that_knows_few_members_founds_no_partition():
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            await call(one, "n1", "SET", "k", "v")
-            one.crash("n3")
-            node = await one.restart("n3", files=SimFiles(), agreed=False)
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            await call(cluster, "n1", "SET", "k", "v")
+            cluster.crash("n3")
+            node = await cluster.restart("n3", files=SimFiles(), agreed=False)
             node.strong.on_tick = lambda now_ns: None
-            await one.wait_until(lambda: one.is_agreed() and node.strong.buckets)
-            await one.isolate("n3")
+            await cluster.wait_until(lambda: cluster.is_agreed() and node.strong.buckets)
+            await cluster.isolate("n3")
             node.strong.members = lambda: {"n3"}
             del node.strong.on_tick
-            await one.pass_s(5)
-            assert bucket_at(one, "n3").terms == []
+            await cluster.pass_s(5)
+            assert bucket_at(cluster, "n3").terms == []
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("cut_from", [(1, 2), (1,)], ids=["both other replicas", "the next owner"])
 @pytest.mark.parametrize("command", ["INCR k", "SET k 1", "HSET k f v"])
 def test_a_node_that_is_no_replica_avoids_a_replica_without_an_owner(cut_from, command):
-    async def story():
-        async with exact_cluster(4) as one:
-            replicas = replicas_of(one, b"k")
-            (outsider,) = {*one.names} - {*replicas}
-            await one.isolate(replicas[0], *replicas[1:])
-            await one.wait_until(lambda: owners_of(one, b"k") == [replicas[1]])
-            one.network.heal()
-            one.cut(replicas[0], *(replicas[place] for place in cut_from))
-            await one.pass_s(3)
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            replicas = replicas_of(cluster, b"k")
+            (outsider,) = {*cluster.names} - {*replicas}
+            await cluster.isolate(replicas[0], *replicas[1:])
+            await cluster.wait_until(lambda: owners_of(cluster, b"k") == [replicas[1]])
+            cluster.network.heal()
+            cluster.cut(replicas[0], *(replicas[place] for place in cut_from))
+            await cluster.pass_s(3)
             for _ in range(10):
-                assert not (await call(one, outsider, *command.split())).startswith(b"-")
-                await one.pass_s(0.7)
-            await one.heal()
-            await at_rest(one)
-            await one.pass_s(6)
-            assert bucket_at(one, outsider).routes()[partition_of(one, b"k")] == replicas[0]
+                assert not (await call(cluster, outsider, *command.split())).startswith(b"-")
+                await cluster.pass_s(0.7)
+            await cluster.heal()
+            await at_rest(cluster)
+            await cluster.pass_s(6)
+            assert bucket_at(cluster, outsider).routes()[partition_of(cluster, b"k")] == replicas[0]
 
-    run(story())
+    run(scenario())

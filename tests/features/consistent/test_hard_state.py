@@ -15,41 +15,41 @@ def state_of(hard_state):
     return (
         hard_state.incarnation,
         list(hard_state.promised),
-        [one.position for one in hard_state.cursors],
+        [cursor.position for cursor in hard_state.cursors],
         list(hard_state.conditions),
     )
 
 
 def test_a_killed_replica_knows_its_promises_and_positions():
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
             for number in range(40):
-                await call(one, "n1", "SET", number, "v")
-            await at_rest(one)
-            hard_state = bucket_at(one, "n2").hard_state
+                await call(cluster, "n1", "SET", number, "v")
+            await at_rest(cluster)
+            hard_state = bucket_at(cluster, "n2").hard_state
             hard_state.promise([3], Ballot(99, "n3", 7))
             hard_state.downgrade([4], MIXED)
             hard_state.save()
             before = state_of(hard_state)
-            one.crash("n2")
-            one.cut("n2")
-            await one.restart("n2", agreed=False)
-            assert state_of(bucket_at(one, "n2").hard_state) == before
+            cluster.crash("n2")
+            cluster.cut("n2")
+            await cluster.restart("n2", agreed=False)
+            assert state_of(bucket_at(cluster, "n2").hard_state) == before
 
-    run(story())
+    run(scenario())
 
 
 def test_a_step_that_the_engine_refuses_changes_no_position(monkeypatch):
-    async def story():
-        async with exact_cluster(1) as one:
-            hard_state = bucket_at(one, "n1").hard_state
+    async def scenario():
+        async with exact_cluster(1) as cluster:
+            hard_state = bucket_at(cluster, "n1").hard_state
             stand, before = hard_state.cursors[0], state_of(hard_state)
 
             def refuse(*arguments):
                 raise StorageFull("no room")
 
             with monkeypatch.context() as patch:
-                patch.setattr(one.node("n1").engine, "write_step", refuse)
+                patch.setattr(cluster.node("n1").engine, "write_step", refuse)
                 with pytest.raises(StorageFull):
                     hard_state.append(stand, stand.stamp + 1, None, [], ((),))
                 with pytest.raises(StorageFull):
@@ -59,15 +59,15 @@ def test_a_step_that_the_engine_refuses_changes_no_position(monkeypatch):
             assert state_of(hard_state) == before
             assert set(hard_state.conditions) == {INTACT}
 
-    run(story())
+    run(scenario())
 
 
 def test_an_invalid_version_set_is_refused():
-    async def story():
-        async with exact_cluster(1) as one:
+    async def scenario():
+        async with exact_cluster(1) as cluster:
             with pytest.raises(ProtocolError, match="invalid version set"):
-                bucket_at(one, "n1").hard_state.batch_of(
+                bucket_at(cluster, "n1").hard_state.batch_of(
                     encode_items([(bytes(16), b"\x010\x00\x01k", b"?")], EXCHANGE)
                 )
 
-    run(story())
+    run(scenario())

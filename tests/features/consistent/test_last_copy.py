@@ -33,57 +33,59 @@ def active_segment(disk):
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize(("sync", "twelfth"), [("interval", 11), *(("always", one) for one in range(12))])
+@pytest.mark.parametrize(
+    ("sync", "twelfth"), [("interval", 11), *(("always", number) for number in range(12))]
+)
 def test_rot_in_the_last_write_of_a_log_is_not_taken_for_a_torn_end(sync, twelfth):
     """The follower would go back to its position before, and make a majority with the third replica."""
 
-    async def story():
-        async with exact_cluster(3, engine="log", storage={"sync": sync}) as one:
-            owner, second, third = replicas_of(one, b"k")
-            assert await call(one, owner, "SET", "k", "old") == OK
-            await at_rest(one)
-            await one.isolate(third)
-            await one.pass_s(4)
-            disk = one.disks[second]
+    async def scenario():
+        async with exact_cluster(3, engine="log", storage={"sync": sync}) as cluster:
+            owner, second, third = replicas_of(cluster, b"k")
+            assert await call(cluster, owner, "SET", "k", "old") == OK
+            await at_rest(cluster)
+            await cluster.isolate(third)
+            await cluster.pass_s(4)
+            disk = cluster.disks[second]
             path = active_segment(disk)
             start = len(disk.content(path))
-            assert await call(one, owner, "SET", "k", "new") == OK
+            assert await call(cluster, owner, "SET", "k", "new") == OK
             stop = disk.content(path).rindex(b"new") + 3
-            await one.pass_s(1.5)
-            one.crash(owner)
-            one.crash(second)
+            await cluster.pass_s(1.5)
+            cluster.crash(owner)
+            cluster.crash(second)
             disk.flip(path, start + (stop - start) * (2 * twelfth + 1) // 24, 1)
-            one.network.heal()
+            cluster.network.heal()
             try:
-                await one.restart(second, agreed=False)
+                await cluster.restart(second, agreed=False)
             except CorruptRecord:
                 # The position itself is unreadable.
                 disk.kill()
-                accept_loss(one, second, True)
-                await one.restart(second, agreed=False)
-            await one.pass_s(3)
-            assert await call(one, third, "GET", "k") != bulk(b"old")
-            await one.restart(owner)
-            assert await until_served(one, third, "GET", "k", within_s=30) == bulk(b"new")
+                accept_loss(cluster, second, True)
+                await cluster.restart(second, agreed=False)
+            await cluster.pass_s(3)
+            assert await call(cluster, third, "GET", "k") != bulk(b"old")
+            await cluster.restart(owner)
+            assert await until_served(cluster, third, "GET", "k", within_s=30) == bulk(b"new")
 
-    run(story())
+    run(scenario())
 
 
-async def lose_the_owner_in_a_copy(one, monkeypatch, pages):
+async def lose_the_owner_in_a_copy(cluster, monkeypatch, pages):
     """The second replica joins again, and the owner loses its disk after some pages of the comparison.
 
     The third replica lacks an acknowledged write, and the owner does not know yet that it is cut off.
     Returns the condition of the second replica's copy.
     """
-    owner, second, third = replicas_of(one, b"k")
-    partition, bucket = partition_of(one, b"k"), bucket_at(one, second)
+    owner, second, third = replicas_of(cluster, b"k")
+    partition, bucket = partition_of(cluster, b"k"), bucket_at(cluster, second)
     for number in range(8):
-        assert await call(one, owner, "SET", f"{{k}}{number}", "old") == OK
-    await at_rest(one)
+        assert await call(cluster, owner, "SET", f"{{k}}{number}", "old") == OK
+    await at_rest(cluster)
     # After a slow round the owner sends each write at once.
-    one.delay = lambda: 0.003
-    one.cut(third)
-    assert await call(one, owner, "SET", "k", "acknowledged") == OK
+    cluster.delay = lambda: 0.003
+    cluster.cut(third)
+    assert await call(cluster, owner, "SET", "k", "acknowledged") == OK
     send, questions = ReplicaSession.send, []
 
     def few_questions(talk, message):
@@ -95,42 +97,42 @@ async def lose_the_owner_in_a_copy(one, monkeypatch, pages):
     with monkeypatch.context() as patch:
         patch.setattr(ReplicaSession, "send", few_questions)
         bucket.roles[partition].leave("the link broke")
-        await one.pass_s(0.01)
+        await cluster.pass_s(0.01)
         pairs = [word for number in range(8) for word in (f"{{k}}{number}", "unknown")]
-        writes = [asyncio.ensure_future(call(one, owner, "MSET", *pairs))]
-        await one.wait_until(lambda: isinstance(bucket.roles[partition], Following))
-        writes.append(asyncio.ensure_future(call(one, owner, "MSET", *pairs)))
-        await one.pass_s(0.1)
+        writes = [asyncio.ensure_future(call(cluster, owner, "MSET", *pairs))]
+        await cluster.wait_until(lambda: isinstance(bucket.roles[partition], Following))
+        writes.append(asyncio.ensure_future(call(cluster, owner, "MSET", *pairs)))
+        await cluster.pass_s(0.1)
         assert len(questions) > pages
-        one.crash(owner)
+        cluster.crash(owner)
     for write in writes:
         write.cancel()
     condition = bucket.hard_state.conditions[partition]
-    one.network.heal()
-    await one.restart(owner, files=SimFiles())
-    await at_rest(one)
-    assert await call(one, third, "GET", "k") == bulk(b"acknowledged")
-    assert records_at(one, owner) == records_at(one, second) == records_at(one, third)
+    cluster.network.heal()
+    await cluster.restart(owner, files=SimFiles())
+    await at_rest(cluster)
+    assert await call(cluster, third, "GET", "k") == bulk(b"acknowledged")
+    assert records_at(cluster, owner) == records_at(cluster, second) == records_at(cluster, third)
     return condition
 
 
 def test_a_follower_stays_sound_while_it_copies_and_the_owner_writes(monkeypatch):
-    async def story():
-        async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as one:
-            assert await lose_the_owner_in_a_copy(one, monkeypatch, pages=0) == INTACT
-            assert await call(one, "n1", "MGET", "{k}0", "{k}7") == b"*2\r\n" + 2 * bulk(b"old")
-            assert not any(one.node(name).strong.counts.salvaged for name in one.lives)
+    async def scenario():
+        async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as cluster:
+            assert await lose_the_owner_in_a_copy(cluster, monkeypatch, pages=0) == INTACT
+            assert await call(cluster, "n1", "MGET", "{k}0", "{k}7") == b"*2\r\n" + 2 * bulk(b"old")
+            assert not any(cluster.node(name).strong.counts.salvaged for name in cluster.lives)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_salvage_keeps_the_acknowledged_writes_of_a_mixed_copy(monkeypatch):
     monkeypatch.setattr(state_transfer, "PAGE_RECORDS", 2)
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", 0)
 
-    async def story():
-        async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as one:
-            assert await lose_the_owner_in_a_copy(one, monkeypatch, pages=2) == MIXED
-            assert any(one.node(name).strong.counts.salvaged for name in one.lives)
+    async def scenario():
+        async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as cluster:
+            assert await lose_the_owner_in_a_copy(cluster, monkeypatch, pages=2) == MIXED
+            assert any(cluster.node(name).strong.counts.salvaged for name in cluster.lives)
 
-    run(story())
+    run(scenario())

@@ -31,92 +31,92 @@ async def values(one, name):
 
 
 def test_writes_without_a_context_leave_no_siblings():
-    async def story():
-        async with exact_cluster(4) as one:
-            await asyncio.gather(*(put(one, name, name.encode()) for name in one.names))
-            found = [await values(one, name) for name in one.names]
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            await asyncio.gather(*(put(cluster, name, name.encode()) for name in cluster.names))
+            found = [await values(cluster, name) for name in cluster.names]
             assert len(found[0]) == 1
             assert found == [found[0]] * 4
 
-    run(story())
+    run(scenario())
 
 
 def test_a_delete_with_a_context_spares_a_newer_value():
-    async def story():
-        async with exact_cluster(3) as one:
-            old, new = await put(one, "n1", b"old"), await put(one, "n2", b"new")
-            delete = one.plain("n3").delete
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            old, new = await put(cluster, "n1", b"old"), await put(cluster, "n2", b"new")
+            delete = cluster.plain("n3").delete
             await delete(BUCKET, b"k", context=old.context, options=NO_OPTIONS)
-            assert await values(one, "n1") == [b"new"]
+            assert await values(cluster, "n1") == [b"new"]
             await delete(BUCKET, b"k", context=new.context, options=NO_OPTIONS)
-            assert await values(one, "n1") == []
+            assert await values(cluster, "n1") == []
 
-    run(story())
+    run(scenario())
 
 
 def test_a_single_read_and_write_need_the_majority():
-    async def story():
-        async with exact_cluster(3) as one:
-            (owner,) = owners_of(one, b"k")
-            one.cut(owner)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            (owner,) = owners_of(cluster, b"k")
+            cluster.cut(owner)
             read, write = await asyncio.gather(
-                values(one, owner), put(one, owner, b"v"), return_exceptions=True
+                values(cluster, owner), put(cluster, owner, b"v"), return_exceptions=True
             )
             assert isinstance(read, Unavailable)
             assert (read.maybe_applied, write.maybe_applied) == (False, True)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_copy_stores_no_value_that_is_not_confirmed():
     """The owner has both keys, and only the source's partition has lost its majority."""
 
-    async def story():
-        async with exact_cluster(5) as one:
-            owner, *followers = replicas_of(one, b"k")
+    async def scenario():
+        async with exact_cluster(5) as cluster:
+            owner, *followers = replicas_of(cluster, b"k")
             keys = (b"%d" % number for number in range(999))
             other = next(
                 key
                 for key in keys
-                if (nodes := replicas_of(one, key))[0] == owner and {*nodes[1:]} - {*followers}
+                if (nodes := replicas_of(cluster, key))[0] == owner and {*nodes[1:]} - {*followers}
             )
-            assert term_of(one, other) is not term_of(one, b"k")
-            one.cut(owner, *followers)
-            lost = asyncio.ensure_future(call(one, owner, "SET", "k", "unconfirmed"))
-            await one.pass_s(0.01)
-            assert (await call(one, owner, "COPY", "k", other)).startswith(b"-UNAVAILABLE")
+            assert term_of(cluster, other) is not term_of(cluster, b"k")
+            cluster.cut(owner, *followers)
+            lost = asyncio.ensure_future(call(cluster, owner, "SET", "k", "unconfirmed"))
+            await cluster.pass_s(0.01)
+            assert (await call(cluster, owner, "COPY", "k", other)).startswith(b"-UNAVAILABLE")
             assert UNKNOWN in await lost
-            assert await until_served(one, owner, "GET", other) == b"$-1\r\n"
+            assert await until_served(cluster, owner, "GET", other) == b"$-1\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_scan_lists_all_acknowledged_keys_and_a_flush_deletes_them():
-    async def story():
-        async with exact_cluster(5) as one:
-            for name in one.names:
-                assert await call(one, "n1", "MSET", *range(100)) == OK
-                await call(one, "n1", "SADD", "set", "old")
-                assert len([*texts_of(await call(one, name, "KEYS", "*"))]) == 51
-                assert await call(one, name, "FLUSHDB") == OK
-                assert await call(one, name, "KEYS", "*") == b"*0\r\n"
-                await call(one, name, "SADD", "set", "new")
-                assert await call(one, name, "SMEMBERS", "set") == b"*1\r\n" + bulk(b"new")
-                await call(one, name, "DEL", "set")
+    async def scenario():
+        async with exact_cluster(5) as cluster:
+            for name in cluster.names:
+                assert await call(cluster, "n1", "MSET", *range(100)) == OK
+                await call(cluster, "n1", "SADD", "set", "old")
+                assert len([*texts_of(await call(cluster, name, "KEYS", "*"))]) == 51
+                assert await call(cluster, name, "FLUSHDB") == OK
+                assert await call(cluster, name, "KEYS", "*") == b"*0\r\n"
+                await call(cluster, name, "SADD", "set", "new")
+                assert await call(cluster, name, "SMEMBERS", "set") == b"*1\r\n" + bulk(b"new")
+                await call(cluster, name, "DEL", "set")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("words", ["KEYS *", "FLUSHDB"])
 def test_a_partition_without_a_majority_is_not_passed_over(words):
-    async def story():
-        async with exact_cluster(5) as one:
-            await call(one, "n1", "SET", "k", "v")
-            assert partition_of(one, b"k") < 16
-            for name in replicas_of(one, b"k")[1:]:
-                one.crash(name)
-            await one.pass_s(3)
-            for name in one.lives:
-                assert (await call(one, name, *words.split())).startswith(b"-UNAVAILABLE")
+    async def scenario():
+        async with exact_cluster(5) as cluster:
+            await call(cluster, "n1", "SET", "k", "v")
+            assert partition_of(cluster, b"k") < 16
+            for name in replicas_of(cluster, b"k")[1:]:
+                cluster.crash(name)
+            await cluster.pass_s(3)
+            for name in cluster.lives:
+                assert (await call(cluster, name, *words.split())).startswith(b"-UNAVAILABLE")
 
-    run(story())
+    run(scenario())

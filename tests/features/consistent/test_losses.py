@@ -20,7 +20,7 @@ from tests.features.consistent.stories import (
     replicas_of,
     until_served,
 )
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 
 def emptied(one):
@@ -43,37 +43,37 @@ async def wipe(one, names):
 
 @pytest.mark.parametrize(("nodes", "n"), [(2, 1), (4, 3), (5, 3)])
 def test_the_loss_of_all_copies_is_counted_and_remembered_for_a_day(nodes, n, caplog):
-    async def story():
-        async with exact_cluster(nodes, n=n, engine="log") as one:
-            key = key_apart_from(one, "n1")
-            assert await call(one, "n1", "INCR", key) == b":1\r\n"
-            assert emptied(one) == []
-            losers, wanted = replicas_of(one, key), bucket_at(one, "n1").assigned
-            await wipe(one, losers)
-            assert await until_served(one, "n1", "INCR", key) == b":1\r\n"
+    async def scenario():
+        async with exact_cluster(nodes, n=n, engine="log") as cluster:
+            key = key_apart_from(cluster, "n1")
+            assert await call(cluster, "n1", "INCR", key) == b":1\r\n"
+            assert emptied(cluster) == []
+            losers, wanted = replicas_of(cluster, key), bucket_at(cluster, "n1").assigned
+            await wipe(cluster, losers)
+            assert await until_served(cluster, "n1", "INCR", key) == b":1\r\n"
             lost = [partition for partition, replicas in enumerate(wanted) if {*replicas} == {*losers}]
-            assert emptied(one) == lost
-            assert sum(one.node(name).strong.counts.salvaged for name in losers) >= len(lost)
+            assert emptied(cluster) == lost
+            assert sum(cluster.node(name).strong.counts.salvaged for name in losers) >= len(lost)
             for name in losers:
-                one.crash(name)
-                await one.restart(name)
-            await at_rest(one)
-            assert emptied(one) == lost
-            one.set_clocks(LOSS_REPORTED_MS / 3_600_000)
-            assert emptied(one) == []
+                cluster.crash(name)
+                await cluster.restart(name)
+            await at_rest(cluster)
+            assert emptied(cluster) == lost
+            cluster.set_clocks(LOSS_REPORTED_MS / 3_600_000)
+            assert emptied(cluster) == []
 
     with caplog.at_level(logging.WARNING, "sadik.exact"):
-        run(story())
+        run(scenario())
     assert "have lost all of their copies" in caplog.text
 
 
 def test_the_doctor_names_the_partitions_that_have_lost_data():
-    async def story():
-        async with exact_cluster(4, engine="log") as one:
-            wanted = bucket_at(one, "n1").assigned
-            await wipe(one, ["n2", "n3", "n4"])
-            made = [overview_of(one, name) for name in one.names]
-            await one.pass_s(3)
+    async def scenario():
+        async with exact_cluster(4, engine="log") as cluster:
+            wanted = bucket_at(cluster, "n1").assigned
+            await wipe(cluster, ["n2", "n3", "n4"])
+            made = [overview_of(cluster, name) for name in cluster.names]
+            await cluster.pass_s(3)
             document = await made[0].document()
             (bucket,) = document["exact"]
             assert bucket["emptied"] == [number for number, nodes in enumerate(wanted) if "n1" not in nodes]
@@ -86,55 +86,57 @@ def test_the_doctor_names_the_partitions_that_have_lost_data():
             for overview in made:
                 overview.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_member_that_has_lost_its_own_disk_earlier_has_heard_of_the_partitions_again():
-    async def story():
-        async with exact_cluster(2, n=1, engine="log") as one:
-            key = key_apart_from(one, "n2")
-            await wipe(one, ["n2"])
-            assert partition_of(one, key) not in emptied(one)
-            await one.pass_s(5)
-            one.crash("n2")
-            await one.restart("n2")
-            one.configs["n1"] = replace(one.configs["n1"], seed_nodes=(one.configs["n2"].peer,))
-            await wipe(one, ["n1"])
-            assert partition_of(one, key) in emptied(one)
+    async def scenario():
+        async with exact_cluster(2, n=1, engine="log") as cluster:
+            key = key_apart_from(cluster, "n2")
+            await wipe(cluster, ["n2"])
+            assert partition_of(cluster, key) not in emptied(cluster)
+            await cluster.pass_s(5)
+            cluster.crash("n2")
+            await cluster.restart("n2")
+            cluster.configs["n1"] = replace(cluster.configs["n1"], seed_nodes=(cluster.configs["n2"].peer,))
+            await wipe(cluster, ["n1"])
+            assert partition_of(cluster, key) in emptied(cluster)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_bucket_that_is_removed_and_made_again_has_lost_nothing():
-    async def story():
-        async with exact_cluster(4, engine="log") as one:
+    async def scenario():
+        async with exact_cluster(4, engine="log") as cluster:
             for name in ("n2", "n3"):
-                assert await call(one, "n1", "INCR", "k") == b":1\r\n"
-                one.delay = lambda: 0.003
-                await one.node(name).bucket_changes.remove(BUCKET)
-                await one.node(name).bucket_changes.set_properties(BUCKET, BucketProperties(consistent=True))
-                await at_rest(one)
-            assert not any(one.node(name).strong.counts.salvaged for name in one.names)
+                assert await call(cluster, "n1", "INCR", "k") == b":1\r\n"
+                cluster.delay = lambda: 0.003
+                await cluster.node(name).bucket_changes.remove(BUCKET)
+                await cluster.node(name).bucket_changes.set_properties(
+                    BUCKET, BucketProperties(consistent=True)
+                )
+                await at_rest(cluster)
+            assert not any(cluster.node(name).strong.counts.salvaged for name in cluster.names)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_new_bucket_has_lost_nothing_if_its_first_elections_fail():
-    async def story():
-        async with cluster(3, engine="log") as one:
-            one.delay = lambda: 0.02
-            node = one.node("n1")
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            cluster.delay = lambda: 0.02
+            node = cluster.node("n1")
             node.buckets.set_properties(
                 BUCKET, BucketProperties(consistent=True), node.store.timestamp_above(0)
             )
-            hard_state = bucket_at(one, "n1").hard_state
-            await one.wait_until(lambda: any(ballot.number for ballot in hard_state.promised))
-            await one.pass_s(0.03)
-            for name in one.names:
-                one.crash(name)
-            for name in one.names:
-                await one.restart(name, agreed=False)
-            await at_rest(one)
-            assert not any(bucket_at(one, name).hard_state.losses for name in one.names)
+            hard_state = bucket_at(cluster, "n1").hard_state
+            await cluster.wait_until(lambda: any(ballot.number for ballot in hard_state.promised))
+            await cluster.pass_s(0.03)
+            for name in cluster.names:
+                cluster.crash(name)
+            for name in cluster.names:
+                await cluster.restart(name, agreed=False)
+            await at_rest(cluster)
+            assert not any(bucket_at(cluster, name).hard_state.losses for name in cluster.names)
 
-    run(story())
+    run(scenario())

@@ -45,74 +45,75 @@ def pipeline(one, name, text, data, lock):
     return asyncio.ensure_future(client.wait(len(commands)))
 
 
-def pause_elections(one, key, monkeypatch):
+def pause_elections(cluster, key, monkeypatch):
     """The partition of a key has no owner until the patch is undone."""
-    for name in one.names:
-        monkeypatch.setattr(bucket_at(one, name), "_may_elect", lambda: False)
-    term_of(one, key).retire()
+    for name in cluster.names:
+        monkeypatch.setattr(bucket_at(cluster, name), "_may_elect", lambda: False)
+    term_of(cluster, key).retire()
 
 
 @pytest.mark.parametrize("trouble", ["slow disks", "no owner"])
 @pytest.mark.parametrize("asked", ["n1", "n2", "n3"])
 def test_an_unlock_does_not_overtake_the_write_before_it(asked, trouble, monkeypatch):
-    async def story():
-        async with exact_cluster(3, n=1, engine="log") as one:
+    async def scenario():
+        async with exact_cluster(3, n=1, engine="log") as cluster:
             for number, write in enumerate(WRITES):
-                data, lock = key_of(one, "n1", b"d%d-" % number), key_of(one, "n2", b"l")
-                assert await call(one, "n2", "SET", lock, "held") == OK
+                data, lock = key_of(cluster, "n1", b"d%d-" % number), key_of(cluster, "n2", b"l")
+                assert await call(cluster, "n2", "SET", lock, "held") == OK
                 with monkeypatch.context() as patch:
                     if trouble == "no owner":
-                        pause_elections(one, data, patch)
+                        pause_elections(cluster, data, patch)
                     else:
-                        patch.setattr(one.lives["n1"].worker, "delay_s", 0.3)
-                    replies = pipeline(one, asked, f"{write};{UNLOCKS[number % 2]}", data, lock)
-                    await one.pass_s(0.2)
-                    assert await call(one, "n2", "GET", lock) == bulk(b"held"), write
+                        patch.setattr(cluster.lives["n1"].worker, "delay_s", 0.3)
+                    replies = pipeline(cluster, asked, f"{write};{UNLOCKS[number % 2]}", data, lock)
+                    await cluster.pass_s(0.2)
+                    assert await call(cluster, "n2", "GET", lock) == bulk(b"held"), write
                 assert not [reply for reply in await replies if reply.startswith(b"-")]
-                assert await call(one, "n3", "EXISTS", data, lock) == b":1\r\n"
+                assert await call(cluster, "n3", "EXISTS", data, lock) == b":1\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2", "n3"])
 def test_a_read_keeps_its_place_between_a_lock_and_its_release(asked):
-    async def story():
-        async with exact_cluster(3, n=1, engine="log") as one:
-            data, lock = key_of(one, "n1", b"d"), key_of(one, "n2", b"l")
-            one.lives["n2"].worker.delay_s = 0.3
-            replies = pipeline(one, asked, "SET L held NX;GET D", data, lock)
-            await one.pass_s(0.1)
-            assert await call(one, "n1", "SET", data, "before the lock") == OK
+    async def scenario():
+        async with exact_cluster(3, n=1, engine="log") as cluster:
+            data, lock = key_of(cluster, "n1", b"d"), key_of(cluster, "n2", b"l")
+            cluster.lives["n2"].worker.delay_s = 0.3
+            replies = pipeline(cluster, asked, "SET L held NX;GET D", data, lock)
+            await cluster.pass_s(0.1)
+            assert await call(cluster, "n1", "SET", data, "before the lock") == OK
             assert await replies == [OK, bulk(b"before the lock")]
 
-            one.lives["n2"].worker.delay_s, one.lives["n1"].worker.delay_s = 0, 0.3
-            slow = asyncio.ensure_future(call(one, "n1", "SET", data, "slow"))
-            await one.pass_s(0.01)
-            replies = pipeline(one, asked, "GET D;DEL L", data, lock)
-            await one.pass_s(0.1)
-            assert await call(one, "n2", "GET", lock) == bulk(b"held")
+            cluster.lives["n2"].worker.delay_s, cluster.lives["n1"].worker.delay_s = 0, 0.3
+            slow = asyncio.ensure_future(call(cluster, "n1", "SET", data, "slow"))
+            await cluster.pass_s(0.01)
+            replies = pipeline(cluster, asked, "GET D;DEL L", data, lock)
+            await cluster.pass_s(0.1)
+            assert await call(cluster, "n2", "GET", lock) == bulk(b"held")
             assert (await slow, await replies) == (OK, [bulk(b"slow"), b":1\r\n"])
 
-    run(story())
+    run(scenario())
 
 
 def test_one_owner_keeps_the_order_of_its_terms():
     """The lock's majority is there, and the data's majority does not answer."""
 
-    async def story():
-        async with exact_cluster(3, n=2, peers={"peer_timeout_ms": 1500}) as one:
+    async def scenario():
+        async with exact_cluster(3, n=2, peers={"peer_timeout_ms": 1500}) as cluster:
             keys = [b"%d" % number for number in range(99)]
             data, lock = (
-                next(key for key in keys if replicas_of(one, key) == ["n1", other]) for other in ("n2", "n3")
+                next(key for key in keys if replicas_of(cluster, key) == ["n1", other])
+                for other in ("n2", "n3")
             )
-            assert await call(one, "n1", "SET", lock, "held") == OK
-            one.cut("n1", "n2")
-            replies = pipeline(one, "n3", "SET D new;DEL L", data, lock)
-            await one.pass_s(0.2)
-            assert await call(one, "n1", "GET", lock) == bulk(b"held")
+            assert await call(cluster, "n1", "SET", lock, "held") == OK
+            cluster.cut("n1", "n2")
+            replies = pipeline(cluster, "n3", "SET D new;DEL L", data, lock)
+            await cluster.pass_s(0.2)
+            assert await call(cluster, "n1", "GET", lock) == bulk(b"held")
             replies.cancel()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_that_needs_its_handler_is_stored_no_later_than_the_next_one(monkeypatch):
@@ -123,15 +124,15 @@ def test_a_write_that_needs_its_handler_is_stored_no_later_than_the_next_one(mon
         entries.append(b"".join(batch.name(i) for i in range(batch.count) if batch.set(i)) if batch else b"")
         write(term, batch, *rest, **named)
 
-    async def story():
-        async with exact_cluster(1, n=1) as one:
-            await call(one, "n1", "SET", "lock", "held")
-            await call(one, "n1", "HSET", "data", "f", "1")
+    async def scenario():
+        async with exact_cluster(1, n=1) as cluster:
+            await call(cluster, "n1", "SET", "lock", "held")
+            await call(cluster, "n1", "HSET", "data", "f", "1")
             monkeypatch.setattr(Term, "write", noted)
-            await pipeline(one, "n1", "SET D new;DEL L", b"data", b"lock")
+            await pipeline(cluster, "n1", "SET D new;DEL L", b"data", b"lock")
             assert b"data" in entries[0]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -139,14 +140,14 @@ def test_a_write_that_needs_its_handler_is_stored_no_later_than_the_next_one(mon
     [("SET D 1;INCR D;HSET {D}2 f v;GET D", 2), ("GET D;GET L;EXISTS D;STRLEN L", 2), ("SET D 1;SET L 1", 4)],
 )
 def test_reads_go_together_and_so_do_the_writes_of_one_slot(text, round_trips):
-    async def story():
-        async with exact_cluster(3) as one:
-            data, lock = key_of(one, "n1", b"d"), key_of(one, "n2", b"l")
-            assert partition_of(one, data) != partition_of(one, lock)
-            await one.pass_s(3)
-            one.delay = lambda: 0.02
-            began = one.loop.time()
-            await pipeline(one, "n3", text, data, lock)
-            assert round((one.loop.time() - began) / 0.04) == round_trips
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            data, lock = key_of(cluster, "n1", b"d"), key_of(cluster, "n2", b"l")
+            assert partition_of(cluster, data) != partition_of(cluster, lock)
+            await cluster.pass_s(3)
+            cluster.delay = lambda: 0.02
+            began = cluster.loop.time()
+            await pipeline(cluster, "n3", text, data, lock)
+            assert round((cluster.loop.time() - began) / 0.04) == round_trips
 
-    run(story())
+    run(scenario())

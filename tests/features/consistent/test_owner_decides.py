@@ -36,7 +36,7 @@ def test_a_connection_that_watches_keys_reads_no_old_copy(read, asked, monkeypat
     words = [b"return redis.call('get', KEYS[1])" if one == b"S" else one for one in read.encode().split()]
     on_round = Following._on_round
 
-    async def story():
+    async def scenario():
         async with exact_cluster(4) as one:
             owner, behind, _ = replicas = replicas_of(one, b"k")
             (stranger,) = {*one.names} - {*replicas}
@@ -59,26 +59,26 @@ def test_a_connection_that_watches_keys_reads_no_old_copy(read, asked, monkeypat
             assert await client.call(b"UNWATCH") == OK
             assert bulk(b"old") in await client.call(*words)
 
-    run(story())
+    run(scenario())
 
 
 def test_an_owner_that_is_cut_off_does_not_say_that_a_watched_key_is_unchanged():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner = replicas_of(one, b"k")[0]
-            client = await fast_client(one, owner)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner = replicas_of(cluster, b"k")[0]
+            client = await fast_client(cluster, owner)
             assert await client.call(b"WATCH", b"k") == OK
-            one.cut(owner)
+            cluster.cut(owner)
             await client.call(b"MULTI")
             await client.call(b"GET", b"k")
             assert (await client.call(b"EXEC")).startswith((b"-UNAVAILABLE", NOT_RUN))
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("off_ms", [-40_000, 40_000, 90_000])
 def test_times_to_live_are_those_of_the_owners_clock(off_ms):
-    async def story():
+    async def scenario():
         async with exact_cluster(4) as one:
             owner, *_ = replicas_of(one, b"k")
             for name in sorted({*one.names} - {owner}):
@@ -92,4 +92,4 @@ def test_times_to_live_are_those_of_the_owners_clock(off_ms):
                 assert await client.wait(4) == [bulk(b"v"), b":60\r\n", b":1\r\n", b":-2\r\n"]
                 one.lives[name].clock.offset_ms = 0
 
-    run(story())
+    run(scenario())

@@ -31,35 +31,35 @@ def check_against_a_new_computation(one, name):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_routes_and_table_are_right_at_each_moment_of_failures_and_returns(seed):
-    async def story():
+    async def scenario():
         rng = random.Random(seed)
-        async with exact_cluster(5, engine="log") as one:
+        async with exact_cluster(5, engine="log") as cluster:
 
             async def watch(names):
                 for _ in range(40):
-                    await one.pass_s(rng.choice((0.001, 0.01, 0.05, 0.2)))
-                    check_against_a_new_computation(one, rng.choice(names))
+                    await cluster.pass_s(rng.choice((0.001, 0.01, 0.05, 0.2)))
+                    check_against_a_new_computation(cluster, rng.choice(names))
 
             for _ in range(2):
-                await call(one, rng.choice(one.names), "SET", rng.random(), "v")
-                gone = rng.sample(one.names, rng.randint(1, 2))
+                await call(cluster, rng.choice(cluster.names), "SET", rng.random(), "v")
+                gone = rng.sample(cluster.names, rng.randint(1, 2))
                 for name in gone:
-                    one.crash(name)
-                await watch([name for name in one.names if name not in gone])
+                    cluster.crash(name)
+                await watch([name for name in cluster.names if name not in gone])
                 for name in gone:
-                    await one.restart(name, agreed=False)
-                await watch(one.names)
-                await at_rest(one)
+                    await cluster.restart(name, agreed=False)
+                await watch(cluster.names)
+                await at_rest(cluster)
 
-    run(story())
+    run(scenario())
 
 
 def test_routes_stay_the_same_object_while_no_place_changes():
-    async def story():
-        async with exact_cluster(4) as one:
-            bucket = bucket_at(one, "n1")
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            bucket = bucket_at(cluster, "n1")
             before = bucket.routes()
             bucket.on_cluster_change()
             assert bucket.routes() is before
 
-    run(story())
+    run(scenario())

@@ -15,7 +15,9 @@ from tests.node.cluster import run
 
 def layout_of(count):
     rng = random.Random(count)
-    return [tuple(rng.sample(range(count), 3)) for _ in range(1024)], [f"n{one}" for one in range(count)]
+    return [tuple(rng.sample(range(count), 3)) for _ in range(1024)], [
+        f"n{number}" for number in range(count)
+    ]
 
 
 def owners(one):
@@ -38,12 +40,12 @@ def test_the_buckets_of_three_nodes_have_different_owners():
 
 @pytest.mark.parametrize("width", [1, 50])
 def test_a_pipeline_of_writes_on_any_keys_takes_one_round(width):
-    async def story():
+    async def scenario():
         async with serving(3, "exact") as nodes:
             (owner,) = owners(nodes)
             await nodes.pass_s(3)
             nodes.delay = lambda: 0.02
-            groups = [[f"{one}:{other}" for other in range(width)] for one in range(16)]
+            groups = [[f"{number}:{other}" for other in range(width)] for number in range(16)]
             for name in nodes.names:
                 began = nodes.loop.time()
                 writes = [["MSET", *(word for key in keys for word in (key, name))] for keys in groups]
@@ -54,4 +56,4 @@ def test_a_pipeline_of_writes_on_any_keys_takes_one_round(width):
                     == [[name] * width] * 16
                 )
 
-    run(story())
+    run(scenario())

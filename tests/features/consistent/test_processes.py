@@ -28,25 +28,27 @@ async def end_spare(one, node, count):
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_keys_stay_and_counters_count_while_the_number_of_processes_changes(nodes):
-    async def story():
-        async with exact_cluster(nodes, engine="log") as one:
-            await fill(one)
-            await call(one, "n1", "SADD", "set", *range(20))
+    async def scenario():
+        async with exact_cluster(nodes, engine="log") as cluster:
+            await fill(cluster)
+            await call(cluster, "n1", "SADD", "set", *range(20))
             for count in (3, 2, 1, 2):
-                one.crash("n1")
-                await one.restart("n1")
-                async with counting(one, ["n1"], [b"a", b"b", b"c"]):
-                    await arrange(one, n1=count)
-                    await end_spare(one, "n1", count)
-                await at_rest(one)
-                assert await values(one) == [b"v"] * len(KEYS)
-                assert await call(one, "n1", "SCARD", "set") == b":20\r\n"
+                cluster.crash("n1")
+                await cluster.restart("n1")
+                async with counting(cluster, ["n1"], [b"a", b"b", b"c"]):
+                    await arrange(cluster, n1=count)
+                    await end_spare(cluster, "n1", count)
+                await at_rest(cluster)
+                assert await values(cluster) == [b"v"] * len(KEYS)
+                assert await call(cluster, "n1", "SCARD", "set") == b":20\r\n"
                 for key in "abc":
-                    assert await call(one, "n1", "DEL", key) == b":1\r\n"
-                for wanted in bucket_at(one, "n1").assigned:
+                    assert await call(cluster, "n1", "DEL", key) == b":1\r\n"
+                for wanted in bucket_at(cluster, "n1").assigned:
                     assert len({*map(node_of, wanted)}) == len(wanted) == nodes
-                await one.pass_s(5)
-                await one.collect(0)
-                assert sum(len(records_at(one, name)) for name in one.lives) == nodes * (len(KEYS) + 21)
+                await cluster.pass_s(5)
+                await cluster.collect(0)
+                assert sum(len(records_at(cluster, name)) for name in cluster.lives) == nodes * (
+                    len(KEYS) + 21
+                )
 
-    run(story())
+    run(scenario())

@@ -20,15 +20,15 @@ from tests.node.cluster import run
 
 
 def test_an_owner_that_is_cut_off_answers_no_read():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner = replicas_of(one, b"k")[0]
-            assert await call(one, owner, "SET", "k", "old") == OK
-            await at_rest(one)
-            one.cut(owner)
-            assert (await call(one, owner, "GET", "k")).startswith(b"-UNAVAILABLE")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner = replicas_of(cluster, b"k")[0]
+            assert await call(cluster, owner, "SET", "k", "old") == OK
+            await at_rest(cluster)
+            cluster.cut(owner)
+            assert (await call(cluster, owner, "GET", "k")).startswith(b"-UNAVAILABLE")
 
-    run(story())
+    run(scenario())
 
 
 def test_old_and_new_voters_decide_together_in_between(monkeypatch):
@@ -39,39 +39,39 @@ def test_old_and_new_voters_decide_together_in_between(monkeypatch):
             changes.append((stand.voters, voters))
         append(self, stand, timestamp, batch, removed, voters)
 
-    async def story():
-        async with exact_cluster(5, spares=2) as one:
+    async def scenario():
+        async with exact_cluster(5, spares=2) as cluster:
             monkeypatch.setattr(HardState, "append", noted)
-            await change_layout(one, ("join", "n4"), ("join", "n5"), ("leave", "n1"), ("leave", "n2"))
-            await at_rest(one, within_s=100)
+            await change_layout(cluster, ("join", "n4"), ("join", "n5"), ("leave", "n1"), ("leave", "n2"))
+            await at_rest(cluster, within_s=100)
 
-    run(story())
+    run(scenario())
     assert changes
     assert all(set(before) & set(after) for before, after in changes)
 
 
 def test_a_follower_that_lacks_records_confirms_no_write(monkeypatch):
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, third = replicas_of(one, b"k")
-            await one.isolate(third)
-            assert await call(one, owner, "SET", "k", "1") == OK
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, third = replicas_of(cluster, b"k")
+            await cluster.isolate(third)
+            assert await call(cluster, owner, "SET", "k", "1") == OK
             monkeypatch.setattr(Following, "_compare", lambda self: None)
-            await one.heal()
-            roles = bucket_at(one, third).roles
-            await one.wait_until(lambda: isinstance(roles[partition_of(one, b"k")], Following))
-            await one.pass_s(0.1)
-            one.cut(second)
-            assert (await call(one, owner, "SET", "k", "2")).startswith(b"-UNAVAILABLE")
+            await cluster.heal()
+            roles = bucket_at(cluster, third).roles
+            await cluster.wait_until(lambda: isinstance(roles[partition_of(cluster, b"k")], Following))
+            await cluster.pass_s(0.1)
+            cluster.cut(second)
+            assert (await call(cluster, owner, "SET", "k", "2")).startswith(b"-UNAVAILABLE")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_has_the_records_of_its_position_after_a_crash(monkeypatch):
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            owner, second, _ = replicas_of(one, b"k")
-            engine = one.node(second).engine
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            engine = cluster.node(second).engine
             write_step = engine.write_step
 
             def without_records(batch, removed, system):
@@ -80,10 +80,10 @@ def test_a_replica_has_the_records_of_its_position_after_a_crash(monkeypatch):
                 return write_step(batch, removed, system)
 
             monkeypatch.setattr(engine, "write_step", without_records)
-            assert await call(one, owner, "SET", "k", "1") == OK
-            one.crash(second)
-            await one.restart(second)
-            await at_rest(one)
-            assert records_at(one, second) == records_at(one, owner)
+            assert await call(cluster, owner, "SET", "k", "1") == OK
+            cluster.crash(second)
+            await cluster.restart(second)
+            await at_rest(cluster)
+            assert records_at(cluster, second) == records_at(cluster, owner)
 
-    run(story())
+    run(scenario())

@@ -50,51 +50,51 @@ def test_owner_is_that_of_the_newest_ballot():
 
 
 def test_metrics_follow_takeovers_and_the_loss_of_a_majority():
-    async def story():
-        async with exact_cluster(3) as one:
-            before = {name: figures(one, name) for name in one.names}
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            before = {name: figures(cluster, name) for name in cluster.names}
             assert sum(owned for owned, *_ in before.values()) == 16
             assert all(lacking == salvaged == 0 for _, lacking, _, salvaged in before.values())
-            await call(one, "n1", "SET", "k", "v")
-            one.crash("n3")
-            await at_rest(one)
-            after = [figures(one, name) for name in ("n1", "n2")]
+            await call(cluster, "n1", "SET", "k", "v")
+            cluster.crash("n3")
+            await at_rest(cluster)
+            after = [figures(cluster, name) for name in ("n1", "n2")]
             assert sum(owned for owned, *_ in after) == 16
             assert sum(it[2] for it in after) - before["n1"][2] - before["n2"][2] >= before["n3"][0] > 0
-            await one.kill("n2")
-            assert figures(one, "n1")[:2] == [0, 16]
+            await cluster.kill("n2")
+            assert figures(cluster, "n1")[:2] == [0, 16]
             # Both nodes come back without their data.
             for name in ("n2", "n3"):
-                await one.restart(name)
-            await at_rest(one)
-            assert sum(figures(one, name)[3] for name in one.names) >= 16
-            one.node("n1").strong.counts.failed_elections = 7
-            assert scraped(one)["sadik_exact_failed_elections_total",] == 7
+                await cluster.restart(name)
+            await at_rest(cluster)
+            assert sum(figures(cluster, name)[3] for name in cluster.names) >= 16
+            cluster.node("n1").strong.counts.failed_elections = 7
+            assert scraped(cluster)["sadik_exact_failed_elections_total",] == 7
 
-    run(story())
+    run(scenario())
 
 
 def test_overview_names_the_partitions_without_a_majority():
     """Fallbacks keep plain buckets up, and do not help an exact one."""
 
-    async def story():
-        async with exact_cluster(5) as one:
-            made = {name: overview_of(one, name) for name in one.names}
-            await one.node("n1").bucket_changes.set_properties(b"a b", BucketProperties(consistent=True))
-            await one.pass_s(3)
+    async def scenario():
+        async with exact_cluster(5) as cluster:
+            made = {name: overview_of(cluster, name) for name in cluster.names}
+            await cluster.node("n1").bucket_changes.set_properties(b"a b", BucketProperties(consistent=True))
+            await cluster.pass_s(3)
             document = await made["n1"].document()
             assert document["exact"] == [{"bucket": it, "without_majority": []} for it in ("0", "a%20b")]
             counts = [it["report"]["exact"] for it in by_name(document).values()]
             assert [sum(it[name] for it in counts) for name in ("owned", "ownerless", "behind")] == [32, 0, 0]
             assert not [it for it in document["troubles"] if it["level"] == "error"]
 
-            wanted = bucket_at(one, "n1").assigned
+            wanted = bucket_at(cluster, "n1").assigned
             down = next(nodes for nodes in wanted if "n1" not in nodes)
             lost = [number for number, nodes in enumerate(wanted) if len({*nodes} & {*down[:2]}) == 2]
             for name in down[:2]:
                 made.pop(name).stop()
-                one.crash(name)
-            await one.pass_s(3)
+                cluster.crash(name)
+            await cluster.pass_s(3)
             document = await made["n1"].document()
             assert [it["without_majority"] for it in document["exact"]] == [lost, lost]
             worst = document["troubles"][0]
@@ -105,19 +105,19 @@ def test_overview_names_the_partitions_without_a_majority():
             assert worst["text"].endswith(f" {lost[-1]}")
             health = by_name(document)["n1"]["report"]["health"]
             assert health["reads_refused"] == health["writes_refused"] == len(lost) / 16
-            assert health_of(one.node("n1").members.view, []).writes_refused == 0
+            assert health_of(cluster.node("n1").members.view, []).writes_refused == 0
             for overview in made.values():
                 overview.stop()
 
-    run(story())
+    run(scenario())
 
 
 def test_can_stop_counts_only_primaries_that_vote():
-    async def story():
-        async with exact_cluster(5) as one:
-            made = {name: overview_of(one, name) for name in one.names}
-            administration = one.node("n1").administration
-            wanted = bucket_at(one, "n1").assigned
+    async def scenario():
+        async with exact_cluster(5) as cluster:
+            made = {name: overview_of(cluster, name) for name in cluster.names}
+            administration = cluster.node("n1").administration
+            wanted = bucket_at(cluster, "n1").assigned
             first, second, _ = next(nodes for nodes in wanted if "n1" not in nodes)
 
             async def refusal():
@@ -127,24 +127,28 @@ def test_can_stop_counts_only_primaries_that_vote():
                     return str(error)
                 return ""
 
-            await one.pass_s(4)
+            await cluster.pass_s(4)
             assert await refusal() == ""
             # The node follows no owner, and its links stay up.
-            await one.node(second).strong.close()
-            one.node(second).strong.on_tick = lambda now_ns: None
-            await one.pass_s(4)
-            assert summarize_roles(bucket_at(one, second)).behind == sum(second in nodes for nodes in wanted)
+            await cluster.node(second).strong.close()
+            cluster.node(second).strong.on_tick = lambda now_ns: None
+            await cluster.pass_s(4)
+            assert summarize_roles(bucket_at(cluster, second)).behind == sum(
+                second in nodes for nodes in wanted
+            )
             assert list(non_voters(await made["n1"].document())) == [second]
             assert "bucket 0 with 1 up-to-date replica in" in await refusal()
             assert f"{second} is not up to date in a strongly consistent bucket" in await refusal()
-            layout = one.node("n1").members.view.layout
-            assert not list(losses(first, layout, one.names, (), [(BUCKET, BucketProperties())], [second]))
+            layout = cluster.node("n1").members.view.layout
+            assert not list(
+                losses(first, layout, cluster.names, (), [(BUCKET, BucketProperties())], [second])
+            )
 
             made.pop(second).stop()
-            one.crash(second)
-            await one.pass_s(2)
+            cluster.crash(second)
+            await cluster.pass_s(2)
             assert "bucket 0 with 1 live primary replica in" in await refusal()
             for overview in made.values():
                 overview.stop()
 
-    run(story())
+    run(scenario())

@@ -23,7 +23,7 @@ from tests.features.consistent.stories import (
     term_of,
     until_served,
 )
-from tests.node.cluster import BUCKET, DIRECTORY, cluster, run
+from tests.node.cluster import BUCKET, DIRECTORY, Cluster, run
 
 MEMBERS = [b"m%02d" % number for number in range(25)]
 
@@ -36,11 +36,11 @@ def small_pieces(monkeypatch):
 
 
 async def backup_after(*commands, hours=0):
-    async with exact_cluster(1, engine="log") as one:
-        one.set_clocks(hours)
+    async with exact_cluster(1, engine="log") as cluster:
+        cluster.set_clocks(hours)
         for words in commands:
-            assert not (await call(one, "n1", *words)).startswith(b"-")
-        return exact_packets(one)
+            assert not (await call(cluster, "n1", *words)).startswith(b"-")
+        return exact_packets(cluster)
 
 
 async def members(one, key="set"):
@@ -48,113 +48,113 @@ async def members(one, key="set"):
 
 
 def test_keys_that_exist_stay_although_the_backup_is_ahead_of_the_clock():
-    async def story():
+    async def scenario():
         writes = ("MSET", "{t}a", "old", "{t}b", "old"), ("INCRBY", "n", 5), ("SADD", "set", "old")
         sent = await backup_after(*writes, ("HSET", "hash", "f", "old"), hours=5)
-        async with exact_cluster(3) as one:
-            await call(one, "n1", "SET", "{t}a", "new")
-            await call(one, "n1", "SADD", "set", "new")
-            assert await restore_exact(one, sent) == {"keys": 7, "kept": 2, "refused": 0}
-            assert await call(one, "n2", "MGET", "{t}a", "{t}b") == b"*2\r\n$3\r\nnew\r\n$3\r\nold\r\n"
-            assert await members(one) == [b"new"]
-            restored = max(map(versions.timestamp_max, records_at(one, "n1").values()))
-            assert await call(one, "n2", "INCR", "n") == b":6\r\n"
-            assert await call(one, "n2", "SET", "{t}b", "later") == b"+OK\r\n"
-            assert await call(one, "n2", "HSET", "hash", "f", "later") == b":0\r\n"
-            assert term_of(one, b"hash").cursor.stamp > restored
-            await at_rest(one)
-            before = records_at(one, "n1")
-            assert (await restore_exact(one, sent, "n3"))["kept"] == 5
-            await at_rest(one)
-            assert [records_at(one, name) for name in one.names] == [before] * 3
+        async with exact_cluster(3) as cluster:
+            await call(cluster, "n1", "SET", "{t}a", "new")
+            await call(cluster, "n1", "SADD", "set", "new")
+            assert await restore_exact(cluster, sent) == {"keys": 7, "kept": 2, "refused": 0}
+            assert await call(cluster, "n2", "MGET", "{t}a", "{t}b") == b"*2\r\n$3\r\nnew\r\n$3\r\nold\r\n"
+            assert await members(cluster) == [b"new"]
+            restored = max(map(versions.timestamp_max, records_at(cluster, "n1").values()))
+            assert await call(cluster, "n2", "INCR", "n") == b":6\r\n"
+            assert await call(cluster, "n2", "SET", "{t}b", "later") == b"+OK\r\n"
+            assert await call(cluster, "n2", "HSET", "hash", "f", "later") == b":0\r\n"
+            assert term_of(cluster, b"hash").cursor.stamp > restored
+            await at_rest(cluster)
+            before = records_at(cluster, "n1")
+            assert (await restore_exact(cluster, sent, "n3"))["kept"] == 5
+            await at_rest(cluster)
+            assert [records_at(cluster, name) for name in cluster.names] == [before] * 3
             # A delete must hide the elements, whose stamps are ahead.
-            await call(one, "n2", "DEL", "hash")
-            await call(one, "n2", "HSET", "hash", "g", "anew")
-            assert await call(one, "n2", "HLEN", "hash") == b":1\r\n"
+            await call(cluster, "n2", "DEL", "hash")
+            await call(cluster, "n2", "HSET", "hash", "g", "anew")
+            assert await call(cluster, "n2", "HLEN", "hash") == b":1\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
     "end", [("DEL", "set"), ("FLUSHDB",), ("PEXPIRE", "set", 1), ("SREM", "set", *range(30))]
 )
 def test_a_deleted_collection_comes_back_without_its_later_elements(end):
-    async def story():
+    async def scenario():
         sent = await backup_after(("SADD", "set", *MEMBERS), ("SREM", "set", MEMBERS[0]))
-        async with exact_cluster(3) as one:
-            await call(one, "n1", "SADD", "set", *range(30))
-            assert len(await members(one)) == 30
-            await call(one, "n1", *end)
-            await one.pass_s(0.01)
-            assert (await restore_exact(one, sent))["kept"] == 0
-            assert await members(one) == MEMBERS[1:]
-            one.crash(*owners_of(one, b"set"))
-            assert await until_served(one, next(iter(one.lives)), "SCARD", "set") == b":24\r\n"
+        async with exact_cluster(3) as cluster:
+            await call(cluster, "n1", "SADD", "set", *range(30))
+            assert len(await members(cluster)) == 30
+            await call(cluster, "n1", *end)
+            await cluster.pass_s(0.01)
+            assert (await restore_exact(cluster, sent))["kept"] == 0
+            assert await members(cluster) == MEMBERS[1:]
+            cluster.crash(*owners_of(cluster, b"set"))
+            assert await until_served(cluster, next(iter(cluster.lives)), "SCARD", "set") == b":24\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_large_collection_goes_on_after_an_interruption_and_only_then():
-    async def story():
+    async def scenario():
         sent = await backup_after(("SADD", "set", *MEMBERS))
         assert len(sent) == 3
-        async with exact_cluster(3) as one:
-            await restore_exact(one, sent[:2])
-            assert len(await members(one)) == 20
-            await call(one, "n1", "EXPIRE", "set", 5000)
-            await restore_exact(one, sent)
-            assert await members(one) == MEMBERS
-            assert await call(one, "n1", "TTL", "set") != b":-1\r\n"
-            await call(one, "n1", "SREM", "set", *MEMBERS[1:])
-            await one.collect(0)
-            await at_rest(one)
-            assert len(records_at(one, "n1")) == 2
-            assert (await restore_exact(one, sent))["kept"] == 1
-            assert await members(one) == MEMBERS[:1]
+        async with exact_cluster(3) as cluster:
+            await restore_exact(cluster, sent[:2])
+            assert len(await members(cluster)) == 20
+            await call(cluster, "n1", "EXPIRE", "set", 5000)
+            await restore_exact(cluster, sent)
+            assert await members(cluster) == MEMBERS
+            assert await call(cluster, "n1", "TTL", "set") != b":-1\r\n"
+            await call(cluster, "n1", "SREM", "set", *MEMBERS[1:])
+            await cluster.collect(0)
+            await at_rest(cluster)
+            assert len(records_at(cluster, "n1")) == 2
+            assert (await restore_exact(cluster, sent))["kept"] == 1
+            assert await members(cluster) == MEMBERS[:1]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_new_collection_takes_no_pieces_of_a_deleted_one():
-    async def story():
+    async def scenario():
         sent = await backup_after(("SADD", "set", *MEMBERS))
-        async with exact_cluster(3) as one:
-            await restore_exact(one, sent[:1])
-            await call(one, "n1", "DEL", "set")
-            await call(one, "n1", "SADD", "set", "new")
-            await restore_exact(one, sent)
-            assert await members(one) == [b"new"]
+        async with exact_cluster(3) as cluster:
+            await restore_exact(cluster, sent[:1])
+            await call(cluster, "n1", "DEL", "set")
+            await call(cluster, "n1", "SADD", "set", "new")
+            await restore_exact(cluster, sent)
+            assert await members(cluster) == [b"new"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_restore_needs_a_majority_and_outlives_the_owner():
-    async def story():
+    async def scenario():
         sent = await backup_after(("SET", "key", "value"))
-        async with exact_cluster(3) as one:
-            (owner,) = owners_of(one, b"key")
-            one.cut(owner)
+        async with exact_cluster(3) as cluster:
+            (owner,) = owners_of(cluster, b"key")
+            cluster.cut(owner)
             with pytest.raises(Unavailable, match="majority"):
-                await restore_exact(one, sent, owner)
-            await one.heal()
-            await at_rest(one)
-            await restore_exact(one, sent, owner)
-            one.crash(owner)
-            assert await until_served(one, next(iter(one.lives)), "GET", "key") == b"$5\r\nvalue\r\n"
+                await restore_exact(cluster, sent, owner)
+            await cluster.heal()
+            await at_rest(cluster)
+            await restore_exact(cluster, sent, owner)
+            cluster.crash(owner)
+            assert await until_served(cluster, next(iter(cluster.lives)), "GET", "key") == b"$5\r\nvalue\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_client_that_writes_during_a_restore_keeps_its_values():
-    async def story():
+    async def scenario():
         keys = [b"{t}%d" % number for number in range(40)]
         sent = await backup_after(*(("SET", key, "old") for key in keys))
-        async with exact_cluster(3) as one:
-            writes = (call(one, "n2", "SET", key, "new") for key in keys[::2])
-            await asyncio.gather(restore_exact(one, sent), *writes)
-            assert (await call(one, "n3", "MGET", *keys)).split()[2::2] == [b"new", b"old"] * 20
+        async with exact_cluster(3) as cluster:
+            writes = (call(cluster, "n2", "SET", key, "new") for key in keys[::2])
+            await asyncio.gather(restore_exact(cluster, sent), *writes)
+            assert (await call(cluster, "n3", "MGET", *keys)).split()[2::2] == [b"new", b"old"] * 20
 
-    run(story())
+    run(scenario())
 
 
 def packet(*sets, element=b""):
@@ -163,30 +163,30 @@ def packet(*sets, element=b""):
 
 
 def test_a_bucket_of_the_other_kind_is_refused_by_name():
-    async def story():
+    async def scenario():
         sent = packet(versions.event(b"", None, 1, 8, payload=b"v"))
-        async with exact_cluster(1) as one:
-            told = await restoring_at(one, "n1").merge(sent)
+        async with exact_cluster(1) as cluster:
+            told = await restoring_at(cluster, "n1").merge(sent)
             assert (told["refused"], told["reasons"]) == (
                 1,
                 ["bucket '0' is strongly consistent here, but eventually consistent in the backup"],
             )
-            assert await call(one, "n1", "DBSIZE") == b":0\r\n"
-        async with cluster(1) as one:
-            told = await restoring_at(one, "n1").write_strong(sent)
+            assert await call(cluster, "n1", "DBSIZE") == b":0\r\n"
+        async with Cluster(1) as cluster:
+            told = await restoring_at(cluster, "n1").write_strong(sent)
             assert (told["refused"], told["reasons"]) == (
                 1,
                 ["bucket '0' is eventually consistent here, but strongly consistent in the backup"],
             )
-            assert await call(one, "n1", "DBSIZE") == b":0\r\n"
+            assert await call(cluster, "n1", "DBSIZE") == b":0\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_records_that_no_exact_bucket_can_hold_are_refused():
-    async def story():
+    async def scenario():
         first, second = (versions.event(b"", None, actor, 8, payload=b"v") for actor in (1, 7))
-        async with exact_cluster(1) as one:
+        async with exact_cluster(1) as cluster:
             for sent, reason in [
                 (packet(versions.merge(first, second)), "has siblings"),
                 (packet(first, first), "appears twice"),
@@ -196,10 +196,10 @@ def test_records_that_no_exact_bucket_can_hold_are_refused():
                 (packet(b"nonsense"), "version set"),
             ]:
                 with pytest.raises(InvalidRequest, match=reason):
-                    await restoring_at(one, "n1").write_strong(sent)
-            assert not records_at(one, "n1")
+                    await restoring_at(cluster, "n1").write_strong(sent)
+            assert not records_at(cluster, "n1")
 
-    run(story())
+    run(scenario())
 
 
 def from_backup(one, name):
@@ -211,48 +211,48 @@ def from_backup(one, name):
 def test_a_node_from_a_backup_does_not_vote_for_its_old_copy():
     """It has confirmed a write since the backup. With a replica that lacks the write it is no majority."""
 
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            await call(one, "n1", "SET", "key", "old")
-            await at_rest(one)
-            disk, life = from_backup(one, "n2"), bucket_at(one, "n2").hard_state.incarnation
-            one.crash("n3")
-            assert await until_served(one, "n1", "SET", "key", "new") == b"+OK\r\n"
-            one.crash("n1")
-            one.crash("n2")
-            await one.restart("n2", files=disk, agreed=False)
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            await call(cluster, "n1", "SET", "key", "old")
+            await at_rest(cluster)
+            disk, life = from_backup(cluster, "n2"), bucket_at(cluster, "n2").hard_state.incarnation
+            cluster.crash("n3")
+            assert await until_served(cluster, "n1", "SET", "key", "new") == b"+OK\r\n"
+            cluster.crash("n1")
+            cluster.crash("n2")
+            await cluster.restart("n2", files=disk, agreed=False)
             assert not disk.exists(f"{DIRECTORY}/{FROM_BACKUP}")
-            renewed = bucket_at(one, "n2").hard_state.incarnation
-            one.crash("n2")
+            renewed = bucket_at(cluster, "n2").hard_state.incarnation
+            cluster.crash("n2")
             for name in ("n2", "n3"):
-                await one.restart(name, agreed=False)
-            await one.pass_s(8)
-            assert (await call(one, "n3", "GET", "key")).startswith(b"-UNAVAILABLE")
-            assert bucket_at(one, "n2").hard_state.incarnation == renewed != life
-            await one.restart("n1")
-            assert await until_served(one, "n3", "GET", "key") == b"$3\r\nnew\r\n"
-            await at_rest(one)
+                await cluster.restart(name, agreed=False)
+            await cluster.pass_s(8)
+            assert (await call(cluster, "n3", "GET", "key")).startswith(b"-UNAVAILABLE")
+            assert bucket_at(cluster, "n2").hard_state.incarnation == renewed != life
+            await cluster.restart("n1")
+            assert await until_served(cluster, "n3", "GET", "key") == b"$3\r\nnew\r\n"
+            await at_rest(cluster)
 
-    run(story())
+    run(scenario())
 
 
 def test_all_nodes_from_a_backup_go_on_from_the_newest_copy():
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            await call(one, "n1", "SET", "gone", "old")
-            await at_rest(one)
-            disks = {"n1": from_backup(one, "n1")}
-            await call(one, "n1", "DEL", "gone")
-            await call(one, "n1", "SET", "key", "backed up")
-            await at_rest(one)
-            disks |= {name: from_backup(one, name) for name in ("n2", "n3")}
-            await call(one, "n1", "SET", "key", "later")
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            await call(cluster, "n1", "SET", "gone", "old")
+            await at_rest(cluster)
+            disks = {"n1": from_backup(cluster, "n1")}
+            await call(cluster, "n1", "DEL", "gone")
+            await call(cluster, "n1", "SET", "key", "backed up")
+            await at_rest(cluster)
+            disks |= {name: from_backup(cluster, name) for name in ("n2", "n3")}
+            await call(cluster, "n1", "SET", "key", "later")
             for name in disks:
-                one.crash(name)
+                cluster.crash(name)
             for name, disk in disks.items():
-                await one.restart(name, files=disk, agreed=False)
-            await at_rest(one)
-            assert await call(one, "n1", "GET", "gone") == b"$-1\r\n"
-            assert await call(one, "n1", "GET", "key") == b"$9\r\nbacked up\r\n"
+                await cluster.restart(name, files=disk, agreed=False)
+            await at_rest(cluster)
+            assert await call(cluster, "n1", "GET", "gone") == b"$-1\r\n"
+            assert await call(cluster, "n1", "GET", "key") == b"$9\r\nbacked up\r\n"
 
-    run(story())
+    run(scenario())

@@ -10,11 +10,11 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.items import HashedKey
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import at_rest, call, exact_cluster, records_at, until_served
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 
 def test_no_hint_repair_or_exchange_can_write_to_an_exact_bucket():
-    async def story():
+    async def scenario():
         async with exact_cluster(3) as one:
             await call(one, "n1", "SET", "k", "v")
             await at_rest(one)
@@ -27,65 +27,67 @@ def test_no_hint_repair_or_exchange_can_write_to_an_exact_bucket():
             assert records_at(one, "n2") == before
             assert await call(one, "n2", "GET", "k") == bulk(b"v")
 
-    run(story())
+    run(scenario())
 
 
 def test_an_exchange_does_not_bring_back_a_key_that_the_owner_has_removed():
-    async def story():
-        async with exact_cluster(3) as one:
-            await call(one, "n1", "SET", "k", "v")
-            await at_rest(one)
-            digest = next(iter(records_at(one, "n1")))
-            one.node("n1").engine.remove(digest)
-            one.node("n1").trees.rebuild()
-            await one.repair()
-            assert not records_at(one, "n1")
-            assert digest in records_at(one, "n2")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await call(cluster, "n1", "SET", "k", "v")
+            await at_rest(cluster)
+            digest = next(iter(records_at(cluster, "n1")))
+            cluster.node("n1").engine.remove(digest)
+            cluster.node("n1").trees.rebuild()
+            await cluster.repair()
+            assert not records_at(cluster, "n1")
+            assert digest in records_at(cluster, "n2")
 
-    run(story())
+    run(scenario())
 
 
 def test_an_idle_exact_bucket_stores_nothing():
-    async def story():
-        async with exact_cluster(3) as one:
-            await call(one, "n1", "SET", "k", "v")
-            await at_rest(one)
-            tickets = [one.node(name).store.ticket_last for name in one.names]
-            await call(one, "n2", "MGET", "k", "a", "b")
-            await one.pass_s(10)
-            assert [one.node(name).store.ticket_last for name in one.names] == tickets
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await call(cluster, "n1", "SET", "k", "v")
+            await at_rest(cluster)
+            tickets = [cluster.node(name).store.ticket_last for name in cluster.names]
+            await call(cluster, "n2", "MGET", "k", "a", "b")
+            await cluster.pass_s(10)
+            assert [cluster.node(name).store.ticket_last for name in cluster.names] == tickets
 
-    run(story())
+    run(scenario())
 
 
 def test_a_bucket_with_keys_stays_plain_while_a_member_without_data_is_down():
-    async def story():
-        async with cluster(4, spares=1, engine="log") as one:
-            await one.set("n1", b"k", b"v")
-            one.crash("n4")
-            await one.pass_s(0.5)
+    async def scenario():
+        async with Cluster(4, spares=1, engine="log") as cluster:
+            await cluster.set("n1", b"k", b"v")
+            cluster.crash("n4")
+            await cluster.pass_s(0.5)
             with pytest.raises(Unavailable, match=r"n4 cannot be reached.*; nothing was done"):
-                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(consistent=True))
-            assert await call(one, "n2", "SET", "k", "v") == OK
-            assert not any(one.node(name).buckets.is_strong(BUCKET) for name in one.lives)
+                await cluster.node("n1").bucket_changes.set_properties(
+                    BUCKET, BucketProperties(consistent=True)
+                )
+            assert await call(cluster, "n2", "SET", "k", "v") == OK
+            assert not any(cluster.node(name).buckets.is_strong(BUCKET) for name in cluster.lives)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_new_exact_bucket_names_the_member_that_it_waits_for():
     """The member has died right after the change."""
 
-    async def story():
-        async with cluster(4, spares=1, engine="log") as one:
-            one.crash("n4")
-            node = one.node("n1")
+    async def scenario():
+        async with Cluster(4, spares=1, engine="log") as cluster:
+            cluster.crash("n4")
+            node = cluster.node("n1")
             node.buckets.set_properties(
                 BUCKET, BucketProperties(consistent=True), node.store.timestamp_above(0)
             )
-            await one.pass_s(0.5)
+            await cluster.pass_s(0.5)
             for words in ("SET k v", "RPUSH l v"):
-                assert b"no leader now, and n4 cannot be reached" in await call(one, "n2", *words.split())
-            await one.restart("n4")
-            assert await until_served(one, "n2", "SET", "k", "v", within_s=2) == OK
+                assert b"no leader now, and n4 cannot be reached" in await call(cluster, "n2", *words.split())
+            await cluster.restart("n4")
+            assert await until_served(cluster, "n2", "SET", "k", "v", within_s=2) == OK
 
-    run(story())
+    run(scenario())

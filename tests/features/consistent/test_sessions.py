@@ -20,26 +20,26 @@ from tests.node.cluster import BUCKET, run
     ],
 )
 def test_a_message_that_makes_no_sense_is_refused_and_disturbs_nobody(message, reason):
-    async def story():
-        async with exact_cluster(3) as one:
+    async def scenario():
+        async with exact_cluster(3) as cluster:
             heard = []
-            bucket_at(one, "n1").sessions.begin("n2", heard.append).send(message)
-            await one.wait_until(lambda: bool(heard))
+            bucket_at(cluster, "n1").sessions.begin("n2", heard.append).send(message)
+            await cluster.wait_until(lambda: bool(heard))
             assert isinstance(heard[0], End)
             assert reason in heard[0].reason
-            assert is_at_rest(one)
+            assert is_at_rest(cluster)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_broken_link_ends_the_open_talks():
-    async def story():
-        async with exact_cluster(3) as one:
-            heard, talks = [], bucket_at(one, "n1").sessions
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            heard, talks = [], bucket_at(cluster, "n1").sessions
             talks.begin("n2", heard.append).send(Poll(BUCKET, [0]))
-            await one.wait_until(lambda: bool(heard))
-            await one.isolate("n1", "n2")
+            await cluster.wait_until(lambda: bool(heard))
+            await cluster.isolate("n1", "n2")
             assert [type(message) for message in heard] == [PollReply, End]
             assert not [node for node, _ in talks.open if node == "n2"]
 
-    run(story())
+    run(scenario())

@@ -39,18 +39,18 @@ def test_pages_of_any_size_end_in_the_same_records_while_writes_go_on(page_recor
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", held_bytes)
     rng = random.Random(page_records)
 
-    async def story():
-        async with exact_cluster(3) as one:
-            await write_some(one, "n1", rng, 80)
-            one.crash("n3")
-            await write_some(one, "n1", rng, 80)
-            one.delay = lambda: 0.005
-            await one.restart("n3", agreed=False)
-            await write_some(one, "n1", rng, 80)
-            await at_rest(one)
-            assert records_at(one, "n3") == records_at(one, "n1")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await write_some(cluster, "n1", rng, 80)
+            cluster.crash("n3")
+            await write_some(cluster, "n1", rng, 80)
+            cluster.delay = lambda: 0.005
+            await cluster.restart("n3", agreed=False)
+            await write_some(cluster, "n1", rng, 80)
+            await at_rest(cluster)
+            assert records_at(cluster, "n3") == records_at(cluster, "n1")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("held_bytes", "meanwhile"), [(1 << 20, INTACT), (0, MIXED)])
@@ -59,29 +59,29 @@ def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, mean
     monkeypatch.setattr(state_transfer, "PAGE_RECORDS", 4)
     monkeypatch.setattr(state_transfer, "BUFFER_BYTES_MAX", held_bytes)
 
-    async def story():
-        async with exact_cluster(3) as one:
-            await one.isolate("n3")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await cluster.isolate("n3")
             for number in range(20):
-                await until_served(one, "n1", "SET", f"{{t}}{number}", "v")
+                await until_served(cluster, "n1", "SET", f"{{t}}{number}", "v")
             partition, source, hard_state = (
-                partition_of(one, b"t"),
-                bucket_at(one, "n1").hard_state,
-                bucket_at(one, "n3").hard_state,
+                partition_of(cluster, b"t"),
+                bucket_at(cluster, "n1").hard_state,
+                bucket_at(cluster, "n3").hard_state,
             )
             stand = hard_state.new_cursor(source.cursors[partition].position)
             copy, seen = state_transfer.CopyReceiver(hard_state, [partition], lambda partition: stand), set()
             while copy.uncopied:
-                seen.add((hard_state.conditions[partition], bool(records_at(one, "n3"))))
+                seen.add((hard_state.conditions[partition], bool(records_at(cluster, "n3"))))
                 copy.store_reply(
                     state_transfer.differences(source, copy.next_request(), skips_unreadable=False)
                 )
             assert seen == {(INTACT, False), (meanwhile, meanwhile == MIXED)}
             assert (hard_state.conditions[partition], hard_state.cursors[partition]) == (INTACT, stand)
-            assert records_at(one, "n3") == records_at(one, "n1")
-            assert await call(one, "n1", "DBSIZE") == b":20\r\n"
+            assert records_at(cluster, "n3") == records_at(cluster, "n1")
+            assert await call(cluster, "n1", "DBSIZE") == b":20\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("held_bytes", [1 << 20, 0])
@@ -97,40 +97,40 @@ def test_a_write_behind_the_compared_records_reaches_the_copy(held_bytes, monkey
             return True
         return send(talk, message)
 
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, _, third = replicas_of(one, b"t")
-            await one.isolate(third)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, _, third = replicas_of(cluster, b"t")
+            await cluster.isolate(third)
             for key in keys:
-                await until_served(one, owner, "SET", key, "first")
-            partition, hard_state = partition_of(one, b"t"), bucket_at(one, third).hard_state
+                await until_served(cluster, owner, "SET", key, "first")
+            partition, hard_state = partition_of(cluster, b"t"), bucket_at(cluster, third).hard_state
             monkeypatch.setattr(ReplicaSession, "send", held_back)
-            await one.heal()
-            await one.wait_until(lambda: waiting)
+            await cluster.heal()
+            await cluster.wait_until(lambda: waiting)
             pages = 0
             while waiting:
                 pages += 1
                 for number, key in enumerate(keys):
                     words = ("DEL", key) if number % 4 == pages % 4 else ("SET", key, pages)
-                    await until_served(one, owner, *words)
+                    await until_served(cluster, owner, *words)
                 assert hard_state.conditions[partition] == INTACT or not held_bytes
                 send(*waiting.pop(0))
-                await one.pass_s(0.01)
+                await cluster.pass_s(0.01)
             assert pages > 2
-            assert records_at(one, third) == records_at(one, owner)
+            assert records_at(cluster, third) == records_at(cluster, owner)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_key_that_only_a_deposed_owner_has_is_removed():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            one.cut(owner)
-            assert UNKNOWN in await call(one, owner, "SET", "k", "unconfirmed")
-            await until_served(one, second, "SET", "{k}2", "confirmed")
-            await one.heal()
-            await at_rest(one)
-            assert await call(one, owner, "EXISTS", "k") == b":0\r\n"
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            cluster.cut(owner)
+            assert UNKNOWN in await call(cluster, owner, "SET", "k", "unconfirmed")
+            await until_served(cluster, second, "SET", "{k}2", "confirmed")
+            await cluster.heal()
+            await at_rest(cluster)
+            assert await call(cluster, owner, "EXISTS", "k") == b":0\r\n"
 
-    run(story())
+    run(scenario())

@@ -13,21 +13,21 @@ from tests.node.cluster import run
 COMMANDS = ("INCR {k}a", "INCRBYFLOAT {k}b 1", "RPUSH {k}c x")
 
 
-async def replies_during_a_stop(one, stopping, commands):
+async def replies_during_a_stop(cluster, stopping, commands):
     """Clients of all other nodes send each command without a pause. Gives the replies by command."""
     replies, going = {words: [] for words in commands}, True
 
     async def client(name, words):
         while going:
-            replies[words].append(await call(one, name, *words.split()))
+            replies[words].append(await call(cluster, name, *words.split()))
             await asyncio.sleep(0.001)
 
-    one.delay = lambda: 0.004
-    others = [name for name in one.names if name not in stopping]
+    cluster.delay = lambda: 0.004
+    others = [name for name in cluster.names if name not in stopping]
     clients = asyncio.gather(*(client(name, words) for name in others for words in commands))
-    await one.pass_s(0.1)
-    await asyncio.gather(*map(one.terminate, stopping))
-    await one.pass_s(0.3)
+    await cluster.pass_s(0.1)
+    await asyncio.gather(*map(cluster.terminate, stopping))
+    await cluster.pass_s(0.3)
     going = False
     await clients
     return replies
@@ -36,24 +36,24 @@ async def replies_during_a_stop(one, stopping, commands):
 @pytest.mark.parametrize(("nodes", "n", "stops"), [(3, 3, 1), (5, 3, 1), (5, 5, 2)])
 @pytest.mark.parametrize("age_s", [0, 3])
 def test_no_request_fails_when_the_owner_stops(nodes, n, stops, age_s):
-    async def story():
-        async with exact_cluster(nodes, n=n) as one:
-            await one.pass_s(age_s)
-            replies = await replies_during_a_stop(one, replicas_of(one, b"k")[:stops], COMMANDS)
+    async def scenario():
+        async with exact_cluster(nodes, n=n) as cluster:
+            await cluster.pass_s(age_s)
+            replies = await replies_during_a_stop(cluster, replicas_of(cluster, b"k")[:stops], COMMANDS)
             for told in replies.values():
                 assert [reply for reply in told if reply.startswith(b"-")] == []
                 numbers = sorted(int(reply.split()[-1].lstrip(b":")) for reply in told)
                 assert numbers == [number for number, _ in zip(count(1), told)]
 
-    run(story())
+    run(scenario())
 
 
 def test_no_outcome_is_unknown_when_the_only_replica_stops():
-    async def story():
-        async with exact_cluster(3, n=1) as one:
-            replies = await replies_during_a_stop(one, replicas_of(one, b"k"), COMMANDS)
+    async def scenario():
+        async with exact_cluster(3, n=1) as cluster:
+            replies = await replies_during_a_stop(cluster, replicas_of(cluster, b"k"), COMMANDS)
             for told in replies.values():
                 assert told[-1].endswith(b"nothing was done\r\n")
                 assert [reply for reply in told if UNKNOWN in reply] == []
 
-    run(story())
+    run(scenario())

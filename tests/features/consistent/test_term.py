@@ -25,10 +25,10 @@ from tests.node.cluster import BUCKET, run
 
 
 def test_a_write_takes_one_round_trip_at_the_owner_and_so_does_a_read():
-    async def story():
-        async with exact_cluster(3) as one:
-            (owner,) = owners_of(one, b"k")
-            one.delay = lambda: 0.02
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            (owner,) = owners_of(cluster, b"k")
+            cluster.delay = lambda: 0.02
             for words in (
                 "SET k 1",
                 "GET k",
@@ -38,127 +38,130 @@ def test_a_write_takes_one_round_trip_at_the_owner_and_so_does_a_read():
                 "RPUSH {k}l x",
                 "SMEMBERS {k}s",
             ):
-                began = one.loop.time()
-                assert not (await call(one, owner, *words.split())).startswith(b"-")
-                assert 0.02 < one.loop.time() - began < 0.05, words
+                began = cluster.loop.time()
+                assert not (await call(cluster, owner, *words.split())).startswith(b"-")
+                assert 0.02 < cluster.loop.time() - began < 0.05, words
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_that_only_the_old_owner_has_is_taken_back():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            await call(one, owner, "SET", "k", "confirmed")
-            one.cut(owner)
-            assert UNKNOWN in await call(one, owner, "MSET", "k", "lost", "{k}new", "lost")
-            assert await until_served(one, second, "GET", "k") == bulk(b"confirmed")
-            await one.heal()
-            await at_rest(one)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            await call(cluster, owner, "SET", "k", "confirmed")
+            cluster.cut(owner)
+            assert UNKNOWN in await call(cluster, owner, "MSET", "k", "lost", "{k}new", "lost")
+            assert await until_served(cluster, second, "GET", "k") == bulk(b"confirmed")
+            await cluster.heal()
+            await at_rest(cluster)
             assert (
-                await call(one, owner, "MGET", "k", "{k}new") == b"*2\r\n" + bulk(b"confirmed") + b"$-1\r\n"
+                await call(cluster, owner, "MGET", "k", "{k}new")
+                == b"*2\r\n" + bulk(b"confirmed") + b"$-1\r\n"
             )
 
-    run(story())
+    run(scenario())
 
 
 def test_the_first_replica_gets_its_partitions_back_without_an_error():
-    async def story():
-        async with exact_cluster(3) as one:
-            first, *others = replicas_of(one, b"k")
-            one.crash(first)
-            await until_served(one, others[0], "GET", "k")
-            async with counting(one, others, [b"k"]) as errors:
-                await one.restart(first)
-                await at_rest(one)
-            assert (owners_of(one, b"k"), errors) == ([first], [])
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            first, *others = replicas_of(cluster, b"k")
+            cluster.crash(first)
+            await until_served(cluster, others[0], "GET", "k")
+            async with counting(cluster, others, [b"k"]) as errors:
+                await cluster.restart(first)
+                await at_rest(cluster)
+            assert (owners_of(cluster, b"k"), errors) == ([first], [])
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("n", [1, 2, 3])
 def test_partitions_move_with_the_layout_and_no_client_sees_an_error(n):
     keys = [b"key-%d" % number for number in range(12)]
 
-    async def story():
-        async with exact_cluster(5, n=n, spares=2) as one:
-            async with counting(one, one.names, keys) as errors:
-                await change_layout(one, ("join", "n4"), ("join", "n5"), ("leave", "n1"), ("leave", "n2"))
-                await at_rest(one, within_s=100, under_load=True)
+    async def scenario():
+        async with exact_cluster(5, n=n, spares=2) as cluster:
+            async with counting(cluster, cluster.names, keys) as errors:
+                await change_layout(cluster, ("join", "n4"), ("join", "n5"), ("leave", "n1"), ("leave", "n2"))
+                await at_rest(cluster, within_s=100, under_load=True)
             assert errors == []
-            await one.wait_until(lambda: not records_at(one, "n1") and not records_at(one, "n2"))
+            await cluster.wait_until(lambda: not records_at(cluster, "n1") and not records_at(cluster, "n2"))
 
-    run(story())
+    run(scenario())
 
 
 def test_the_layout_waits_until_the_new_replicas_are_the_voters():
-    async def story():
-        async with exact_cluster(4, n=1, spares=3) as one:
-            await call(one, "n1", "MSET", *range(100))
-            await change_layout(one, ("join", "n2"), ("leave", "n1"))
-            await one.wait_until(one.is_settled, within_s=100)
-            one.crash("n1")
-            assert await until_served(one, "n2", "EXISTS", *range(0, 100, 2)) == b":50\r\n"
+    async def scenario():
+        async with exact_cluster(4, n=1, spares=3) as cluster:
+            await call(cluster, "n1", "MSET", *range(100))
+            await change_layout(cluster, ("join", "n2"), ("leave", "n1"))
+            await cluster.wait_until(cluster.is_settled, within_s=100)
+            cluster.crash("n1")
+            assert await until_served(cluster, "n2", "EXISTS", *range(0, 100, 2)) == b":50\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 1), (3, 5)])
 def test_the_number_of_replicas_changes(before, after):
-    async def story():
-        async with exact_cluster(5, n=before) as one:
-            async with counting(one, one.names, [b"a", b"b"]) as errors:
-                await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=after))
-                await one.pass_s(1)
-                await at_rest(one, within_s=100, under_load=True)
+    async def scenario():
+        async with exact_cluster(5, n=before) as cluster:
+            async with counting(cluster, cluster.names, [b"a", b"b"]) as errors:
+                await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=after))
+                await cluster.pass_s(1)
+                await at_rest(cluster, within_s=100, under_load=True)
             assert errors == []
-            await one.wait_until(lambda: sum(len(records_at(one, name)) for name in one.names) == 2 * after)
+            await cluster.wait_until(
+                lambda: sum(len(records_at(cluster, name)) for name in cluster.names) == 2 * after
+            )
 
-    run(story())
+    run(scenario())
 
 
 def test_a_deleted_collection_stays_deleted_under_an_owner_whose_clock_is_behind():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            one.set_clocks(1)
-            await call(one, owner, "SADD", "k", "old")
-            one.crash(owner)
-            one.set_clocks(0)
-            assert await until_served(one, second, "DEL", "k") == b":1\r\n"
-            assert await call(one, second, "SADD", "k", "new") == b":1\r\n"
-            assert await call(one, second, "SMEMBERS", "k") == b"*1\r\n" + bulk(b"new")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            cluster.set_clocks(1)
+            await call(cluster, owner, "SADD", "k", "old")
+            cluster.crash(owner)
+            cluster.set_clocks(0)
+            assert await until_served(cluster, second, "DEL", "k") == b":1\r\n"
+            assert await call(cluster, second, "SADD", "k", "new") == b":1\r\n"
+            assert await call(cluster, second, "SMEMBERS", "k") == b"*1\r\n" + bulk(b"new")
 
-    run(story())
+    run(scenario())
 
 
 def test_exactly_one_client_gets_a_lock_in_a_split():
-    async def story():
-        async with exact_cluster(5) as one:
+    async def scenario():
+        async with exact_cluster(5) as cluster:
             for name in ("n1", "n2"):
-                await one.isolate(name, "n3", "n4", "n5")
-            await one.pass_s(3)
+                await cluster.isolate(name, "n3", "n4", "n5")
+            await cluster.pass_s(3)
             for key in range(16):
                 replies = await asyncio.gather(
-                    *(call(one, name, "SET", key, name, "NX") for name in one.names)
+                    *(call(cluster, name, "SET", key, name, "NX") for name in cluster.names)
                 )
                 assert replies.count(OK) == 1, replies
 
-    run(story())
+    run(scenario())
 
 
 def test_writes_that_come_during_a_slow_sync_share_the_next_round():
-    async def story():
-        async with exact_cluster(3, engine="log") as one:
-            (owner,), term = owners_of(one, b"k"), term_of(one, b"k")
-            for life in one.lives.values():
+    async def scenario():
+        async with exact_cluster(3, engine="log") as cluster:
+            (owner,), term = owners_of(cluster, b"k"), term_of(cluster, b"k")
+            for life in cluster.lives.values():
                 life.worker.delay_s = 0.3
-            await call(one, owner, "SET", "k", 0)
+            await call(cluster, owner, "SET", "k", 0)
             before, writes = term._round, []
             for _ in range(10):
-                writes.append(asyncio.ensure_future(call(one, owner, "INCR", "k")))
+                writes.append(asyncio.ensure_future(call(cluster, owner, "INCR", "k")))
                 await asyncio.sleep(0.025)
             assert await asyncio.gather(*writes) == [b":%d\r\n" % number for number in range(1, 11)]
             assert term._round == before + 2
 
-    run(story())
+    run(scenario())

@@ -10,7 +10,7 @@ from sadik.api.overview.buckets import conversion_findings
 from sadik.node.buckets.properties import BucketProperties
 from sadik.sim.campaign.plan import BucketPlan, TrialPlan
 from sadik.sim.campaign.simulated import simulate
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 KEYS = [b"key%d" % number for number in range(12)]
 SETS = [b"SET %b late" % key for key in KEYS]
@@ -51,55 +51,55 @@ def late_buckets(one):
     [(3, ["together"], True), (6, ["slots"], True), (6, ["tags", "together"], False)],
 )
 def test_late_writes_merge_with_those_after_the_conversion(count, kinds, dies):
-    async def story():
-        async with cluster(count, engine="log") as one:
-            await write_alone(one, [*SETS, b"INCRBY sum 5", b"SADD set a b", b"SET both old"])
+    async def scenario():
+        async with Cluster(count, engine="log") as cluster:
+            await write_alone(cluster, [*SETS, b"INCRBY sum 5", b"SADD set a b", b"SET both old"])
             if dies:
-                one.crash("n1")
+                cluster.crash("n1")
             for kind in kinds:
-                await convert(one, **{kind: True})
+                await convert(cluster, **{kind: True})
             for command in (b"INCR sum", b"SADD set c", b"SET both new"):
-                await ask(one, "n2", command)
-            await bring_back(one)
-            await one.kill("n1")
-            assert {await ask(one, "n3", b"GET " + key) for key in KEYS} == {b"late"}
+                await ask(cluster, "n2", command)
+            await bring_back(cluster)
+            await cluster.kill("n1")
+            assert {await ask(cluster, "n3", b"GET " + key) for key in KEYS} == {b"late"}
             reads = b"GET sum", b"SCARD set", b"GET both"
-            assert [await ask(one, "n3", read) for read in reads] == [b"6", b":3", b"new"]
-            assert not late_buckets(one)
+            assert [await ask(cluster, "n3", read) for read in reads] == [b"6", b":3", b"new"]
+            assert not late_buckets(cluster)
 
-    run(story())
+    run(scenario())
 
 
 def test_many_late_writes_survive_full_hints_and_a_power_cut_after_the_switch():
-    async def story():
-        async with cluster(3, engine="log") as one:
-            await write_alone(one, [b"MSET" + b"".join(b" %d late" % number for number in range(600))])
-            await convert(one, together=True)
-            node = one.node("n1")
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            await write_alone(cluster, [b"MSET" + b"".join(b" %d late" % number for number in range(600))])
+            await convert(cluster, together=True)
+            node = cluster.node("n1")
             node.hints._bytes_max = node.hints._free_bytes = 0
-            node.buckets.merge(one.node("n2").buckets.export())
+            node.buckets.merge(cluster.node("n2").buckets.export())
             node.sync.sync_now()
-            one.crash("n1").power_cut(random.Random(0), "none")
-            await bring_back(one)
-            assert await ask(one, "n3", b"DBSIZE") == b":600"
+            cluster.crash("n1").power_cut(random.Random(0), "none")
+            await bring_back(cluster)
+            assert await ask(cluster, "n3", b"DBSIZE") == b":600"
 
-    run(story())
+    run(scenario())
 
 
 def test_an_increment_right_after_the_switch_does_not_replace_the_late_ones():
-    async def story():
-        async with cluster(3) as one:
-            await write_alone(one, [b"INCRBY sum 5"])
-            await convert(one, together=True)
-            node = one.node("n1")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await write_alone(cluster, [b"INCRBY sum 5"])
+            await convert(cluster, together=True)
+            node = cluster.node("n1")
             await node.replay.stop()
-            node.buckets.merge(one.node("n2").buckets.export())
-            await write_alone(one, [b"INCR sum"])
+            node.buckets.merge(cluster.node("n2").buckets.export())
+            await write_alone(cluster, [b"INCR sum"])
             node.replay.start()
-            await bring_back(one)
-            assert await ask(one, "n3", b"GET sum") == b"6"
+            await bring_back(cluster)
+            assert await ask(cluster, "n3", b"GET sum") == b"6"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -107,48 +107,48 @@ def test_an_increment_right_after_the_switch_does_not_replace_the_late_ones():
     ["flush together", "together flush", "flush consistent", "remove together", "together remove slots"],
 )
 def test_flushed_and_removed_keys_stay_gone(steps):
-    async def story():
-        async with cluster(5) as one:
-            changes = one.node("n2").bucket_changes
-            await convert(one, lww=True)
-            await write_alone(one, SETS)
-            await one.pass_s(1)
+    async def scenario():
+        async with Cluster(5) as cluster:
+            changes = cluster.node("n2").bucket_changes
+            await convert(cluster, lww=True)
+            await write_alone(cluster, SETS)
+            await cluster.pass_s(1)
             for step in steps.split():
                 if step == "flush":
                     await changes.flush([BUCKET])
                 elif step == "remove":
                     assert await changes.remove(BUCKET)
                 else:
-                    await convert(one, **{step: True})
-            await bring_back(one)
-            assert {await ask(one, "n1", b"GET " + key) for key in KEYS} == {b"$-1"}
-            assert not late_buckets(one)
+                    await convert(cluster, **{step: True})
+            await bring_back(cluster)
+            assert {await ask(cluster, "n1", b"GET " + key) for key in KEYS} == {b"$-1"}
+            assert not late_buckets(cluster)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("is_converted_back", [False, True])
 def test_late_writes_are_kept_beside_a_strongly_consistent_bucket(is_converted_back):
-    async def story():
-        async with cluster(5) as one:
-            await write_alone(one, SETS)
-            await convert(one, consistent=True)
-            await ask(one, "n2", b"SET key0 new")
-            assert await ask(one, "n2", b"DEL key0") == b":1"
+    async def scenario():
+        async with Cluster(5) as cluster:
+            await write_alone(cluster, SETS)
+            await convert(cluster, consistent=True)
+            await ask(cluster, "n2", b"SET key0 new")
+            assert await ask(cluster, "n2", b"DEL key0") == b":1"
             if is_converted_back:
-                await one.pass_s(5)
-                await convert(one, consistent=False)
-            await bring_back(one)
-            assert {await ask(one, "n1", b"GET " + key) for key in KEYS} == {b"$-1"}
-            (late,), node = late_buckets(one), one.node("n2")
+                await cluster.pass_s(5)
+                await convert(cluster, consistent=False)
+            await bring_back(cluster)
+            assert {await ask(cluster, "n1", b"GET " + key) for key in KEYS} == {b"$-1"}
+            (late,), node = late_buckets(cluster), cluster.node("n2")
             for key in KEYS:
-                assert [one.values(name, key, late) for name in one.lives].count([b"late"]) == 3
+                assert [cluster.values(name, key, late) for name in cluster.lives].count([b"late"]) == 3
             ((_, _, advice),) = conversion_findings(node, {})
             assert late.decode() in advice
             assert await node.bucket_changes.remove(late)
             assert not [*conversion_findings(node, {})]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep

@@ -71,11 +71,11 @@ async def wait_for_phase(nodes, name, phase):
     raise AssertionError(f"{name} does not reach {phase}")
 
 
-async def write_keys(one: Cluster, name: str, count: int = 50) -> list[bytes]:
+async def write_keys(cluster: Cluster, name: str, count: int = 50) -> list[bytes]:
     keys = [b"key-%d" % number for number in range(count)]
-    replies = await one.answer(one.submit(name, [(SET, key, b"v") for key in keys]))
+    replies = await cluster.answer(cluster.submit(name, [(SET, key, b"v") for key in keys]))
     assert all(reply.ok for reply in replies)
-    await one.wait_until(one.equal)
+    await cluster.wait_until(cluster.equal)
     return keys
 
 

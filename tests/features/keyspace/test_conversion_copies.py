@@ -22,7 +22,7 @@ async def siblings(caller, key):
     [(102, 3, {"together": True}), (119, 4, {"consistent": True}), (124, 4, {"slots": False})],
 )
 def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties):
-    async def story():
+    async def scenario():
         async with serving(count, "plain", seed) as nodes:
             before = await filled(nodes, seed)
             await nodes.kill("n1")
@@ -31,11 +31,11 @@ def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties):
             assert {name: shown.get(name, False) for name in properties} == properties
             assert await contents(nodes.caller("n2")) == before
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_starts_during_a_copy_costs_no_key():
-    async def story():
+    async def scenario():
         nodes = Nodes(4, "plain")
         nodes.names.remove("n4")
         await nodes.start()
@@ -52,7 +52,7 @@ def test_a_node_that_starts_during_a_copy_costs_no_key():
         assert await contents(nodes.caller("n4")) == before
         await nodes.close()
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("victim", [b"string", b"set", b"list"])
@@ -62,7 +62,7 @@ def test_a_source_stays_until_its_copy_is_equal(monkeypatch, victim):
     def lose_a_key(self, page, window):
         send(self, pages.page_of([one for one in pages.items_of(page) if victim not in one[1]]), window)
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             before = await filled(nodes)
             monkeypatch.setattr(CopySender, "_send", lose_a_key)
@@ -72,12 +72,12 @@ def test_a_source_stays_until_its_copy_is_equal(monkeypatch, victim):
             assert not nodes.node("n1").buckets.properties(BUCKET).together
             assert await contents(nodes.caller("n2")) == before
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("kind", "count"), [("plain", 1), ("exact", 3)])
 def test_a_record_that_the_disk_does_not_give_at_the_moment_is_no_missing_key(kind, count, monkeypatch):
-    async def story():
+    async def scenario():
         async with serving(count, kind) as nodes:
             caller = nodes.caller("n1")
             await caller("SET", "k", "v")
@@ -95,11 +95,11 @@ def test_a_record_that_the_disk_does_not_give_at_the_moment_is_no_missing_key(ki
             await nodes.pass_s(5)
             assert await caller("GET", "k") == "v"
 
-    run(story())
+    run(scenario())
 
 
 def test_keys_and_fields_that_expire_during_the_copies_do_not_fail_the_comparison():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             for number in range(100):
@@ -118,7 +118,7 @@ def test_keys_and_fields_that_expire_during_the_copies_do_not_fail_the_compariso
             await nodes.pass_s(2)
             assert await caller.pipeline([["KEYS", "*"], ["HKEYS", "fields"]]) == [["fields"], ["stays"]]
 
-    run(story())
+    run(scenario())
 
 
 def test_consumer_groups_and_numbers_equal_their_copies():
@@ -135,7 +135,7 @@ def test_consumer_groups_and_numbers_equal_their_copies():
     ]
     reads = [["XPENDING", "log", "g"], ["XINFO", "GROUPS", "empty"], ["GET", "float"], ["HGETALL", "hash"]]
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             assert not any(isinstance(reply, Error) for reply in await caller.pipeline(writes))
@@ -144,7 +144,7 @@ def test_consumer_groups_and_numbers_equal_their_copies():
                 assert (await set_properties(caller, **{name: True}))[name]
                 assert await caller.pipeline(reads) == before
 
-    run(story())
+    run(scenario())
 
 
 async def write_survivor(caller, key):
@@ -157,7 +157,7 @@ async def write_survivor(caller, key):
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_value_that_has_survived_a_concurrent_delete_is_kept(count):
-    async def story():
+    async def scenario():
         async with serving(count, "plain") as nodes:
             caller = nodes.caller("n1")
             await write_survivor(caller, "cart")
@@ -170,22 +170,22 @@ def test_a_value_that_has_survived_a_concurrent_delete_is_kept(count):
             assert (await set_properties(caller, consistent=True))["consistent"]
             assert await caller("MGET", "cart", "session") == ["survivor", None]
 
-    run(story())
+    run(scenario())
 
 
 def test_move_and_copy_do_not_bring_back_a_key_that_redis_clients_see_as_deleted():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await write_survivor(caller, "cart")
             assert await caller.pipeline([["COPY", "cart", "cart", "DB", 1], ["MOVE", "cart", 1]]) == [0, 0]
             assert await siblings(caller, "cart") == ["survivor"]
 
-    run(story())
+    run(scenario())
 
 
 def test_move_works_at_a_node_that_has_just_started():
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             keys = [f"k{number}" for number in range(8)]
             await nodes.caller("n2").pipeline([["SET", key, key] for key in keys])
@@ -195,11 +195,11 @@ def test_move_works_at_a_node_that_has_just_started():
             assert await caller.pipeline([["MOVE", key, 1] for key in (*keys, "none")]) == [1] * 8 + [0]
             assert (await caller.pipeline([["SELECT", 1], ["MGET", *keys]]))[1] == keys
 
-    run(story())
+    run(scenario())
 
 
 def test_an_exact_bucket_gets_the_value_that_the_resolver_has_shown():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await set_properties(caller, resolver="greatest")
@@ -207,12 +207,12 @@ def test_an_exact_bucket_gets_the_value_that_the_resolver_has_shown():
             assert (await set_properties(caller, consistent=True, resolver=None))["consistent"]
             assert await caller("GET", "most") == "9"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("limit", [{"siblings_max": 1}, {"lww": True}])
 def test_a_limit_on_siblings_does_not_stop_the_copy(limit):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller.pipeline([["SADIK.PUT", "two", "", one] for one in "ab"])
@@ -221,11 +221,11 @@ def test_a_limit_on_siblings_does_not_stop_the_copy(limit):
             assert json.loads(await nodes.caller("n3")("SADIK.BUCKET", "GET")) == shown
             assert await caller("GET", "two") == "b"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_collection_whose_head_and_elements_are_on_different_replicas_is_kept():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller("SADD", "set", "m")
@@ -234,11 +234,11 @@ def test_a_collection_whose_head_and_elements_are_on_different_replicas_is_kept(
             for name in nodes.names:
                 store = nodes.node(name).store
                 entries = store.engine.scan(b"", b"\xff" * 16, 100)
-                store.remove([one for one in entries if (one.digest == head) == (name == "n3")])
+                store.remove([entry for entry in entries if (entry.digest == head) == (name == "n3")])
             assert (await set_properties(caller, together=True))["together"]
             assert await caller("SMEMBERS", "set") == ["m"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("words", [["SADIK.PUT", "new"], ["SADIK.DEL"]])
@@ -246,7 +246,7 @@ def test_a_collection_whose_head_and_elements_are_on_different_replicas_is_kept(
 def test_a_context_from_before_a_conversion_is_refused(properties, words):
     """A key without braces keeps its digest when its bucket gets tags."""
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller, (name, *value) = nodes.caller("n1"), words
             await set_properties(caller, slots=False)
@@ -258,4 +258,4 @@ def test_a_context_from_before_a_conversion_is_refused(properties, words):
             await caller(name, "k", (await caller("SADIK.GET", "k"))[0], *value)
             assert await siblings(caller, "k") == value
 
-    run(story())
+    run(scenario())

@@ -26,7 +26,7 @@ from tests.node.cluster import BUCKET, run
 def is_at_rest(nodes):
     spares = [nodes.node(name).buckets.get(spare_of(BUCKET)) for name in nodes.lives]
     is_paused = any(nodes.node(name).buckets.converting for name in nodes.lives)
-    return not is_paused and all(one.is_removed or not one.stored for one in spares)
+    return not is_paused and all(spare.is_removed or not spare.stored for spare in spares)
 
 
 CHANGES = [
@@ -42,7 +42,7 @@ CHANGES = [
 
 @pytest.mark.parametrize("count", [1, 3, 5])
 def test_each_change_keeps_every_kind_of_key_while_clients_read_and_count(count):
-    async def story():
+    async def scenario():
         async with serving(count, "plain") as nodes:
             before, last = await filled(nodes), nodes.names[-1]
             counts, is_over = [], False
@@ -74,7 +74,7 @@ def test_each_change_keeps_every_kind_of_key_while_clients_read_and_count(count)
             await nodes.wait_until(lambda: is_at_rest(nodes), "the spare bucket is gone")
             assert nodes.node(last).buckets.listed() == [BUCKET]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.sampled
@@ -92,7 +92,7 @@ def test_nodes_that_die_in_any_phase_lose_nothing(seed):
         [("plain", {"together": True}), ("plain", {"consistent": True}), ("exact", {"together": True})]
     )
 
-    async def story():
+    async def scenario():
         async with serving(4, kind, seed) as nodes:
             before = await filled(nodes, seed)
             await nodes.pass_s(2)
@@ -112,12 +112,12 @@ def test_nodes_that_die_in_any_phase_lose_nothing(seed):
                 assert await contents(nodes.caller(name)) == before
             assert await nodes.caller("n2")("INCR", "counter") == 8
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("phase", [ConversionPhase.COPYING, ConversionPhase.PAUSED])
 def test_writes_go_on_when_the_driver_dies_before_the_bucket_is_touched(phase):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             before = await filled(nodes)
             await nodes.caller("n1").send(["SADIK.BUCKET", "SET", '{"together": true}'])
@@ -127,11 +127,11 @@ def test_writes_go_on_when_the_driver_dies_before_the_bucket_is_touched(phase):
             assert await contents(nodes.caller("n3")) == before
             assert not nodes.node("n3").buckets.properties(BUCKET).together
 
-    run(story())
+    run(scenario())
 
 
 def test_a_key_that_only_one_replica_has_is_kept_and_so_are_siblings():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller.pipeline([["SET", "lone", "x"], *(["SADIK.PUT", "two", "", one] for one in "ab")])
@@ -144,11 +144,11 @@ def test_a_key_that_only_one_replica_has_is_kept_and_so_are_siblings():
             assert (await set_properties(caller, consistent=True))["consistent"]
             assert await caller("GET", "two") == "b"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_change_is_refused_by_name_while_a_node_is_down():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller("SET", "k", "v")
@@ -157,11 +157,11 @@ def test_a_change_is_refused_by_name_while_a_node_is_down():
             assert "`sadik remove n3`; nothing was done" in reply.text
             assert await caller("SET", "k", "v") == OK
 
-    run(story())
+    run(scenario())
 
 
 def test_a_client_that_waits_for_an_element_gets_it_after_the_change():
-    async def story():
+    async def scenario():
         async with serving(5, "plain") as nodes:
             waiter, caller = nodes.caller("n2"), nodes.caller("n1")
             await caller("SET", "k", "v")
@@ -171,12 +171,12 @@ def test_a_client_that_waits_for_an_element_gets_it_after_the_change():
             await caller("RPUSH", "jobs", "one")
             assert await waiter.take(within_s=1) == [["jobs", "one"]]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("kind", ["plain", "exact"])
 def test_a_removed_bucket_leaves_no_key_and_no_property_and_can_be_used_again(kind):
-    async def story():
+    async def scenario():
         async with serving(4, kind) as nodes:
             await filled(nodes)
             caller, coordinator = nodes.caller("n2"), nodes.node("n2")
@@ -202,11 +202,11 @@ def test_a_removed_bucket_leaves_no_key_and_no_property_and_can_be_used_again(ki
             assert (await set_properties(caller, consistent=True))["consistent"]
             assert await caller("KEYS", "*") == ["counter"]
 
-    run(story())
+    run(scenario())
 
 
 def test_other_changes_are_refused_during_a_conversion():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             before = await filled(nodes)
             converting = asyncio.ensure_future(set_properties(nodes.caller("n1"), together=True))
@@ -221,11 +221,11 @@ def test_other_changes_are_refused_during_a_conversion():
             assert (await converting)["together"]
             assert await contents(nodes.caller("n2")) == before
 
-    run(story())
+    run(scenario())
 
 
 def test_buckets_that_are_together_spread_evenly():
-    async def story():
+    async def scenario():
         async with serving(5, "plain") as nodes:
             leads, holds = Counter(), Counter()
             for number in range(20):
@@ -243,11 +243,11 @@ def test_buckets_that_are_together_spread_evenly():
             # With 16 partitions there are few sets of replicas to choose from.
             assert set(holds.values()) <= {*range(9, 16)}, holds
 
-    run(story())
+    run(scenario())
 
 
 def test_another_node_ends_the_commit_when_the_driver_is_removed_for_good():
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             before = await filled(nodes)
             await nodes.caller("n4").send(["SADIK.BUCKET", "SET", '{"together": true}'])
@@ -266,4 +266,4 @@ def test_another_node_ends_the_commit_when_the_driver_is_removed_for_good():
             assert (await set_properties(nodes.caller("n2"), together=True))["together"]
             assert await contents(nodes.caller("n3")) == before
 
-    run(story())
+    run(scenario())

@@ -6,7 +6,7 @@ import pytest
 
 from sadik.errors import Unavailable
 from sadik.node.buckets.registry import BucketProperties
-from tests.node.cluster import SET, cluster, run
+from tests.node.cluster import SET, Cluster, run
 
 KEYS = [b"key-%d" % number for number in range(120)]
 
@@ -26,8 +26,8 @@ async def counts(nodes, bucket):
 
 
 def test_a_lost_site_fails_only_the_count_of_its_own_buckets_and_needs_no_listing():
-    async def story():
-        async with cluster(6, zones=("a", "b", "c") * 2) as nodes:
+    async def scenario():
+        async with Cluster(6, zones=("a", "b", "c") * 2) as nodes:
             for copies in ("a=1", "a=2", "a=1,b=1,c=1", "c=2"):
                 await fill(nodes, copies.encode(), n=copies)
             await nodes.kill("n3", "n6")
@@ -38,12 +38,12 @@ def test_a_lost_site_fails_only_the_count_of_its_own_buckets_and_needs_no_listin
             with pytest.raises(Unavailable, match="no replica of partition 0"):
                 await counts(nodes, b"c=2")
 
-    run(story())
+    run(scenario())
 
 
 def test_skewed_keys_are_counted_until_a_partition_has_no_replica():
-    async def story():
-        async with cluster(5) as nodes:
+    async def scenario():
+        async with Cluster(5) as nodes:
             keys = KEYS + [b"{tag}%d" % number for number in range(1100)]
             await fill(nodes, b"b", keys, tags=True)
             for name in nodes.preference(keys[-1], b"b")[:3]:
@@ -52,22 +52,22 @@ def test_skewed_keys_are_counted_until_a_partition_has_no_replica():
             with pytest.raises(Unavailable, match="no replica of partition"):
                 await counts(nodes, b"b")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_together_bucket_needs_only_one_of_its_own_replicas():
-    async def story():
-        async with cluster(5) as nodes:
+    async def scenario():
+        async with Cluster(5) as nodes:
             await fill(nodes, b"b", together=True)
             await nodes.kill(*nodes.preference(KEYS[0], b"b")[1:])
             assert await counts(nodes, b"b") == {len(KEYS)}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_has_lost_data_does_not_lower_the_count():
-    async def story():
-        async with cluster(5) as nodes:
+    async def scenario():
+        async with Cluster(5) as nodes:
             await fill(nodes, b"0")
             for key in KEYS:
                 if nodes.holds("n2", key):
@@ -75,24 +75,24 @@ def test_a_node_that_has_lost_data_does_not_lower_the_count():
             nodes.node("n2").listing.is_complete = lambda: False
             assert await counts(nodes, b"0") == {len(KEYS)}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_bucket_is_not_empty_while_one_replica_has_a_key():
-    async def story():
-        async with cluster(5) as nodes:
+    async def scenario():
+        async with Cluster(5) as nodes:
             await fill(nodes, b"0", [b"k"])
             for name in nodes.preference(b"k")[:2]:
                 nodes.lose(name, b"k")
             assert await counts(nodes, b"0") == {1}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("change", [{"action": "leave"}, {"action": "weight", "capacity": 300}])
 def test_the_count_is_exact_at_every_step_of_a_rebalancing(change):
-    async def story():
-        async with cluster(5) as nodes:
+    async def scenario():
+        async with Cluster(5) as nodes:
             await fill(nodes, b"0")
             node = nodes.node("n1")
             plan = await node.administration.stage({"node": "n5", **change})
@@ -101,4 +101,4 @@ def test_the_count_is_exact_at_every_step_of_a_rebalancing(change):
                 assert await node.keyspace.count(b"0") == len(KEYS)
                 await nodes.pass_s(0.1)
 
-    run(story())
+    run(scenario())

@@ -11,13 +11,13 @@ from sadik.features.collections import revival
 from sadik.node.buckets.registry import BucketProperties
 from tests.commands.nodes import BUCKETS, OK, done, serving, slow_link
 from tests.features.keyspace.stories import before_order, set_properties
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 
 @pytest.mark.parametrize("kind", BUCKETS)
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
 def test_an_isolated_node_refuses_to_flush(command, kind):
-    async def story():
+    async def scenario():
         async with serving(3, kind) as nodes:
             await nodes.caller("n1")("RPUSH", "jobs", "old")
             await nodes.isolate("n3")
@@ -25,12 +25,12 @@ def test_an_isolated_node_refuses_to_flush(command, kind):
             await nodes.heal()
             assert await nodes.caller("n3")("LRANGE", "jobs", 0, -1) == ["old"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_flush_needs_a_majority_of_primaries_and_not_of_nodes():
-    async def story():
-        async with cluster(5, zones=("ams", "ams", "ams", "nyc", "nyc")) as nodes:
+    async def scenario():
+        async with Cluster(5, zones=("ams", "ams", "ams", "nyc", "nyc")) as nodes:
             coordinator = nodes.node("n1")
             await coordinator.bucket_changes.set_properties(b"near", BucketProperties(n="ams=2,nyc=1"))
             await coordinator.bucket_changes.set_properties(
@@ -44,11 +44,11 @@ def test_a_flush_needs_a_majority_of_primaries_and_not_of_nodes():
             await coordinator.bucket_changes.flush([b"near"])
             assert nodes.node("n2").buckets.get(b"near").flushed_at
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_is_cut_off_during_its_flush_does_not_bring_it_back():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller("INCR", "id")
@@ -59,12 +59,12 @@ def test_a_node_that_is_cut_off_during_its_flush_does_not_bring_it_back():
             await nodes.settle()
             assert await caller("GET", "id") == "2"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_flush_is_relayed_around_a_broken_link():
-    async def story():
-        async with cluster(3) as nodes:
+    async def scenario():
+        async with Cluster(3) as nodes:
             await nodes.isolate("n1", "n3")
             slow_link(nodes, "n2", "n3", 0.02)
             await nodes.node("n1").bucket_changes.flush([BUCKET])
@@ -72,12 +72,12 @@ def test_a_flush_is_relayed_around_a_broken_link():
             assert bucket.flushed_at
             assert not bucket.is_paused
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("count", "flushers"), [(3, ["n3"]), (4, ["n3", "n1"])])
 def test_no_write_carries_data_across_a_flush(count, flushers):
-    async def story():
+    async def scenario():
         async with serving(count, "plain") as nodes:
             caller, tags = nodes.caller("n1"), [f"{{{number}}}" for number in range(count)]
             await done(caller, [["RPUSH", f"{tag}list", "old"] for tag in tags])
@@ -95,12 +95,12 @@ def test_no_write_carries_data_across_a_flush(count, flushers):
             assert await flushes == [OK] * len(flushers)
             assert await done(caller, [["RPUSH", f"{tag}list", "new"] for tag in tags]) == [1] * count
 
-    run(story())
+    run(scenario())
 
 
 def test_writes_resume_when_the_last_hold_ends_or_expires():
-    async def story():
-        async with cluster(1) as nodes:
+    async def scenario():
+        async with Cluster(1) as nodes:
             pauses, paused = nodes.node("n1").pauses, nodes.node("n1").buckets.paused
             for holder in ("first", "second"):
                 await pauses.hold_here(BUCKET, holder)
@@ -109,14 +109,14 @@ def test_writes_resume_when_the_last_hold_ends_or_expires():
             await nodes.pass_s(1.1)
             assert not paused
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("searched_at_once", [0, 32_768])
 def test_elements_of_a_node_that_missed_the_flush_are_visible(searched_at_once, monkeypatch):
     monkeypatch.setattr(revival, "_SEARCHED_MAX", searched_at_once)
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await set_properties(caller, r=1, w=1)
@@ -136,13 +136,13 @@ def test_elements_of_a_node_that_missed_the_flush_are_visible(searched_at_once, 
             await done(caller, [["DEL", "used"], ["HSET", "used", "new", 1]])
             assert await caller("HKEYS", "used") == ["new"]
 
-    run(story())
+    run(scenario())
 
 
 def test_flushed_keys_stay_gone_when_the_bucket_becomes_strongly_consistent():
     """A large bucket is removed in the background, and only its floor hides it until then."""
 
-    async def story():
+    async def scenario():
         async with serving(2, "plain") as nodes:
             caller, keys = nodes.caller("n1"), range(1200)
             await caller("MSET", *(word for key in keys for word in (key, "old")))
@@ -154,4 +154,4 @@ def test_flushed_keys_stay_gone_when_the_bucket_becomes_strongly_consistent():
             assert (await set_properties(caller, consistent=True, slots=slots))["consistent"]
             assert await caller("EXISTS", *keys[:20]) == 0
 
-    run(story())
+    run(scenario())

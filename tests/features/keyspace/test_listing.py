@@ -16,22 +16,22 @@ from sadik.node.keyspace.messages import BucketPage, ScanReply, ScanRequest
 from tests.api.resp_harness import decode
 from tests.api.resp_node import OK
 from tests.features.keyspace.stories import write_keys
-from tests.node.cluster import SET, Cluster, cluster, run
+from tests.node.cluster import SET, Cluster, run
 
 
-async def fill(one: Cluster, bucket: bytes, count: int) -> set[bytes]:
+async def fill(cluster: Cluster, bucket: bytes, count: int) -> set[bytes]:
     keys = [b"%b-%d" % (bucket, number) for number in range(count)]
-    replies = await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys], bucket=bucket))
+    replies = await cluster.answer(cluster.submit("n1", [(SET, key, b"v") for key in keys], bucket=bucket))
     assert all(reply.ok for reply in replies)
-    await one.wait_until(one.equal)
+    await cluster.wait_until(cluster.equal)
     return set(keys)
 
 
-async def pages(one: Cluster, name: str, bucket: bytes, count: int) -> list[BucketPage]:
+async def pages(cluster: Cluster, name: str, bucket: bytes, count: int) -> list[BucketPage]:
     """All pages of a bucket; no key comes twice."""
-    found = [await one.node(name).listing.page(bucket, 0, count)]
+    found = [await cluster.node(name).listing.page(bucket, 0, count)]
     while found[-1].cursor:
-        found.append(await one.node(name).listing.page(bucket, found[-1].cursor, count))
+        found.append(await cluster.node(name).listing.page(bucket, found[-1].cursor, count))
     keys = [key for page in found for key in page.keys]
     assert len(set(keys)) == len(keys)
     return found
@@ -41,11 +41,11 @@ def keys_of(found: list[BucketPage]) -> set[bytes]:
     return {key for page in found for key in page.keys}
 
 
-def requests(one: Cluster) -> list[str]:
+def requests(cluster: Cluster) -> list[str]:
     """Notes the node asked for each SCAN from now on."""
     asked: list[str] = []
-    for name in one.names:
-        peers: Any = one.node(name).peers
+    for name in cluster.names:
+        peers: Any = cluster.node(name).peers
 
         def call(node: NodeId, kind: Kind, *rest: Any, call: Any = peers.call, **named: Any) -> Any:
             if kind == Kind.SCAN:
@@ -59,31 +59,31 @@ def requests(one: Cluster) -> list[str]:
 def test_a_small_bucket_is_one_page_and_an_empty_one_a_few_rounds() -> None:
     """Beside others, on more nodes than replicas: not a request for each stretch of partitions."""
 
-    async def story() -> None:
-        async with cluster(6) as one:
-            await fill(one, b"0", 300)
-            few = await fill(one, b"few", 7)
-            asked = requests(one)
-            partitions = one.node("n1").members.view.layout.partitions
+    async def scenario() -> None:
+        async with Cluster(6) as cluster:
+            await fill(cluster, b"0", 300)
+            few = await fill(cluster, b"few", 7)
+            asked = requests(cluster)
+            partitions = cluster.node("n1").members.view.layout.partitions
             for bucket, keys in ((b"few", few), (b"none", set())):
-                for name in one.names:
+                for name in cluster.names:
                     asked.clear()
-                    (page,) = await pages(one, name, bucket, 10)
+                    (page,) = await pages(cluster, name, bucket, 10)
                     assert set(page.keys) == keys
-                    assert len(asked) <= (len(one.names) - 1) * partitions.bit_length()
+                    assert len(asked) <= (len(cluster.names) - 1) * partitions.bit_length()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_holds_everything_asks_nobody() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            keys = await fill(one, b"0", 100)
-            asked = requests(one)
-            assert keys_of(await pages(one, "n2", b"0", 7)) == keys
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            keys = await fill(cluster, b"0", 100)
+            asked = requests(cluster)
+            assert keys_of(await pages(cluster, "n2", b"0", 7)) == keys
             assert asked == []
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bits", [4, 9, 44])
@@ -91,23 +91,23 @@ def test_pages_of_any_size_give_each_key_once(bits: int, monkeypatch: pytest.Mon
     """Also where several keys share a cursor: they are in the same page."""
     monkeypatch.setattr(listing, "POSITION_BITS", bits)
 
-    async def story() -> None:
-        async with cluster(5, partitions=8) as one:
-            keys = await fill(one, b"0", 400)
+    async def scenario() -> None:
+        async with Cluster(5, partitions=8) as cluster:
+            keys = await fill(cluster, b"0", 400)
             for count in (1, 3, 50, 399, 400, 5000):
-                found = await pages(one, "n4", b"0", count)
+                found = await pages(cluster, "n4", b"0", count)
                 assert keys_of(found) == keys
                 if bits == 44:
                     assert max(len(page.keys) for page in found) <= count
                     assert len(found) <= 1 + 400 / (count * 0.6)
 
-    run(story())
+    run(scenario())
 
 
 def test_others_have_their_turn_while_keys_are_listed() -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            await fill(one, b"0", 5000)
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            await fill(cluster, b"0", 5000)
             turns = 0
 
             async def turn() -> None:
@@ -117,57 +117,57 @@ def test_others_have_their_turn_while_keys_are_listed() -> None:
                     await asyncio.sleep(0)
 
             turning = asyncio.create_task(turn())
-            (page,) = await pages(one, "n1", b"0", 5000)
+            (page,) = await pages(cluster, "n1", b"0", 5000)
             turning.cancel()
             assert len(page.keys) == 5000
             assert turns >= 5000 // 512
 
-    run(story())
+    run(scenario())
 
 
 def test_long_keys_end_a_page_early() -> None:
     """A thousand keys of 64 KiB would be an answer of 192 MiB over HTTP."""
 
-    async def story() -> None:
-        async with cluster(1) as one:
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
             keys = {b"%03d" % number + bytes(30_000) for number in range(100)}
-            replies = await one.answer(one.submit("n1", [(SET, key, b"") for key in keys]))
+            replies = await cluster.answer(cluster.submit("n1", [(SET, key, b"") for key in keys]))
             assert all(reply.ok for reply in replies)
-            found = await pages(one, "n1", b"0", 1000)
+            found = await pages(cluster, "n1", b"0", 1000)
             assert keys_of(found) == keys
             assert max(sum(map(len, page.keys)) for page in found) <= listing.PAGE_BYTES + 30_003
 
-    run(story())
+    run(scenario())
 
 
 def test_hidden_keys_are_passed_over_in_one_page() -> None:
     """A node that may hold something newer than a flush keeps what is hidden; clients must not notice."""
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            node = one.node("n1")
-            await fill(one, b"0", 1500)
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            node = cluster.node("n1")
+            await fill(cluster, b"0", 1500)
             timestamp = node.hybrid.last
-            assert (await one.set("n1", b"late", b"v")).ok
+            assert (await cluster.set("n1", b"late", b"v")).ok
             space = node.buckets.get(b"0").space
             node.buckets.advance_flushed_at(b"0", timestamp)
             assert node.buckets.get(b"0").space == space
-            (page,) = await pages(one, "n1", b"0", 2)
+            (page,) = await pages(cluster, "n1", b"0", 2)
             assert page.keys == [b"late"]
             assert await node.keyspace.random_key(b"0") == b"late"
 
-    run(story())
+    run(scenario())
 
 
 def test_nodes_of_the_version_before_list_all_partitions_and_look_at_all_buckets() -> None:
     """During a rolling upgrade: they count what they look at, and do not know which partitions are meant."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            await fill(one, b"other", 200)
-            keys = await fill(one, b"0", 200)
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            await fill(cluster, b"other", 200)
+            keys = await fill(cluster, b"0", 200)
             for name in ("n2", "n3", "n4"):
-                node = one.node(name)
+                node = cluster.node(name)
 
                 async def serve(peer: NodeId, payload: bytes, node: Any = node) -> bytes:
                     request = decoded(payload, ScanRequest)
@@ -183,48 +183,50 @@ def test_nodes_of_the_version_before_list_all_partitions_and_look_at_all_buckets
                 del node.peers._served_kinds[Kind.SCAN]
                 node.peers.serve(Kind.SCAN, serve)
             for name in ("n1", "n2"):
-                assert keys_of(await pages(one, name, b"0", 20)) == keys
+                assert keys_of(await pages(cluster, name, b"0", 20)) == keys
             # And what such a node asks for is answered.
-            reply = await one.node("n1").peers.call(
+            reply = await cluster.node("n1").peers.call(
                 NodeId("n5"), Kind.SCAN, encode([b"0", b"", b"\xff" * 16, 10_000]), timeout_ms=1000
             )
-            held = {key for key in keys if "n5" in one.preference(key)[:3]}
+            held = {key for key in keys if "n5" in cluster.preference(key)[:3]}
             assert set(decoded(reply, ScanReply).keys) == held
 
-    run(story())
+    run(scenario())
 
 
 def test_an_unreachable_partition_ends_a_page_and_fails_the_next() -> None:
     """What is not said must not pass for "there is nothing"."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            await fill(one, b"0", 300)
-            await one.isolate("n1")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            await fill(cluster, b"0", 300)
+            await cluster.isolate("n1")
             with pytest.raises(Unavailable, match="no replica of partition"):
-                await pages(one, "n1", b"0", 10)
+                await pages(cluster, "n1", b"0", 10)
 
-    run(story())
+    run(scenario())
 
 
 def test_partitions_that_there_are_not_are_refused() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert await one.connect("n2").call(b"SET", b"k", b"v") == OK
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert await cluster.connect("n2").call(b"SET", b"k", b"v") == OK
             for partitions in (b"\xff\xff", b"\1\0\1\0", b"\1"):
                 request = ScanRequest(b"0", b"", b"\xff" * 16, 10, partitions)
                 with pytest.raises(ProtocolError):
-                    await one.node("n1").peers.call(NodeId("n2"), Kind.SCAN, encode(request), timeout_ms=1000)
+                    await cluster.node("n1").peers.call(
+                        NodeId("n2"), Kind.SCAN, encode(request), timeout_ms=1000
+                    )
 
-    run(story())
+    run(scenario())
 
 
 def test_a_collection_is_listed_once_and_only_with_a_living_element() -> None:
     """At every node, and with the type that is asked for; counters are strings."""
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            client = cluster.connect("n1")
             for number in range(40):
                 await client.call(b"SADD", b"set %d" % number, b"a", b"b", b"c")
                 await client.call(b"HSET", b"hash %d" % number, b"a", b"1", b"b", b"2")
@@ -236,14 +238,14 @@ def test_a_collection_is_listed_once_and_only_with_a_living_element() -> None:
                 [b"%s %d" % (kind, number) for number in range(0, 40, step)]
                 for kind, step in ((b"set", 2), (b"hash", 2), (b"counter", 1))
             )
-            for name in one.names:
-                found = [key for page in await pages(one, name, b"0", 7) for key in page.keys]
+            for name in cluster.names:
+                found = [key for page in await pages(cluster, name, b"0", 7) for key in page.keys]
                 assert sorted(found) == sorted([*sets, *hashes, *counters])
                 for kind, keys in ((b"set", sets), (b"HASH", hashes), (b"string", counters), (b"zset", [])):
-                    reply = await one.connect(name).call(b"SCAN", b"0", b"COUNT", b"1000", b"TYPE", kind)
+                    reply = await cluster.connect(name).call(b"SCAN", b"0", b"COUNT", b"1000", b"TYPE", kind)
                     assert sorted(decode(reply)[1]) == sorted(keys)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bits", [44, 12])
@@ -253,13 +255,13 @@ def test_scan_key_by_key_ends_and_its_cursors_are_numbers_of_javascript(
     """A client that rounds a cursor would walk in a circle. With ``bits`` 12 many keys share a cursor."""
     monkeypatch.setattr(listing, "POSITION_BITS", bits)
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            keys = await write_keys(one, "n1", 300)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            keys = await write_keys(cluster, "n1", 300)
             found: list[bytes] = []
             cursor = steps = 0
             while not steps or cursor:
-                page = await one.node("n2").listing.page(b"0", cursor, 1)
+                page = await cluster.node("n2").listing.page(b"0", cursor, 1)
                 assert page.cursor == int(float(page.cursor)) < 1 << 53
                 assert page.cursor > cursor or not page.cursor
                 found += page.keys
@@ -267,17 +269,17 @@ def test_scan_key_by_key_ends_and_its_cursors_are_numbers_of_javascript(
             assert sorted(found) == sorted(keys)
             assert (steps >= 300) == (bits == 44)
 
-    run(story())
+    run(scenario())
 
 
 def test_scan_gives_every_key_of_the_cluster_once_from_any_node() -> None:
     """It walks over all partitions, wherever they live, and keeps nothing in between."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            keys = await write_keys(one, "n1", 300)
-            for name in one.names:
-                coordinator = one.node(name)
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            keys = await write_keys(cluster, "n1", 300)
+            for name in cluster.names:
+                coordinator = cluster.node(name)
                 found: list[bytes] = []
                 cursor = 0
                 while True:
@@ -288,42 +290,42 @@ def test_scan_gives_every_key_of_the_cluster_once_from_any_node() -> None:
                         break
                 assert sorted(found) == sorted(keys)
             # Also while a node is down: its partitions are told by others.
-            await one.kill("n3")
+            await cluster.kill("n3")
             found, cursor = [], 0
             while True:
-                page = await one.node("n1").listing.page(b"0", cursor, 100)
+                page = await cluster.node("n1").listing.page(b"0", cursor, 100)
                 found += page.keys
                 cursor = page.cursor
                 if not cursor:
                     break
             assert sorted(found) == sorted(keys)
 
-    run(story())
+    run(scenario())
 
 
 def test_dbsize_counts_a_key_once_however_many_replicas_it_has() -> None:
     """About: replicas may differ. On a cluster at rest it is exact."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         for nodes in (3, 5):
-            async with cluster(nodes) as one:
-                await write_keys(one, "n1", 200)
-                for name in one.names:
-                    assert await one.connect(name).call(b"DBSIZE") == b":200\r\n"
-                assert await one.node("n2").keyspace.random_key(b"0") is not None
+            async with Cluster(nodes) as cluster:
+                await write_keys(cluster, "n1", 200)
+                for name in cluster.names:
+                    assert await cluster.connect(name).call(b"DBSIZE") == b":200\r\n"
+                assert await cluster.node("n2").keyspace.random_key(b"0") is not None
 
-    run(story())
+    run(scenario())
 
 
 def test_the_cursor_behind_the_last_one_is_refused() -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            scan, end = one.node("n1").listing.page, 1 << listing.CURSOR_BITS
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            scan, end = cluster.node("n1").listing.page, 1 << listing.CURSOR_BITS
             assert (await scan(b"0", end - 1, 1)).cursor == 0
             with pytest.raises(InvalidRequest, match="invalid cursor"):
                 await scan(b"0", end, 1)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_whose_page_ends_where_it_began_fails_the_listing() -> None:
@@ -332,25 +334,25 @@ def test_a_node_whose_page_ends_where_it_began_fails_the_listing() -> None:
     async def stand_still(peer: NodeId, payload: bytes) -> bytes:
         return encode(ScanReply([], decoded(payload, ScanRequest).after))
 
-    async def story() -> None:
-        async with cluster(4, spares=1) as one:
-            await fill(one, b"0", 10)
+    async def scenario() -> None:
+        async with Cluster(4, spares=1) as cluster:
+            await fill(cluster, b"0", 10)
             for name in ("n1", "n2", "n3"):
-                del one.node(name).peers._served_kinds[Kind.SCAN]
-                one.node(name).peers.serve(Kind.SCAN, stand_still)
+                del cluster.node(name).peers._served_kinds[Kind.SCAN]
+                cluster.node(name).peers.serve(Kind.SCAN, stand_still)
             with pytest.raises((ProtocolError, Unavailable), match="outside the requested range"):
-                await one.node("n4").listing.page(b"0", 1000, 10)
+                await cluster.node("n4").listing.page(b"0", 1000, 10)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_listing_advances_through_a_node_with_finer_positions() -> None:
     """Earlier versions end a page right after its last key."""
 
-    async def story() -> None:
-        async with cluster(2, spares=1) as one:
-            keys = await fill(one, b"0", 40)
-            lister = one.node("n1").listing
+    async def scenario() -> None:
+        async with Cluster(2, spares=1) as cluster:
+            keys = await fill(cluster, b"0", 40)
+            lister = cluster.node("n1").listing
             list_local = lister._list_local
 
             async def end_early(request: ScanRequest) -> object:
@@ -358,6 +360,6 @@ def test_a_listing_advances_through_a_node_with_finer_positions() -> None:
                 return listed._replace(last=listed.last and max(listed.found))
 
             lister._list_local = end_early  # type: ignore[method-assign, assignment]
-            assert keys_of(await pages(one, "n2", b"0", 1)) == keys
+            assert keys_of(await pages(cluster, "n2", b"0", 1)) == keys
 
-    run(story())
+    run(scenario())

@@ -40,7 +40,7 @@ def lines_at(nodes, name):
 
 
 def test_a_node_with_a_new_disk_lists_the_keys_of_the_other_replicas():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await write(nodes.caller("n1"))
             await nodes.kill("n3")
@@ -53,11 +53,11 @@ def test_a_node_with_a_new_disk_lists_the_keys_of_the_other_replicas():
             assert reply["together"]
             assert sorted(await nodes.caller("n3")("KEYS", "*")) == KEYS
 
-    run(story())
+    run(scenario())
 
 
 def test_an_export_has_the_keys_that_its_node_has_missed():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.cut_off("n3")
             await write(nodes.caller("n1"))
@@ -65,17 +65,17 @@ def test_an_export_has_the_keys_that_its_node_has_missed():
             lines, cursor = await lines_at(nodes, "n3").page(BUCKET, 0)
             assert (lines.count(b"\n"), cursor) == (len(KEYS), 0)
 
-    run(story())
+    run(scenario())
 
 
 def test_an_export_has_the_lists_and_streams_that_only_other_nodes_hold():
-    async def story():
+    async def scenario():
         async with serving(5, "plain") as nodes:
             await nodes.caller("n1").pipeline([["RPUSH", key, key] for key in KEYS[::2]])
             await nodes.caller("n1").pipeline([["XADD", key, "1-1", "f", key] for key in KEYS[1::2]])
             return await lines_at(nodes, "n2").part(BUCKET, 0, b"")
 
-    page, *following = run(story())
+    page, *following = run(scenario())
     lines = {line["key"]: line for line in map(json.loads, page.splitlines())}
     assert (sorted(lines), following) == (KEYS, [0, b""])
     assert all([*lines[key]["list"].values()] == [key] for key in KEYS[::2])
@@ -83,7 +83,7 @@ def test_an_export_has_the_lists_and_streams_that_only_other_nodes_hold():
 
 
 def test_an_export_fails_if_all_live_replicas_have_lost_data():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await write(nodes.caller("n1"))
             for name in nodes.names:
@@ -91,24 +91,24 @@ def test_an_export_fails_if_all_live_replicas_have_lost_data():
             with pytest.raises(Unavailable, match="have lost data"):
                 await lines_at(nodes, "n1").page(BUCKET, 0)
 
-    run(story())
+    run(scenario())
 
 
 def test_scan_by_type_fails_if_the_types_cannot_be_read():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")
             await write(caller)
             await nodes.cut_off("n1")
             assert isinstance(await caller("SCAN", 0, "TYPE", "string"), Error)
 
-    run(story())
+    run(scenario())
 
 
 def test_keys_is_complete_beside_a_conversion(monkeypatch):
     monkeypatch.setattr(whole_buckets, "KEYS_PAGE", 3)
 
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             await write(nodes.caller("n1"))
             nodes.delay, reader = lambda: 0.002, nodes.caller("n4")
@@ -116,7 +116,7 @@ def test_keys_is_complete_beside_a_conversion(monkeypatch):
             while not converting.done():
                 assert sorted(await reader("KEYS", "*")) == KEYS
 
-    run(story())
+    run(scenario())
 
 
 def test_an_export_does_not_go_on_with_the_cursor_of_another_order():
@@ -146,7 +146,7 @@ def test_an_export_does_not_go_on_with_the_cursor_of_another_order():
 
 
 def test_a_cursor_from_before_a_conversion_is_refused():
-    async def story():
+    async def scenario():
         async with serving(1, "plain") as nodes:
             await write(caller := nodes.caller("n1"))
             stale = []
@@ -160,11 +160,11 @@ def test_a_cursor_from_before_a_conversion_is_refused():
                 cursor, first = await caller("SCAN", 0)
                 assert sorted(first + (await caller("SCAN", cursor, "COUNT", 100))[1]) == KEYS
 
-    run(story())
+    run(scenario())
 
 
 def test_the_cursor_of_a_collection_continues_after_a_conversion():
-    async def story():
+    async def scenario():
         async with serving(1, "plain") as nodes:
             caller = nodes.caller("n1")
             await caller("SADD", "set", *range(600))
@@ -173,4 +173,4 @@ def test_the_cursor_of_a_collection_continues_after_a_conversion():
             _, rest = await caller("SSCAN", "set", cursor, "COUNT", 1000)
             assert sorted(map(int, first + rest)) == list(range(600))
 
-    run(story())
+    run(scenario())

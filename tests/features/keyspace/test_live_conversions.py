@@ -55,7 +55,7 @@ def test_a_converted_bucket_answers_like_one_that_is_left_alone(seed, monkeypatc
     monkeypatch.setattr(sender, "PAGE_KEYS", 4)
     rng, (kind, properties) = random.Random(seed), CHANGES[seed % 5]
 
-    async def story():
+    async def scenario():
         async with serving([4, 1, 5][seed // 5], kind, seed) as nodes:
             nodes.jitter(seed)
             callers, model = [nodes.caller(name) for name in nodes.names], nodes.caller("n1")
@@ -74,11 +74,11 @@ def test_a_converted_bucket_answers_like_one_that_is_left_alone(seed, monkeypatc
             for caller in callers:
                 assert await caller.pipeline(READS) == await model.pipeline(READS)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_that_the_sender_has_missed_is_in_the_copy():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await filled(nodes)
             _, other, _ = nodes.preference(b"late")
@@ -89,12 +89,12 @@ def test_a_write_that_the_sender_has_missed_is_in_the_copy():
             assert (await converting)["together"]
             assert [nodes.values(name, b"late") for name in nodes.names] == [[b"text"]] * 3
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("kind", "properties"), CHANGES)
 def test_a_conversion_that_is_called_off_leaves_no_trace_even_after_a_restart(kind, properties):
-    async def story():
+    async def scenario():
         async with serving(4, kind) as nodes:
             before, coordinator = await filled(nodes), nodes.node("n3")
             known = coordinator.buckets.properties(BUCKET)
@@ -112,12 +112,12 @@ def test_a_conversion_that_is_called_off_leaves_no_trace_even_after_a_restart(ki
             assert not isinstance(await set_properties(callers[1], **properties), Error)
             assert await callers[2]("MGET", "string", "counter") == [None, "7"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("kind", "properties"), CHANGES)
 def test_a_flush_during_the_copy_holds(kind, properties):
-    async def story():
+    async def scenario():
         async with serving(3, kind) as nodes:
             await filled(nodes)
             converting, caller = await begin_slowly(nodes, **properties), nodes.caller("n2")
@@ -125,11 +125,11 @@ def test_a_flush_during_the_copy_holds(kind, properties):
             assert not isinstance(await converting, Error)
             assert await caller.pipeline([["KEYS", "*"], ["SMEMBERS", "set"]]) == [["set"], ["new"]]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_late_repair_or_hint_under_an_old_digest_is_dropped():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await filled(nodes)
             node, caller = nodes.node("n2"), nodes.caller("n2")
@@ -141,12 +141,12 @@ def test_a_late_repair_or_hint_under_an_old_digest_is_dropped():
             await nodes.wait_until(nodes.no_hints)
             assert await caller("KEYS", "str?ng") == []
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("kind", "properties"), CHANGES)
 def test_the_others_go_on_without_a_member_that_misses_the_switch(kind, properties):
-    async def story():
+    async def scenario():
         async with serving(3, kind) as nodes:
             await filled(nodes)
             buckets, caller = nodes.node("n1").buckets, nodes.caller("n1")
@@ -159,11 +159,11 @@ def test_the_others_go_on_without_a_member_that_misses_the_switch(kind, properti
             await nodes.heal()
             assert await contents(nodes.caller("n3")) == after
 
-    run(story())
+    run(scenario())
 
 
 def test_keys_that_an_earlier_version_has_left_in_a_spare_bucket_come_back():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             before, spare = await filled(nodes), spare_of(BUCKET)
             await nodes.wait_until(nodes.equal)
@@ -185,11 +185,11 @@ def test_keys_that_an_earlier_version_has_left_in_a_spare_bucket_come_back():
             assert driver.buckets.properties(BUCKET).together
             assert await contents(nodes.caller("n2")) == before
 
-    run(story())
+    run(scenario())
 
 
 def test_an_empty_bucket_becomes_exact_in_a_few_round_trips():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             callers, now = [nodes.caller(name) for name in nodes.names], asyncio.get_running_loop().time
             nodes.delay = lambda: 0.1
@@ -200,12 +200,12 @@ def test_an_empty_bucket_becomes_exact_in_a_few_round_trips():
             assert now() - began < 12 * 0.2
             assert (await converting)["consistent"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("choice", [{"together": True}, {"updates": "spread"}])
 def test_a_fourth_node_joins_only_after_a_choice_for_the_programs_of_one_redis(choice):
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             caller, operator = (
                 [nodes.caller(name) for name in reversed(nodes.names)].pop(),
@@ -222,4 +222,4 @@ def test_a_fourth_node_joins_only_after_a_choice_for_the_programs_of_one_redis(c
             await set_properties(caller, **choice)
             assert (await operator.commit(version, force=False))["version"] == version
 
-    run(story())
+    run(scenario())

@@ -13,12 +13,12 @@ from sadik.node.buckets.properties import BucketProperties
 from sadik.node.keyspace.messages import PauseRequest
 from sadik.node.keyspace.pauses import wait_for_switch
 from tests.network import in_virtual_time, pass_ms
-from tests.node.cluster import BUCKET, cluster
+from tests.node.cluster import BUCKET, Cluster
 from tests.node.coordinator.scripted_peers import item_of, version
 
 
 def three_sites():
-    return cluster(
+    return Cluster(
         3,
         zones=("a", "b", "c"),
         peers={"gossip_interval_ms": 300, "heartbeat_interval_ms": 200, "peer_timeout_ms": 800},
@@ -31,8 +31,8 @@ def paused(one):
 
 @in_virtual_time
 async def test_a_bucket_is_paused_until_the_latest_lease_of_each_holder_ends():
-    async with cluster(1) as one:
-        pauses = one.node("n1").pauses
+    async with Cluster(1) as cluster:
+        pauses = cluster.node("n1").pauses
         await pauses.hold_here(BUCKET)
         pauses.release_here(BUCKET)
         for _ in range(2):
@@ -41,33 +41,33 @@ async def test_a_bucket_is_paused_until_the_latest_lease_of_each_holder_ends():
         await pauses.hold_here(BUCKET, "other")
         pauses.release_here(BUCKET, "other")
         await pass_ms(0.9 * pauses.lease_ms)
-        assert paused(one)
+        assert paused(cluster)
         await asyncio.wait_for(pauses.next_change(BUCKET), 1)
-        assert not paused(one)
+        assert not paused(cluster)
 
 
 @in_virtual_time
 async def test_the_end_of_a_brake_wakes_the_waiting_clients():
-    async with cluster(1) as one:
-        pauses, bucket = one.node("n1").pauses, one.node("n1").buckets.for_write(BUCKET)
+    async with Cluster(1) as cluster:
+        pauses, bucket = cluster.node("n1").pauses, cluster.node("n1").buckets.for_write(BUCKET)
         pauses.throttle_writes(bucket, is_on=True)
-        assert paused(one)
-        one.loop.call_later(0.01, lambda: pauses.throttle_writes(bucket, is_on=False))
+        assert paused(cluster)
+        cluster.loop.call_later(0.01, lambda: pauses.throttle_writes(bucket, is_on=False))
         await asyncio.wait_for(pauses.next_change(BUCKET), 1)
-        assert not paused(one)
+        assert not paused(cluster)
 
 
 @in_virtual_time
 async def test_the_pause_of_a_conversion_stops_restores_and_delays_reads():
-    async with cluster(1) as one:
-        node = one.node("n1")
+    async with Cluster(1) as cluster:
+        node = cluster.node("n1")
         await node.background.stop()
         before = node.pauses.conversion_tag()
         steps = [Conversion(7, phase, 0, "n9", False, b"{}", 1) for phase in ConversionPhase]
         node.buckets.convert(BUCKET, steps[ConversionPhase.PAUSED])
         with pytest.raises(Unavailable, match="being converted"):
             node.pauses.conversion_tag()
-        one.loop.call_later(0.01, node.buckets.convert, BUCKET, steps[ConversionPhase.OVER])
+        cluster.loop.call_later(0.01, node.buckets.convert, BUCKET, steps[ConversionPhase.OVER])
         await wait_for_switch(node.buckets, BUCKET)
         assert node.pauses.conversion_tag() != before
 

@@ -25,7 +25,7 @@ DRAWS_A_KEY = 12
     ],
 )
 def test_each_key_is_drawn(nodes: int, properties: str, pattern: str, count: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(nodes, "plain") as cluster:
             client, keys = cluster.caller("n1"), [pattern % number for number in range(count)]
             assert await client("SADIK.USE", "drawn") == OK
@@ -37,4 +37,4 @@ def test_each_key_is_drawn(nodes: int, properties: str, pattern: str, count: int
             assert drawn.keys() == set(keys)
             assert max(drawn.values()) < 3 * DRAWS_A_KEY
 
-    run(story())
+    run(scenario())

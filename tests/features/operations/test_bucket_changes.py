@@ -10,49 +10,51 @@ from sadik.features.operations import bucket_changes
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import at_rest, call, exact_cluster, records_at
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 EXACT = BucketProperties(consistent=True)
 
 
 def test_a_bucket_with_keys_gets_another_n_and_becomes_exact_in_one_change():
-    async def story():
-        async with cluster(3) as one:
-            for name in one.names:
-                await call(one, name, "SET", "k", "v")
-            await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=2, consistent=True))
-            assert one.node("n1").buckets.properties(BUCKET) == replace(EXACT, n=2, slots=True)
-            assert await call(one, "n3", "GET", "k") == bulk(b"v")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            for name in cluster.names:
+                await call(cluster, name, "SET", "k", "v")
+            await cluster.node("n2").bucket_changes.set_properties(
+                BUCKET, BucketProperties(n=2, consistent=True)
+            )
+            assert cluster.node("n1").buckets.properties(BUCKET) == replace(EXACT, n=2, slots=True)
+            assert await call(cluster, "n3", "GET", "k") == bulk(b"v")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_bucket_that_was_flushed_serves_as_soon_as_it_is_exact():
-    async def story():
-        async with cluster(3) as one:
-            await call(one, "n1", "SADD", "k", "old")
-            await call(one, "n1", "SMEMBERS", "k")
-            await call(one, "n1", "FLUSHDB")
-            await one.node("n2").bucket_changes.set_properties(BUCKET, EXACT)
-            assert [records_at(one, name) for name in one.names] == [{}] * 3
-            one.crash("n3")
-            await one.pass_s(1)
-            assert await call(one, "n1", "SADD", "k", "new") == b":1\r\n"
-            assert await call(one, "n1", "SMEMBERS", "k") == b"*1\r\n" + bulk(b"new")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await call(cluster, "n1", "SADD", "k", "old")
+            await call(cluster, "n1", "SMEMBERS", "k")
+            await call(cluster, "n1", "FLUSHDB")
+            await cluster.node("n2").bucket_changes.set_properties(BUCKET, EXACT)
+            assert [records_at(cluster, name) for name in cluster.names] == [{}] * 3
+            cluster.crash("n3")
+            await cluster.pass_s(1)
+            assert await call(cluster, "n1", "SADD", "k", "new") == b":1\r\n"
+            assert await call(cluster, "n1", "SMEMBERS", "k") == b"*1\r\n" + bulk(b"new")
 
-    run(story())
+    run(scenario())
 
 
 def test_all_nodes_must_be_up_for_a_copy():
-    async def story():
-        async with cluster(3) as one:
-            await one.set("n1", b"k", b"v")
-            await one.isolate("n3")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await cluster.set("n1", b"k", b"v")
+            await cluster.isolate("n3")
             with pytest.raises(Unavailable, match=r"n3 cannot be reached.*; nothing was done"):
-                await one.node("n1").bucket_changes.set_properties(BUCKET, EXACT)
-            assert not one.node("n1").buckets.is_strong(BUCKET)
+                await cluster.node("n1").bucket_changes.set_properties(BUCKET, EXACT)
+            assert not cluster.node("n1").buckets.is_strong(BUCKET)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -63,36 +65,36 @@ def test_all_nodes_must_be_up_for_a_copy():
     ],
 )
 def test_changes_that_would_break_an_exact_bucket_are_refused(change, refusal):
-    async def story():
-        async with exact_cluster(1) as one:
+    async def scenario():
+        async with exact_cluster(1) as cluster:
             with pytest.raises(InvalidRequest, match=refusal):
-                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(**change))
+                await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(**change))
 
-    run(story())
+    run(scenario())
 
 
 def test_other_changes_leave_it_exact_and_a_later_plain_one_by_gossip_loses():
-    async def story():
-        async with exact_cluster(3) as one, cluster(1) as other:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=60_000))
-            await one.pass_s(1)
-            assert await call(one, "n2", "SET", "k", "v") == OK
+    async def scenario():
+        async with exact_cluster(3) as cluster, Cluster(1) as other:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=60_000))
+            await cluster.pass_s(1)
+            assert await call(cluster, "n2", "SET", "k", "v") == OK
             plain = other.node("n1").buckets
             plain.set_properties(BUCKET, BucketProperties(), 1 << 63, ["consistent"])
             plain.truncate(BUCKET, 1 << 63)
-            assert not one.node("n2").buckets.merge(plain.export())
-            await at_rest(one)
-            assert await call(one, "n3", "TTL", "k") == b":60\r\n"
+            assert not cluster.node("n2").buckets.merge(plain.export())
+            await at_rest(cluster)
+            assert await call(cluster, "n3", "TTL", "k") == b":60\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_the_number_of_exact_buckets_is_limited(monkeypatch):
     monkeypatch.setattr(bucket_changes, "BUCKETS_MAX", 1)
 
-    async def story():
-        async with exact_cluster(1) as one:
+    async def scenario():
+        async with exact_cluster(1) as cluster:
             with pytest.raises(LimitReached, match="at most 1 strongly consistent buckets"):
-                await one.node("n1").bucket_changes.set_properties(b"second", EXACT)
+                await cluster.node("n1").bucket_changes.set_properties(b"second", EXACT)
 
-    run(story())
+    run(scenario())

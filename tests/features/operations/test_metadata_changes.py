@@ -19,7 +19,7 @@ from sadik.node.buckets.registry import BucketProperties
 from tests.api.login_parts import logins
 from tests.api.resp_node import OK
 from tests.features.consistent.stories import call
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 EVENTS = "notify-keyspace-events"
 
@@ -28,8 +28,8 @@ def change(one, node, bucket=BUCKET, *, only_unset=False, **changes):
     return one.node(node).bucket_changes.change(bucket, changes, only_unset=only_unset)
 
 
-def properties(one, bucket=BUCKET):
-    (agreed,) = {one.node(name).buckets.properties(bucket) for name in one.names}
+def properties(cluster, bucket=BUCKET):
+    (agreed,) = {cluster.node(name).buckets.properties(bucket) for name in cluster.names}
     return agreed
 
 
@@ -38,193 +38,196 @@ def user(one, node, action, **fields):
     return user_routes.apply_order(logins(b"secret", node=one.node(node)), order)
 
 
-def account(one):
-    (agreed,) = {one.node(name).users.account("ann") for name in one.names}
+def account(cluster):
+    (agreed,) = {cluster.node(name).users.account("ann") for name in cluster.names}
     return agreed
 
 
-def stop_spreading(one):
+def stop_spreading(cluster):
     """Only the exchanges of a change itself bring it to other nodes."""
-    for name in one.names:
-        one.node(name).members._running = False
-        one.node(name).members._begin_round = lambda: None
+    for name in cluster.names:
+        cluster.node(name).members._running = False
+        cluster.node(name).members._begin_round = lambda: None
 
 
 def test_each_change_is_at_all_nodes_when_it_returns():
-    async def story():
-        async with cluster(6) as one:
-            stop_spreading(one)
-            await change(one, "n1", w=3)
-            await change(one, "n6", siblings_max=10)
-            assert properties(one) == BucketProperties(w=3, siblings_max=10)
-            await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(r=1))
-            assert properties(one) == BucketProperties(r=1)
-            await user(one, "n3", "add", read=["a"])
-            await user(one, "n4", "set", write=["b"])
-            assert (account(one).read, account(one).write) == ((b"a",), (b"b",))
-            await one.node("n5").settings.change(EVENTS, "Ex")
-            assert {one.node(name).settings.get(EVENTS) for name in one.names} == {"Ex"}
+    async def scenario():
+        async with Cluster(6) as cluster:
+            stop_spreading(cluster)
+            await change(cluster, "n1", w=3)
+            await change(cluster, "n6", siblings_max=10)
+            assert properties(cluster) == BucketProperties(w=3, siblings_max=10)
+            await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(r=1))
+            assert properties(cluster) == BucketProperties(r=1)
+            await user(cluster, "n3", "add", read=["a"])
+            await user(cluster, "n4", "set", write=["b"])
+            assert (account(cluster).read, account(cluster).write) == ((b"a",), (b"b",))
+            await cluster.node("n5").settings.change(EVENTS, "Ex")
+            assert {cluster.node(name).settings.get(EVENTS) for name in cluster.names} == {"Ex"}
 
-    run(story())
+    run(scenario())
 
 
 def test_a_change_starts_from_what_the_other_nodes_know():
-    async def story():
-        async with cluster(3) as one:
-            stop_spreading(one)
-            one.node("n1").buckets.set_properties(b"new", BucketProperties(lww=True))
-            one.node("n1").buckets.set_properties(b"unused", BucketProperties(lww=True))
-            one.node("n1").users.put(Account("ann", 1))
+    async def scenario():
+        async with Cluster(3) as cluster:
+            stop_spreading(cluster)
+            cluster.node("n1").buckets.set_properties(b"new", BucketProperties(lww=True))
+            cluster.node("n1").buckets.set_properties(b"unused", BucketProperties(lww=True))
+            cluster.node("n1").users.put(Account("ann", 1))
             with pytest.raises(InvalidRequest, match="resolver cannot be combined with lww"):
-                await change(one, "n2", b"new", resolver="oldest")
+                await change(cluster, "n2", b"new", resolver="oldest")
             with pytest.raises(ProblemError, match="already"):
-                await user(one, "n2", "add")
-            assert await one.node("n2").bucket_changes.remove(b"unused")
+                await user(cluster, "n2", "add")
+            assert await cluster.node("n2").bucket_changes.remove(b"unused")
 
-    run(story())
+    run(scenario())
 
 
 def test_both_sides_of_a_network_partition_keep_their_changes():
-    async def story():
-        async with cluster(3) as one:
-            await change(one, "n1", ttl_ms=60_000, bytes_max=1000, evict=True)
-            await one.isolate("n3")
-            await change(one, "n1", ttl_ms=None)
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await change(cluster, "n1", ttl_ms=60_000, bytes_max=1000, evict=True)
+            await cluster.isolate("n3")
+            await change(cluster, "n1", ttl_ms=None)
             assert (
-                await call(one, "n1", "CONFIG", "SET", "maxmemory-policy", "noeviction", EVENTS, "Ex") == OK
+                await call(cluster, "n1", "CONFIG", "SET", "maxmemory-policy", "noeviction", EVENTS, "Ex")
+                == OK
             )
-            await one.pass_s(1)
-            assert b"5000" in await call(one, "n3", "SADIK.BUCKET", "SET", '{"requests_per_second": 5000}')
-            assert await call(one, "n3", "CONFIG", "SET", "maxmemory", "2000", EVENTS, "") == OK
-            await one.heal()
-            await one.pass_s(1)
-            assert properties(one) == BucketProperties(requests_per_second=5000, bytes_max=2000)
-            assert one.node("n1").settings.get(EVENTS) == ""
+            await cluster.pass_s(1)
+            assert b"5000" in await call(
+                cluster, "n3", "SADIK.BUCKET", "SET", '{"requests_per_second": 5000}'
+            )
+            assert await call(cluster, "n3", "CONFIG", "SET", "maxmemory", "2000", EVENTS, "") == OK
+            await cluster.heal()
+            await cluster.pass_s(1)
+            assert properties(cluster) == BucketProperties(requests_per_second=5000, bytes_max=2000)
+            assert cluster.node("n1").settings.get(EVENTS) == ""
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("has_keys", [False, True])
 def test_a_conversion_keeps_a_change_that_reaches_its_driver_late(has_keys):
-    async def story():
-        async with cluster(3) as one:
+    async def scenario():
+        async with Cluster(3) as cluster:
             if has_keys:
-                await one.set("n1", b"k", b"v")
-            converting = asyncio.ensure_future(change(one, "n1", tags=True, r=1))
-            while not one.node("n1").buckets.get(BUCKET).is_converting:
-                await one.turns(1)
-            buckets = one.node("n2").buckets
+                await cluster.set("n1", b"k", b"v")
+            converting = asyncio.ensure_future(change(cluster, "n1", tags=True, r=1))
+            while not cluster.node("n1").buckets.get(BUCKET).is_converting:
+                await cluster.turns(1)
+            buckets = cluster.node("n2").buckets
             buckets.set_properties(BUCKET, replace(buckets.properties(BUCKET), ttl_ms=60_000), 5, ["ttl_ms"])
             await converting
-            assert properties(one) == BucketProperties(tags=True, r=1, ttl_ms=60_000)
+            assert properties(cluster) == BucketProperties(tags=True, r=1, ttl_ms=60_000)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_removed_bucket_stays_removed_after_a_change_at_a_cut_off_node():
-    async def story():
-        async with cluster(3) as one:
-            await change(one, "n1", b"old", w=3)
-            await one.isolate("n3")
-            assert await one.node("n1").bucket_changes.remove(b"old")
-            await one.pass_s(1)
-            await change(one, "n3", b"old", ttl_ms=5)
-            await one.heal()
-            await one.pass_s(1)
-            assert properties(one, b"old") == BucketProperties()
-            assert b"old" not in one.node("n3").buckets.listed()
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await change(cluster, "n1", b"old", w=3)
+            await cluster.isolate("n3")
+            assert await cluster.node("n1").bucket_changes.remove(b"old")
+            await cluster.pass_s(1)
+            await change(cluster, "n3", b"old", ttl_ms=5)
+            await cluster.heal()
+            await cluster.pass_s(1)
+            assert properties(cluster, b"old") == BucketProperties()
+            assert b"old" not in cluster.node("n3").buckets.listed()
 
-    run(story())
+    run(scenario())
 
 
 def test_the_doctor_reports_conflicting_changes_until_the_property_is_set_again():
-    async def story():
-        async with cluster(3) as one:
-            await user(one, "n1", "add")
-            await one.isolate("n3")
-            await change(one, "n1", lww=True)
-            await change(one, "n3", resolver="oldest")
-            await user(one, "n1", "set", read=["a"] * 200)
-            await user(one, "n3", "set", admin=["b"] * 200)
-            await one.heal()
-            await one.pass_s(1)
-            (_, bucket, _), (_, users, remedy) = conflict_findings(one.node("n2"))
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await user(cluster, "n1", "add")
+            await cluster.isolate("n3")
+            await change(cluster, "n1", lww=True)
+            await change(cluster, "n3", resolver="oldest")
+            await user(cluster, "n1", "set", read=["a"] * 200)
+            await user(cluster, "n3", "set", admin=["b"] * 200)
+            await cluster.heal()
+            await cluster.pass_s(1)
+            (_, bucket, _), (_, users, remedy) = conflict_findings(cluster.node("n2"))
             assert bucket.startswith("Bucket 0 had lww reset to the default,")
             assert users.startswith("1 user has lost permissions,")
             assert "ann" not in users + remedy
-            await change(one, "n1", lww=False)
-            await user(one, "n3", "set", admin=[])
-            assert [*conflict_findings(one.node("n2"))] == []
+            await change(cluster, "n1", lww=False)
+            await user(cluster, "n3", "set", admin=[])
+            assert [*conflict_findings(cluster.node("n2"))] == []
 
-    run(story())
+    run(scenario())
 
 
 def test_a_restored_property_loses_to_any_change():
-    async def story():
-        async with cluster(3) as one:
-            await change(one, "n1", evict=False, consistent=False)
-            assert not timestamp_of(one.node("n1").buckets.get(BUCKET).timestamps, "consistent")
-            await change(one, "n1", b"old", w=3)
-            await one.node("n1").bucket_changes.remove(b"old")
-            await change(one, "n2", b"old", only_unset=True, w=3)
-            assert b"old" not in one.node("n2").buckets.listed()
-            await one.isolate("n3")
-            await change(one, "n1", ttl_ms=None)
-            await one.pass_s(1)
-            await change(one, "n3", only_unset=True, evict=True, ttl_ms=5, w=3)
-            await one.heal()
-            await one.pass_s(1)
-            assert properties(one) == BucketProperties(w=3)
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await change(cluster, "n1", evict=False, consistent=False)
+            assert not timestamp_of(cluster.node("n1").buckets.get(BUCKET).timestamps, "consistent")
+            await change(cluster, "n1", b"old", w=3)
+            await cluster.node("n1").bucket_changes.remove(b"old")
+            await change(cluster, "n2", b"old", only_unset=True, w=3)
+            assert b"old" not in cluster.node("n2").buckets.listed()
+            await cluster.isolate("n3")
+            await change(cluster, "n1", ttl_ms=None)
+            await cluster.pass_s(1)
+            await change(cluster, "n3", only_unset=True, evict=True, ttl_ms=5, w=3)
+            await cluster.heal()
+            await cluster.pass_s(1)
+            assert properties(cluster) == BucketProperties(w=3)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_user_stays_removed_after_a_change_at_a_cut_off_node():
-    async def story():
-        async with cluster(3) as one:
-            await user(one, "n1", "add", read=["pay"])
-            await one.isolate("n3")
-            await user(one, "n1", "remove")
-            await one.pass_s(1)
-            await user(one, "n3", "set", requests_per_second=100)
-            await one.heal()
-            await one.pass_s(1)
-            assert account(one) is None
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await user(cluster, "n1", "add", read=["pay"])
+            await cluster.isolate("n3")
+            await user(cluster, "n1", "remove")
+            await cluster.pass_s(1)
+            await user(cluster, "n3", "set", requests_per_second=100)
+            await cluster.heal()
+            await cluster.pass_s(1)
+            assert account(cluster) is None
 
-    run(story())
+    run(scenario())
 
 
 def test_a_removal_during_the_hashing_of_a_password_refuses_the_change():
-    async def story():
-        async with cluster(1) as one:
-            await user(one, "n1", "add", read=["pay"])
-            slow = logins(b"secret", node=one.node("n1"))
+    async def scenario():
+        async with Cluster(1) as cluster:
+            await user(cluster, "n1", "add", read=["pay"])
+            slow = logins(b"secret", node=cluster.node("n1"))
 
             async def hash_password(password):
-                await user(one, "n1", "remove")
+                await user(cluster, "n1", "remove")
                 return b"hash"
 
             slow.hash_password = hash_password
             with pytest.raises(ProblemError, match="no user"):
                 await user_routes.apply_order(slow, user_routes.UserOrder("set", "ann", new_password=True))
-            assert account(one) is None
+            assert account(cluster) is None
 
-    run(story())
+    run(scenario())
 
 
 def test_a_restore_sees_the_users_of_other_nodes_and_tells_them_its_settings():
-    async def story():
-        async with cluster(2) as source:
+    async def scenario():
+        async with Cluster(2) as source:
             await user(source, "n1", "add")
             await source.node("n1").settings.change(EVENTS, "Ex")
             tables = source.node("n1").users.export(), source.node("n1").settings.export()
-        async with cluster(2) as one:
-            stop_spreading(one)
-            one.node("n1").users.put(Account("bob", 1))
-            node = one.node("n2")
+        async with Cluster(2) as cluster:
+            stop_spreading(cluster)
+            cluster.node("n1").users.put(Account("bob", 1))
+            node = cluster.node("n2")
             restored = await ConfigRestorer(node, node.users, node.settings, has_secret=True).restore(
                 *tables, None
             )
-            assert (restored["obstacle"], one.node("n1").settings.get(EVENTS)) == ("own users", "Ex")
+            assert (restored["obstacle"], cluster.node("n1").settings.get(EVENTS)) == ("own users", "Ex")
 
-    run(story())
+    run(scenario())

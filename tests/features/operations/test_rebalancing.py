@@ -9,15 +9,15 @@ from sadik.errors import ProtocolError, Unavailable
 from sadik.features.operations.rebalancing import RebalancingRequest
 from sadik.ids import NodeId
 from sadik.node.rebalancing.statistics import RebalancingStatistics
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 
 
 def test_parts_of_all_nodes_add_up() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            overview = one.node("n1").administration._overview
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            overview = cluster.node("n1").administration._overview
             assert len(await overview.parts()) == 3
             found = overview.document_of(
                 {
@@ -36,35 +36,35 @@ def test_parts_of_all_nodes_add_up() -> None:
             assert (found["running"], found["step"], found["left_ms"]) == (True, "settled", None)
             assert [node["up"] for node in found["nodes"]] == [True, True, False]
 
-    run(story())
+    run(scenario())
 
 
 def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            overview = one.node("n1").administration._overview
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            overview = cluster.node("n1").administration._overview
             free_ms = overview.takes_ms(1 << 30)
             assert (await overview.limit(1000))["bytes_per_second_max"] == 1000
             assert [part.bytes_per_second_max for part in (await overview.parts()).values()] == [1000] * 3
             assert overview.takes_ms(5000) == 5000
-            await one.isolate("n3")
+            await cluster.isolate("n3")
             with pytest.raises(Unavailable, match="set on all nodes except n3") as missed:
                 await overview.limit(0)
             assert missed.value.maybe_applied
             assert overview.takes_ms(1 << 30) == free_ms
-            assert one.node("n3").moves.statistics().bytes_per_second_max == 1000
-            await one.heal()
+            assert cluster.node("n3").moves.statistics().bytes_per_second_max == 1000
+            await cluster.heal()
 
-    run(story())
+    run(scenario())
 
 
 def test_question_that_is_none_changes_nothing() -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            overview = one.node("n1").administration._overview
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            overview = cluster.node("n1").administration._overview
             for payload in (b"", b"\x91\xa1x", encode(RebalancingRequest(5))[:1]):
                 with pytest.raises(ProtocolError, match="a RebalancingRequest cannot be read"):
                     overview._endpoint._serve(N2, payload)
-            assert one.node("n1").moves.statistics().bytes_per_second_max == 0
+            assert cluster.node("n1").moves.statistics().bytes_per_second_max == 0
 
-    run(story())
+    run(scenario())

@@ -14,68 +14,69 @@ from tests.node.cluster import GET, SET, Cluster
 KEYS = [b"key%d" % number for number in range(100)]
 
 
-async def start_process(one: Cluster, node: str, number: int) -> str:
+async def start_process(cluster: Cluster, node: str, number: int) -> str:
     """Start a further process of a node, on its disk or on a new one; returns its name."""
-    name, first = process_name(node, number), one.configs[node]
-    if name not in one.configs:
+    name, first = process_name(node, number), cluster.configs[node]
+    if name not in cluster.configs:
         peer = Address("127.0.0.1", first.peer.port + 100 * number)
-        one.configs[name] = replace(
+        cluster.configs[name] = replace(
             first, process=number, host_label=node, peer=peer, seed_nodes=(first.peer,)
         )
-        one.names.append(name)
-    await one.restart(name, agreed=False)
+        cluster.names.append(name)
+    await cluster.restart(name, agreed=False)
     return name
 
 
-def scaler_of(one: Cluster, node: str, wanted: int, free_bytes: int = 1 << 40) -> ProcessScaler:
+def scaler_of(cluster: Cluster, node: str, wanted: int, free_bytes: int = 1 << 40) -> ProcessScaler:
     """The decisions of a node's first process. A process has a directory if it has a disk."""
-    entropy = SeededEntropy(one.names.index(node))
+    entropy = SeededEntropy(cluster.names.index(node))
 
     async def disk() -> tuple[int, int]:
-        return one.node(node).engine.statistics().live_bytes, free_bytes
+        return cluster.node(node).engine.statistics().live_bytes, free_bytes
 
     return ProcessScaler(
-        one.node(node), wanted, lambda number: process_name(node, number) in one.disks, entropy, disk
+        cluster.node(node), wanted, lambda number: process_name(node, number) in cluster.disks, entropy, disk
     )
 
 
-async def step(one: Cluster, node: str, scaler: ProcessScaler) -> None:
+async def step(cluster: Cluster, node: str, scaler: ProcessScaler) -> None:
     """Let the first process decide, start the processes that it needs, and let a moment pass."""
     await scaler.step()
     for number in sorted(scaler.needed):
-        if process_name(node, number) not in one.lives:
-            await start_process(one, node, number)
-    await one.pass_s(0.1)
+        if process_name(node, number) not in cluster.lives:
+            await start_process(cluster, node, number)
+    await cluster.pass_s(0.1)
 
 
-async def arrange(one: Cluster, **counts: int) -> None:
+async def arrange(cluster: Cluster, **counts: int) -> None:
     """Give nodes these numbers of processes, all at the same time, and wait until the data has moved."""
-    scalers = {node: scaler_of(one, node, count) for node, count in counts.items()}
+    scalers = {node: scaler_of(cluster, node, count) for node, count in counts.items()}
     for _ in range(1000):
         for node, scaler in scalers.items():
-            await step(one, node, scaler)
+            await step(cluster, node, scaler)
         if all(scaler.is_done for scaler in scalers.values()):
-            await one.wait_until(one.is_settled)
+            await cluster.wait_until(cluster.is_settled)
             return
     raise AssertionError({node: scaler.waits for node, scaler in scalers.items()})
 
 
-async def fill(one: Cluster, value: bytes = b"v") -> None:
+async def fill(cluster: Cluster, value: bytes = b"v") -> None:
     """Write all ``KEYS``."""
-    replies = await one.answer(one.submit("n1", [(SET, key, value) for key in KEYS]))
+    replies = await cluster.answer(cluster.submit("n1", [(SET, key, value) for key in KEYS]))
     assert all(reply.ok for reply in replies)
 
 
-async def values(one: Cluster, name: str = "n1") -> list[bytes | None]:
+async def values(cluster: Cluster, name: str = "n1") -> list[bytes | None]:
     """The values of all ``KEYS``, read through a process."""
-    replies = await one.answer(one.submit(name, [(GET, key, b"") for key in KEYS]))
+    replies = await cluster.answer(cluster.submit(name, [(GET, key, b"") for key in KEYS]))
     assert all(reply.ok for reply in replies)
     return [reply.value for reply in replies]
 
 
-def held(one: Cluster, node: str) -> dict[str, int]:
+def held(cluster: Cluster, node: str) -> dict[str, int]:
     """The number of keys that each running process of a node stores."""
-    names = sorted(name for name in one.lives if node_of(name) == node)
+    names = sorted(name for name in cluster.lives if node_of(name) == node)
     return {
-        name: sum(keys_by_copies(one.node(name).buckets, one.node(name).engine).values()) for name in names
+        name: sum(keys_by_copies(cluster.node(name).buckets, cluster.node(name).engine).values())
+        for name in names
     }

@@ -14,7 +14,7 @@ from sadik.env.awaiting import result_of
 from sadik.errors import InvalidRequest, Misrouted, Unavailable
 from sadik.features.transactions.calls import CallsOfClient, CallsRequest, WriteRequest
 from tests.api.resp_node import bulk
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
@@ -24,28 +24,28 @@ def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
         calls.append(arguments)
         raise Unavailable("busy")
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            assert await one.connect("n1").call(b"SADD", b"k", b"m") == b":1\r\n"
-            order = one.preference(b"k")
-            one.call_service(order[0]).run_calls = fail
-            assert await one.connect(order[4]).call(b"SMEMBERS", b"k") == b"*1\r\n" + bulk(b"m")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            assert await cluster.connect("n1").call(b"SADD", b"k", b"m") == b":1\r\n"
+            order = cluster.preference(b"k")
+            cluster.call_service(order[0]).run_calls = fail
+            assert await cluster.connect(order[4]).call(b"SMEMBERS", b"k") == b"*1\r\n" + bulk(b"m")
             assert len(calls) == 1
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("payload", [pack([]), pack([1, 2]), b"garbage", pack([Encoded(b":1")])])
 def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            (key,), client = one.keys_of(["n2"]), one.connect("n1")
-            one.call_service("n2").run_calls = lambda clients, sent, answer: answer(payload)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            (key,), client = cluster.keys_of(["n2"]), cluster.connect("n1")
+            cluster.call_service("n2").run_calls = lambda clients, sent, answer: answer(payload)
             reply = await client.call(b"EXPIRE", key, b"5")
             assert reply.startswith(b"-UNAVAILABLE ")
             assert reply.endswith(b"may have been applied\r\n")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
@@ -55,34 +55,34 @@ def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
         left.append(round(1000 * (end_s - asyncio.get_running_loop().time())))
         raise Misrouted("not here")
 
-    async def story() -> None:
+    async def scenario() -> None:
         nonlocal end_s
-        async with cluster(2) as one:
-            one.call_service("n2").run_calls = refuse
+        async with Cluster(2) as cluster:
+            cluster.call_service("n2").run_calls = refuse
             end_s = asyncio.get_running_loop().time() + 0.12
             with pytest.raises(Misrouted):
-                await result_of(partial(one.node("n1").forwarder.forward_calls, "n2", [], 120, ()))
+                await result_of(partial(cluster.node("n1").forwarder.forward_calls, "n2", [], 120, ()))
 
-    run(story())
+    run(scenario())
     assert left == [120, 70, 20]
 
 
 def test_messages_beyond_the_limit_wait_for_their_turn() -> None:
-    async def story() -> None:
-        async with cluster(2) as one:
+    async def scenario() -> None:
+        async with Cluster(2) as cluster:
             answers, replies = [], []
-            one.call_service("n2").run_calls = lambda clients, sent, answer: answers.append(answer)
+            cluster.call_service("n2").run_calls = lambda clients, sent, answer: answers.append(answer)
             for _ in range(1500):
-                one.node("n1").forwarder.forward_calls("n2", [], 5000, (), replies.append)
+                cluster.node("n1").forwarder.forward_calls("n2", [], 5000, (), replies.append)
             for count in (512, 512, 476):
-                await one.pass_s(0.1)
+                await cluster.pass_s(0.1)
                 assert len(answers) == count
                 while answers:
                     answers.pop()(b"done")
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             assert replies == [b"done"] * 1500
 
-    run(story())
+    run(scenario())
 
 
 COMMANDS = """
@@ -99,29 +99,29 @@ WATCH k; MULTI; INCR k; HGET k f; EXEC; EVAL return(redis.call('GET',KEYS[1])) 1
 @pytest.mark.parametrize("protocol", [b"2", b"3"])
 def test_forwarded_commands_have_the_replies_of_a_single_node(protocol: bytes) -> None:
 
-    async def story(nodes: int) -> list[bytes]:
-        async with cluster(nodes) as one:
-            client = one.connect("n1")
-            await one.pass_s(1)
+    async def scenario(nodes: int) -> list[bytes]:
+        async with Cluster(nodes) as cluster:
+            client = cluster.connect("n1")
+            await cluster.pass_s(1)
             await client.call(b"HELLO", protocol)
             lines = COMMANDS.strip().replace("\n", ";").split(";")
             return [await client.call(*words.encode().split()) for words in lines]
 
-    assert run(story(5)) == run(story(1))
+    assert run(scenario(5)) == run(scenario(1))
 
 
 def test_a_command_that_was_routed_by_a_newer_layout_is_refused() -> None:
-    async def story() -> None:
-        async with cluster(2) as one:
-            one.server("n2")
-            node, (key,) = one.node("n1"), one.keys_of(["n2"])
+    async def scenario() -> None:
+        async with Cluster(2) as cluster:
+            cluster.server("n2")
+            node, (key,) = cluster.node("n1"), cluster.keys_of(["n2"])
             clients = [CallsOfClient(b"0", 2, [[b"SET", key, b"v"]])]
             request = CallsRequest(clients, node.batches.view.layout.mark + 1, False)
             with pytest.raises(Misrouted, match="does not know the newest layout"):
                 await node.peers.call("n2", Kind.CALLS, msgspec.msgpack.encode(request), timeout_ms=1000)
-            assert not one.holds("n2", key)
+            assert not cluster.holds("n2", key)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("kind", "error"), [(32, "no request of kind 32"), (Kind.WRITE, "sent in CALLS")])
@@ -129,22 +129,22 @@ def test_the_messages_for_versions_before_0_4_are_refused(kind: int, error: str)
     """Versions 0.4.0 and 0.5.0 send them while they know of such an old member."""
     payload = encode(WriteRequest(b"0", b"k", b"v", None, b"", None, None, 0, None))
 
-    async def story() -> None:
-        async with cluster(2) as one:
-            one.server("n2")
+    async def scenario() -> None:
+        async with Cluster(2) as cluster:
+            cluster.server("n2")
             with pytest.raises(InvalidRequest, match=error):
-                await one.node("n1").peers.call("n2", kind, payload, timeout_ms=1000)
-            assert (await one.get("n1", b"k")).value is None
+                await cluster.node("n1").peers.call("n2", kind, payload, timeout_ms=1000)
+            assert (await cluster.get("n1", b"k")).value is None
 
-    run(story())
+    run(scenario())
 
 
 def test_the_longest_time_limit_works_at_every_node() -> None:
-    async def story() -> None:
-        async with cluster(4) as one:
-            for client in map(one.connect, one.names):
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            for client in map(cluster.connect, cluster.names):
                 for words in ([b"SADIK.PUT", b"k", b"", b"v"], [b"SADIK.GET", b"k"]):
                     reply = await client.call(*words, b"TIMEOUT_MS", b"%d" % 2**48)
                     assert not reply.startswith(b"-"), reply
 
-    run(story())
+    run(scenario())

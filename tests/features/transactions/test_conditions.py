@@ -12,7 +12,7 @@ from sadik.features.transactions.calls import WriteReply, WriteRequest
 from sadik.features.transactions.conditions import ANY, Condition
 from sadik.node.quorums.options import RequestOptions
 from tests.features.consistent.stories import call, exact_cluster, replicas_of
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_earlier_versions_and_this_one_read_each_other():
@@ -26,9 +26,9 @@ def test_earlier_versions_and_this_one_read_each_other():
 
 
 def test_node_that_takes_the_bucket_for_plain_writes_nothing():
-    async def story():
-        async with cluster(1) as one:
-            write = one.plain("n1").write
+    async def scenario():
+        async with Cluster(1) as cluster:
+            write = cluster.plain("n1").write
             with pytest.raises(Misrouted, match="has not yet learned that the bucket is strongly consistent"):
                 await write(
                     *(b"0", b"k", b"v"),
@@ -37,9 +37,9 @@ def test_node_that_takes_the_bucket_for_plain_writes_nothing():
                     options=RequestOptions(),
                     condition=Condition(none_of=(ANY,)),
                 )
-            assert await call(one, "n1", "EXISTS", "k") == b":0\r\n"
+            assert await call(cluster, "n1", "EXISTS", "k") == b":0\r\n"
 
-    run(story())
+    run(scenario())
 
 
 async def context_of(one, name, key="k"):
@@ -47,13 +47,13 @@ async def context_of(one, name, key="k"):
 
 
 def test_only_decides_at_every_node():
-    async def story():
-        async with exact_cluster(4) as one:
-            for name in one.names:
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            for name in cluster.names:
 
                 async def holds(command, context, only, name=name):
                     value = ["7"] if command == "PUT" else []
-                    reply = await call(one, name, f"SADIK.{command}", "k", context, *value, "only", only)
+                    reply = await call(cluster, name, f"SADIK.{command}", "k", context, *value, "only", only)
                     assert reply.startswith((b"$", b"-CONDITION ")), reply
                     return reply.startswith(b"$")
 
@@ -62,28 +62,28 @@ def test_only_decides_at_every_node():
                 assert await holds("PUT", "", "unchanged")
                 assert not await holds("PUT", "", "new")
                 assert not await holds("PUT", "", "unchanged")
-                seen = await context_of(one, name)
+                seen = await context_of(cluster, name)
                 assert await holds("PUT", seen, "unchanged")
                 assert not await holds("PUT", seen, "unchanged")
-                seen = await context_of(one, name)
-                await call(one, name, "INCR", "k")
+                seen = await context_of(cluster, name)
+                await call(cluster, name, "INCR", "k")
                 assert not await holds("DEL", seen, "unchanged")
-                assert await call(one, name, "GET", "k") == b"$1\r\n8\r\n"
-                seen = await context_of(one, name)
+                assert await call(cluster, name, "GET", "k") == b"$1\r\n8\r\n"
+                seen = await context_of(cluster, name)
                 assert await holds("DEL", seen, "unchanged")
                 assert not await holds("PUT", seen, "unchanged")
                 assert await holds("PUT", "", "new")
                 assert await holds("DEL", "", "known")
-                assert await call(one, name, "EXISTS", "k") == b":0\r\n"
+                assert await call(cluster, name, "EXISTS", "k") == b":0\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_wrong_conditions_write_nothing():
-    async def story():
-        async with exact_cluster(3) as one:
-            await call(one, "n1", "SADD", "set", "a")
-            for name in one.names:
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            await call(cluster, "n1", "SADD", "set", "a")
+            for name in cluster.names:
                 for words, start in (
                     (("SADIK.PUT", "k", "", "v", "ONLY", "old"), b"-ERR option ONLY can be given once"),
                     (("SADIK.PUT", "k", "", "v", "ONLY", "new", "ONLY", "new"), b"-ERR option ONLY can"),
@@ -92,16 +92,16 @@ def test_wrong_conditions_write_nothing():
                     (("SADIK.DEL", "set", "", "ONLY", "known"), b"-WRONGTYPE"),
                     (("SADIK.PUT", "set", "", "v", "ONLY", "new"), b"-WRONGTYPE"),
                 ):
-                    assert (await call(one, name, *words)).startswith(start), words
-            assert await call(one, "n1", "EXISTS", "k", "set") == b":1\r\n"
-            plain = one.connect("n1")
+                    assert (await call(cluster, name, *words)).startswith(start), words
+            assert await call(cluster, "n1", "EXISTS", "k", "set") == b":1\r\n"
+            plain = cluster.connect("n1")
             await plain.call(b"SELECT", b"1")
             assert b"requires a strongly consistent bucket" in await plain.call(
                 b"SADIK.PUT", b"k", b"", b"v", b"ONLY", b"NEW"
             )
             assert await plain.call(b"EXISTS", b"k") == b":0\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("words", [(b"SADIK.PUT", b"k", b"", b"v", b"ONLY", b"NEW"), (b"SETNX", b"k", b"v")])
@@ -109,14 +109,14 @@ def test_wrong_conditions_write_nothing():
 def test_old_copy_does_not_make_a_condition_fail(words, has_noticed):
     """The connection asks for fast reads, and the majority may have deleted the key."""
 
-    async def story():
-        async with exact_cluster(3) as one:
-            owner = replicas_of(one, b"k")[0]
-            await call(one, owner, "SET", "k", "v")
-            client = one.connect(owner)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner = replicas_of(cluster, b"k")[0]
+            await call(cluster, owner, "SET", "k", "v")
+            client = cluster.connect(owner)
             await client.call(b"SADIK.QUORUM", b"R", b"1")
-            one.cut(owner)
-            await one.pass_s(3 if has_noticed else 0)
+            cluster.cut(owner)
+            await cluster.pass_s(3 if has_noticed else 0)
             assert (await client.call(*words)).startswith(b"-UNAVAILABLE")
 
-    run(story())
+    run(scenario())

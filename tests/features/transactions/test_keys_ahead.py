@@ -5,17 +5,17 @@ from __future__ import annotations
 from sadik.features.collections.remote_copies import RemoteCopies
 from sadik.node.quorums.options import DEFAULT
 from tests.commands.messages import spoil
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_short_long_missing_repeated_and_unreadable_keys():
-    async def story():
-        async with cluster(1) as one:
-            keys, client = [b"{%d}k%d" % (number % 3, number) for number in range(40)], one.connect("n1")
+    async def scenario():
+        async with Cluster(1) as cluster:
+            keys, client = [b"{%d}k%d" % (number % 3, number) for number in range(40)], cluster.connect("n1")
             for number, key in enumerate(keys[5:]):
                 await client.call(b"SET", key, key * 20 * number)
             keys += keys[:7]
-            coordinator = one.node("n1")
+            coordinator = cluster.node("n1")
 
             def records(is_ahead):
                 bucket = coordinator.store.bucket(b"0")
@@ -25,8 +25,8 @@ def test_short_long_missing_repeated_and_unreadable_keys():
                 found = map(transaction.key, [*keys[:10], b"unannounced", *keys[12:]])
                 return [(record.digest, record.name, record.stored, record.readable) for record in found]
 
-            spoil(one, "n1", records(False)[8][0])
+            spoil(cluster, "n1", records(False)[8][0])
             assert records(True) == records(False)
             assert [at for at, record in enumerate(records(True)) if not record[3]] == [8]
 
-    run(story())
+    run(scenario())

@@ -8,7 +8,7 @@ import pytest
 
 from sadik.features.transactions.transaction import Transaction
 from sadik.kernels import typed
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 FIELDS = {b"a": b"1", b"b": b"2"}
 
@@ -17,16 +17,16 @@ def play(story: Callable[[Cluster], Awaitable[None]]) -> None:
     """Run a story on one node that has a string, a hash and a list. Both collections are in memory."""
 
     async def whole() -> None:
-        async with cluster(1) as one:
+        async with Cluster(1) as cluster:
             for words in ("SET k old", "HSET h a 1 b 2", "HLEN h", "RPUSH q x y", "LLEN q"):
-                await call(one, words)
-            await story(one)
+                await call(cluster, words)
+            await story(cluster)
 
     run(whole())
 
 
-async def call(one: Cluster, words: str) -> None:
-    assert not (await one.connect("n1").call(*words.encode().split())).startswith(b"-")
+async def call(cluster: Cluster, words: str) -> None:
+    assert not (await cluster.connect("n1").call(*words.encode().split())).startswith(b"-")
 
 
 def fields(transaction: Transaction) -> dict[bytes, bytes]:
@@ -61,8 +61,8 @@ CHANGES = pytest.mark.parametrize("change", [change_fields, delete_hash, replace
 
 @CHANGES
 def test_undo_takes_back_the_changes_since_a_mark(change: Callable[[Transaction], None]) -> None:
-    async def story(one: Cluster) -> None:
-        transaction = one.begin("n1")
+    async def scenario(cluster: Cluster) -> None:
+        transaction = cluster.begin("n1")
         transaction.key(b"k").put(b"kept")
         mark = transaction.begin_step()
         transaction.key(b"k").put(b"undone")
@@ -71,31 +71,33 @@ def test_undo_takes_back_the_changes_since_a_mark(change: Callable[[Transaction]
         assert (transaction.key(b"k").payload, fields(transaction)) == (b"kept", FIELDS)
         assert [record.key for record in transaction.changes()] == [b"k"]
         transaction.close()
-        assert fields(one.begin("n1")) == FIELDS
+        assert fields(cluster.begin("n1")) == FIELDS
 
-    play(story)
+    play(scenario)
 
 
 def test_undo_of_some_keys_keeps_the_changes_of_others() -> None:
-    async def story(one: Cluster) -> None:
-        transaction = one.begin("n1")
+    async def scenario(cluster: Cluster) -> None:
+        transaction = cluster.begin("n1")
         change_fields(transaction)
         transaction.key(b"k").put(b"kept")
         transaction.undo(0, [transaction.key(b"h")])
         assert (transaction.key(b"k").payload, fields(transaction)) == (b"kept", FIELDS)
         assert [record.key for record in transaction.keys_written(0, len(transaction.log))] == [b"k"]
 
-    play(story)
+    play(scenario)
 
 
 @CHANGES
 def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -> None:
-    async def story(one: Cluster) -> None:
-        node, transaction = one.node("n1"), one.begin("n1")
-        kept = [node.collections.cache.get(one.digest(key)).collection for key in (b"h", b"q")]
+    async def scenario(cluster: Cluster) -> None:
+        node, transaction = cluster.node("n1"), cluster.begin("n1")
+        kept = [node.collections.cache.get(cluster.digest(key)).collection for key in (b"h", b"q")]
 
         def state() -> object:
-            return one.local_replica("n1"), [(members.fingerprint, dict(members.items())) for members in kept]
+            return cluster.local_replica("n1"), [
+                (members.fingerprint, dict(members.items())) for members in kept
+            ]
 
         before = state()
         change(transaction)
@@ -107,7 +109,7 @@ def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -
         assert queue.digest not in node.collections.guards
         assert transaction.is_valid()
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -125,40 +127,40 @@ def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -
     ],
 )
 def test_a_run_is_valid_until_something_that_it_has_read_changes(meanwhile: str, is_valid: bool) -> None:
-    async def story(one: Cluster) -> None:
-        transaction = one.begin("n1")
+    async def scenario(cluster: Cluster) -> None:
+        transaction = cluster.begin("n1")
         transaction.key(b"missing").put(transaction.key(b"k").payload)
         assert fields(transaction) == FIELDS
         assert not transaction.is_guarded(transaction.key(b"q"))
         transaction.close()
-        await call(one, meanwhile)
+        await call(cluster, meanwhile)
         assert transaction.is_valid() is is_valid
 
-    play(story)
+    play(scenario)
 
 
 def test_a_run_is_valid_until_a_key_that_it_has_read_expires() -> None:
-    async def story(one: Cluster) -> None:
-        await call(one, "PEXPIRE k 500")
-        transaction = one.begin("n1")
+    async def scenario(cluster: Cluster) -> None:
+        await call(cluster, "PEXPIRE k 500")
+        transaction = cluster.begin("n1")
         assert transaction.key(b"k").exists
         transaction.close()
-        await one.pass_s(0.2)
+        await cluster.pass_s(0.2)
         assert transaction.is_valid()
-        await one.pass_s(0.4)
+        await cluster.pass_s(0.4)
         assert not transaction.is_valid()
 
-    play(story)
+    play(scenario)
 
 
 def test_a_delete_of_a_collection_is_invalid_after_a_write_that_it_would_not_end() -> None:
     """The new element has a later stamp than the delete, and the run has read no element."""
 
-    async def story(one: Cluster) -> None:
-        transaction = one.begin("n1")
+    async def scenario(cluster: Cluster) -> None:
+        transaction = cluster.begin("n1")
         transaction.key(b"h").delete()
         transaction.close()
-        await call(one, "HSET h c 3")
+        await call(cluster, "HSET h c 3")
         assert not transaction.is_valid()
 
-    play(story)
+    play(scenario)

@@ -43,7 +43,7 @@ def test_any_order_of_all_nodes_gives_the_first_replicas_that_are_spread(nodes, 
     rows = placing._replicas(lists, Task(nodes, (), 4, width, 0, np.empty((4, 0), np.int64)))
     for listed, row in zip(lists, rows.tolist(), strict=True):
         choices = itertools.combinations(listed, width)
-        assert row == list(next(one for one in choices if is_spread(nodes, np.array([one]))))
+        assert row == list(next(choice for choice in choices if is_spread(nodes, np.array([choice]))))
 
 
 @given(clusters(), clusters(), st.integers(1, 5), st.sampled_from([Placement(), TOKENS, COPYSETS]))

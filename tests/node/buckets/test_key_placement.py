@@ -12,21 +12,23 @@ from sadik.node.buckets.registry import BucketProperties
 from tests.api.cluster_port import slot_cluster
 from tests.api.resp_node import OK, bulk
 from tests.commands.messages import served
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 KEYS = [b"key%d" % number for number in range(40)]
 
 
-def has_slots(one: Cluster, bucket: bytes) -> bool:
+def has_slots(cluster: Cluster, bucket: bytes) -> bool:
     """Whether all nodes place keys by their slots. A node that differs from the others fails the test."""
     (found,) = {
         all(
-            one.commit_group(life.node.identity.node_id, key, bucket) == digest.key_slot(key) >> 10
+            cluster.commit_group(life.node.identity.node_id, key, bucket) == digest.key_slot(key) >> 10
             for key in KEYS
         )
-        for life in one.lives.values()
+        for life in cluster.lives.values()
     }
-    assert {bool(life.node.buckets.get(bucket).properties.slots) for life in one.lives.values()} == {found}
+    assert {bool(life.node.buckets.get(bucket).properties.slots) for life in cluster.lives.values()} == {
+        found
+    }
     return found
 
 
@@ -44,60 +46,62 @@ def test_rules_list_tags_first_and_each_bucket_once() -> None:
 
 
 def test_numbered_databases_of_a_new_cluster_have_slots_and_are_not_stored() -> None:
-    async def story() -> None:
-        async with slot_cluster(5) as one:
-            assert [has_slots(one, name) for name in (b"0", b"15", b"16", b"named")] == [
+    async def scenario() -> None:
+        async with slot_cluster(5) as cluster:
+            assert [has_slots(cluster, name) for name in (b"0", b"15", b"16", b"named")] == [
                 True,
                 True,
                 False,
                 False,
             ]
-            assert one.node("n1").buckets.names() == []
+            assert cluster.node("n1").buckets.names() == []
 
-    run(story())
+    run(scenario())
 
 
 def test_every_node_finds_what_another_one_wrote() -> None:
     """By plain commands, updates and collections, and after a node that was away has been repaired."""
 
-    async def story() -> None:
-        async with slot_cluster(5, engine="log") as one:
-            await one.kill("n3")
+    async def scenario() -> None:
+        async with slot_cluster(5, engine="log") as cluster:
+            await cluster.kill("n3")
             for number, key in enumerate(KEYS):
-                client = one.connect(("n1", "n2", "n4", "n5")[number % 4])
+                client = cluster.connect(("n1", "n2", "n4", "n5")[number % 4])
                 assert await client.call(b"SET", key, b"a") == OK
                 assert await client.call(b"APPEND", key, b"b") == b":2\r\n"
                 assert await client.call(b"HSET", b"{%b}:hash" % key, b"field", key) == b":1\r\n"
-            await one.restart("n3")
-            await one.settle()
-            for client in map(one.connect, one.names):
+            await cluster.restart("n3")
+            await cluster.settle()
+            for client in map(cluster.connect, cluster.names):
                 for key in KEYS:
                     assert await client.call(b"GET", key) == bulk(b"ab")
                     assert await client.call(b"HVALS", b"{%b}:hash" % key) == b"*1\r\n" + bulk(key)
                 assert await client.call(b"DBSIZE") == b":80\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_change_that_does_not_name_slots_keeps_them() -> None:
     """Programs that know nothing of slots replace the properties of a bucket with keys, or ask for tags."""
 
-    async def story() -> None:
-        async with slot_cluster(5) as one:
-            await one.connect("n1").call(b"SET", b"key", b"v")
+    async def scenario() -> None:
+        async with slot_cluster(5) as cluster:
+            await cluster.connect("n1").call(b"SET", b"key", b"v")
             for properties in (BucketProperties(w=3, tags=True), BucketProperties()):
-                await one.node("n2").bucket_changes.set_properties(b"0", properties)
-                await one.wait_until(lambda: len({one.node(n).buckets.digest() for n in one.names}) == 1)
-                assert has_slots(one, b"0")
-                assert await one.connect("n4").call(b"GET", b"key") == bulk(b"v")
+                await cluster.node("n2").bucket_changes.set_properties(b"0", properties)
+                await cluster.wait_until(
+                    lambda: len({cluster.node(n).buckets.digest() for n in cluster.names}) == 1
+                )
+                assert has_slots(cluster, b"0")
+                assert await cluster.connect("n4").call(b"GET", b"key") == bulk(b"v")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("is_new", [False, True])
 def test_empty_bucket_is_switched_for_good(is_new: bool) -> None:
-    async def story() -> None:
-        founded: Any = slot_cluster if is_new else cluster
+    async def scenario() -> None:
+        founded: Any = slot_cluster if is_new else Cluster
         async with founded(5, engine="log") as one:
             client, coordinator = (await served(one))["n1"], one.node("n1")
             assert has_slots(one, b"0") == is_new
@@ -111,4 +115,4 @@ def test_empty_bucket_is_switched_for_good(is_new: bool) -> None:
             assert (has_slots(one, b"0"), has_slots(one, b"1")) == (not is_new, is_new)
             assert await one.connect("n2").call(b"EXISTS", *KEYS) == b":40\r\n"
 
-    run(story())
+    run(scenario())

@@ -93,7 +93,7 @@ SCORES = [
 def test_commands_see_the_resolved_value(way: str, resolver: str, values: Any, cases: Any) -> None:
     """At each of four nodes, so that some commands are forwarded."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(4, "plain") as nodes:
             assert (await change(nodes, resolver=resolver))["resolver"] == resolver
             for name in nodes.names:
@@ -105,11 +105,11 @@ def test_commands_see_the_resolved_value(way: str, resolver: str, values: Any, c
                     assert await client.run(way, sent, [key, f"{key}2"]) == replies, sent
                     assert await siblings(client, key) == left, sent
 
-    run(story())
+    run(scenario())
 
 
 def test_both_sides_of_a_split_show_in_one_value_before_any_repair() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await change(nodes, resolver="cart")
             await nodes.cut_off("n3")
@@ -119,11 +119,11 @@ def test_both_sides_of_a_split_show_in_one_value_before_any_repair() -> None:
             nodes.put("n3", b"cart", versions.event(b"", None, actor, timestamp, payload=b"bread"))
             assert await nodes.caller("n3")("GET", "cart") == "bread, milk"
 
-    run(story())
+    run(scenario())
 
 
 def test_other_buckets_of_a_batch_keep_the_newest_value() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await change(nodes, resolver="cart")
             clients = [nodes.caller("n1") for _ in range(4)]
@@ -136,11 +136,11 @@ def test_other_buckets_of_a_batch_keep_the_newest_value() -> None:
             for number, client in enumerate(clients):
                 assert await client.take(3) == ["bread" if number % 2 else "bread, milk", OK, str(number)]
 
-    run(story())
+    run(scenario())
 
 
 def test_resolver_is_not_asked_without_siblings_of_a_string() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await change(nodes, resolver="raising")
             client = nodes.caller("n2")
@@ -152,12 +152,12 @@ def test_resolver_is_not_asked_without_siblings_of_a_string() -> None:
             await put_siblings(client, "beside", "bread")
             assert isinstance(await client("GET", "beside"), Error)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("default", [None, "newest"])
 def test_default_leaves_no_trace_in_the_properties(default: str | None) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             before, client = await change(nodes), nodes.caller("n2")
             await put_siblings(client, "k", "milk", "bread")
@@ -172,7 +172,7 @@ def test_default_leaves_no_trace_in_the_properties(default: str | None) -> None:
             assert (await client("SADIK.GET", "k", "resolve", "R", 3))[2] is None
             assert not nodes.node("n2").buckets.slow_path_only
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -189,12 +189,12 @@ def test_default_leaves_no_trace_in_the_properties(default: str | None) -> None:
     ],
 )
 def test_wrong_property_is_refused(changes: dict[str, object], text: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             assert text in repr(await change(nodes, **changes))
             assert "resolver" not in await change(nodes)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -207,7 +207,7 @@ def test_wrong_property_is_refused(changes: dict[str, object], text: str) -> Non
     ],
 )
 def test_failure_is_told_and_loses_nothing(resolver: str, reason: str, caplog: Any) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             # As from a node that has the resolver.
             nodes.node("n1").buckets.set_properties(b"0", BucketProperties(resolver=resolver))
@@ -225,12 +225,12 @@ def test_failure_is_told_and_loses_nothing(resolver: str, reason: str, caplog: A
             await client("SADIK.PUT", "k", context, "3")
             assert await client("GET", "k") == "3"
 
-    run(story())
-    assert 1 <= sum(reason in one.getMessage() for one in caplog.records) <= 3
+    run(scenario())
+    assert 1 <= sum(reason in record.getMessage() for record in caplog.records) <= 3
 
 
 def test_conversion_keeps_siblings_and_resolves_them_meanwhile() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await change(nodes, resolver="cart")
             client, operator = nodes.caller("n2"), nodes.caller("n1")
@@ -246,15 +246,15 @@ def test_conversion_keeps_siblings_and_resolves_them_meanwhile() -> None:
             assert json.loads(operator.arrived()[0])["resolver"] == "cart"
             assert await siblings(client, "k") == ["bread", "milk"]
 
-    run(story())
+    run(scenario())
 
 
 def test_simulated_cluster_calls_the_resolver_of_a_package() -> None:
-    async def story(bed: Testbed) -> object:
+    async def scenario(bed: Testbed) -> object:
         await bed.set_properties(resolver="cart")
         client = bed.client()
         for value in (b"milk", b"bread"):
             await client.ask(b"k", b"SADIK.PUT", b"k", b"", value)
         return await bed.client().ask(b"k", b"GET", b"k")
 
-    assert measure(story, steady(nodes=4)) == b"bread, milk"
+    assert measure(scenario, steady(nodes=4)) == b"bread, milk"

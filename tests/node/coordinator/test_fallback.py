@@ -18,18 +18,18 @@ from sadik.node.repair.hints.store import Hint, HintStore
 from sadik.storage.memory_engine import MemoryEngine
 from tests.api.resp_node import bulk, command
 from tests.clocks import HandClock
-from tests.node.cluster import BUCKET, GET, Cluster, cluster, payloads, run
+from tests.node.cluster import BUCKET, GET, Cluster, payloads, run
 from tests.node.store import SET, flight_of
 
 KEYS = [b"key-%d" % number for number in range(500)]
 
 
-async def one_copy(one: Cluster) -> tuple[bytes, bytes, bytes]:
+async def one_copy(cluster: Cluster) -> tuple[bytes, bytes, bytes]:
     """Keys of one copy each: of n2, which is down and replaced by n1, of n1, and of n3."""
-    for name in one.lives:
-        one.node(name).buckets.set_properties(BUCKET, BucketProperties(n=1))
-    order = {key: one.preference(key) for key in KEYS}
-    await one.kill("n2")
+    for name in cluster.lives:
+        cluster.node(name).buckets.set_properties(BUCKET, BucketProperties(n=1))
+    order = {key: cluster.preference(key) for key in KEYS}
+    await cluster.kill("n2")
     aside = next(key for key in KEYS if order[key][:2] == ["n2", "n1"])
     return aside, *(next(key for key in KEYS if order[key][0] == name) for name in ("n1", "n3"))
 
@@ -38,10 +38,10 @@ async def one_copy(one: Cluster) -> tuple[bytes, bytes, bytes]:
 def test_what_is_done_in_the_place_of_others_keeps_its_value_in_a_batch(node: str) -> None:
     """Both by the node itself and for one that forwards to it."""
 
-    async def story() -> None:
-        async with cluster(4, partitions=64) as one:
-            aside, own, _ = await one_copy(one)
-            client = one.connect(node)
+    async def scenario() -> None:
+        async with Cluster(4, partitions=64) as cluster:
+            aside, own, _ = await one_copy(cluster)
+            client = cluster.connect(node)
             client.send(command(b"SET", aside, b"A" * 400), command(b"SET", own, b"B"))
             assert await client.wait(2) == [b"+OK\r\n"] * 2
             client.send(command(b"GET", aside), command(b"GET", own))
@@ -49,102 +49,105 @@ def test_what_is_done_in_the_place_of_others_keeps_its_value_in_a_batch(node: st
             client.send(command(b"GET", aside), command(b"SET", own, b"C"))
             assert (await client.wait(6))[4:] == [bulk(b"A" * 400), b"+OK\r\n"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_quick_answer_in_the_place_of_others_does_not_spoil_the_patience_with_a_node() -> None:
-    async def story() -> None:
-        async with cluster(4, partitions=64) as one:
-            aside, _, far = await one_copy(one)
-            assert (await one.get("n1", far)).ok
-            hedge = one.node("n1").batches.quorums.forward_hedge
+    async def scenario() -> None:
+        async with Cluster(4, partitions=64) as cluster:
+            aside, _, far = await one_copy(cluster)
+            assert (await cluster.get("n1", far)).ok
+            hedge = cluster.node("n1").batches.quorums.forward_hedge
             before = hedge.timeout_ns("n3")
-            await one.answer(one.submit("n1", [(GET, aside, b""), (GET, far, b"")], stops=[1, 2]))
+            await cluster.answer(cluster.submit("n1", [(GET, aside, b""), (GET, far, b"")], stops=[1, 2]))
             assert hedge.timeout_ns("n3") <= 2 * before
 
-    run(story())
+    run(scenario())
 
 
 def test_a_hint_is_its_owners_whatever_else_is_written_in_its_turn() -> None:
     """An update of a bucket with one copy, beside one of a bucket with three."""
 
-    async def story() -> None:
-        async with cluster(5, partitions=64) as one:
-            await one.node("n1").bucket_changes.set_properties(b"1", BucketProperties(n=1))
-            await one.pass_s(0.5)
+    async def scenario() -> None:
+        async with Cluster(5, partitions=64) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(b"1", BucketProperties(n=1))
+            await cluster.pass_s(0.5)
             gone, me, three, single = next(
                 (gone, me, three[0], single[0])
-                for gone in combinations(one.names, 3)
-                for me in sorted(set(one.names) - set(gone))
+                for gone in combinations(cluster.names, 3)
+                for me in sorted(set(cluster.names) - set(gone))
                 if (
                     three := [
-                        k for k in KEYS if {*one.preference(k)[:3]} == {*gone} and one.preference(k)[3] == me
+                        k
+                        for k in KEYS
+                        if {*cluster.preference(k)[:3]} == {*gone} and cluster.preference(k)[3] == me
                     ]
                 )
                 and (
                     single := [
                         k
                         for k in KEYS
-                        if one.preference(k, b"1")[0] in gone and one.preference(k, b"1")[1] == me
+                        if cluster.preference(k, b"1")[0] in gone and cluster.preference(k, b"1")[1] == me
                     ]
                 )
             )
-            owner = one.preference(single, b"1")[0]
+            owner = cluster.preference(single, b"1")[0]
             for name in gone:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            first, second = one.connect(me), one.connect(me)
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            first, second = cluster.connect(me), cluster.connect(me)
             await first.call(b"SELECT", b"1")
             first.send(command(b"APPEND", single, b"vvv"))
             second.send(command(b"APPEND", three, b"www"))
             await first.wait(2)
-            assert owner in one.node(me).hints.waiting
-            assert me not in one.node(me).hints.waiting
+            assert owner in cluster.node(me).hints.waiting
+            assert me not in cluster.node(me).hints.waiting
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_over_a_hint_from_the_future_moves_the_clock_on() -> None:
     """The next write of the node must be later, or a delete of one key could be older than a write before."""
 
-    async def story() -> None:
-        async with cluster(4, partitions=64) as one:
-            aside, own, _ = await one_copy(one)
-            ahead = versions.event(b"", (), 7, one.lives["n1"].clock.wall_ms() + 300 << 16, payload=b"v")
-            item = one.digest(aside), digest.address_name(BUCKET, aside), ahead
-            one.node("n1").hints.add_sets(NodeId("n2"), [item])
-            assert (await one.set("n1", aside, b"first")).ok
-            assert (await one.set("n1", own, b"second")).ok
+    async def scenario() -> None:
+        async with Cluster(4, partitions=64) as cluster:
+            aside, own, _ = await one_copy(cluster)
+            ahead = versions.event(b"", (), 7, cluster.lives["n1"].clock.wall_ms() + 300 << 16, payload=b"v")
+            item = cluster.digest(aside), digest.address_name(BUCKET, aside), ahead
+            cluster.node("n1").hints.add_sets(NodeId("n2"), [item])
+            assert (await cluster.set("n1", aside, b"first")).ok
+            assert (await cluster.set("n1", own, b"second")).ok
             stamps = [
-                versions.timestamp_max(it) for it in (ahead, one.kept("n1", aside), one.holds("n1", own))
+                versions.timestamp_max(it)
+                for it in (ahead, cluster.kept("n1", aside), cluster.holds("n1", own))
             ]
             assert stamps[0] < stamps[1] < stamps[2]
 
-    run(story())
+    run(scenario())
 
 
 def test_writes_without_a_context_stay_siblings_among_the_hints() -> None:
-    async def story() -> None:
-        async with cluster(4, partitions=64) as one:
-            aside, _, _ = await one_copy(one)
-            write = one.plain("n1").write
+    async def scenario() -> None:
+        async with Cluster(4, partitions=64) as cluster:
+            aside, _, _ = await one_copy(cluster)
+            write = cluster.plain("n1").write
             for value in (b"a", b"b"):
                 await write(BUCKET, aside, value, context=None, metadata=b"", options=RequestOptions())
-            assert sorted(payloads(one.kept("n1", aside))) == [b"a", b"b"]
+            assert sorted(payloads(cluster.kept("n1", aside))) == [b"a", b"b"]
 
-    run(story())
+    run(scenario())
 
 
 def test_the_answer_of_a_fallback_counts_at_once() -> None:
-    async def story() -> None:
-        async with cluster(4) as one:
-            first, second, *_ = one.preference(b"k")
-            await one.isolate(second)
-            began_s = one.loop.time()
-            assert (await one.set(first, b"k", b"v", w=3)).ok
-            assert one.loop.time() - began_s < 0.1
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            first, second, *_ = cluster.preference(b"k")
+            await cluster.isolate(second)
+            began_s = cluster.loop.time()
+            assert (await cluster.set(first, b"k", b"v", w=3)).ok
+            assert cluster.loop.time() - began_s < 0.1
 
-    run(story())
+    run(scenario())
 
 
 OWNER = NodeId("n3")
@@ -188,21 +191,21 @@ def test_an_update_whose_hint_is_not_kept_is_refused(
     def refuse(*arguments: object) -> int:
         raise raised("no room")
 
-    async def story() -> None:
-        async with cluster(4, partitions=64) as one:
-            aside, _, _ = await one_copy(one)
-            assert (await one.set("n1", aside, b"v")).ok
+    async def scenario() -> None:
+        async with Cluster(4, partitions=64) as cluster:
+            aside, _, _ = await one_copy(cluster)
+            assert (await cluster.set("n1", aside, b"v")).ok
             monkeypatch.setattr(HintStore, "add_sets", refuse)
-            error = await one.update("n1", aside, lambda record: record.delete())
+            error = await cluster.update("n1", aside, lambda record: record.delete())
             assert isinstance(error, told)
             assert not error.maybe_applied
 
-    run(story())
+    run(scenario())
 
 
 def test_a_fallback_learns_that_its_hinted_collection_was_deleted() -> None:
-    async def story() -> None:
-        async with cluster(5) as nodes:
+    async def scenario() -> None:
+        async with Cluster(5) as nodes:
             *primaries, first, second = nodes.preference(b"h")
             for name in primaries:
                 nodes.crash(name)
@@ -224,4 +227,4 @@ def test_a_fallback_learns_that_its_hinted_collection_was_deleted() -> None:
             assert await client.call(b"HKEYS", b"h") == b"*1\r\n" + bulk(b"new")
             assert nodes.node(first).engine.get(record.digest) is None
 
-    run(story())
+    run(scenario())

@@ -18,8 +18,7 @@ from sadik.errors import (
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketProperties
 from tests.network import in_virtual_time
-from tests.node.cluster import cluster as full_cluster
-from tests.node.cluster import core_cluster
+from tests.node.cluster import Cluster, core_cluster
 
 KEY = b"key"
 LOCAL_AND_FORWARDED = pytest.mark.parametrize("count", [1, 4])
@@ -129,7 +128,7 @@ async def test_stop_finishes_requests_in_flight_and_fails_none_at_other_nodes():
 @LOCAL_AND_FORWARDED
 @in_virtual_time
 async def test_full_node_respects_pauses_collections_and_strong_consistency(count):
-    async with full_cluster(count) as cluster:
+    async with Cluster(count) as cluster:
         node = last_node(cluster)
         cluster.server(node.id)
         context = await node.put(KEY, b"before")

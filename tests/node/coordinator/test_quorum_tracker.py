@@ -12,7 +12,7 @@ from sadik.kernels import packets, quorum, versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.quorum_tracker import encode_share
 from sadik.node.data.items import HINT, WRITE
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 from tests.node.store import GET, SET, flight_of
 
 INDEX = array("i", [1, 2]).tobytes()
@@ -55,9 +55,9 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
     nodes = [NodeId("near"), NodeId("next door"), NodeId("far")]
     shares = [(quorum.READ, 0, -1, 1, b""), (quorum.WRITE, 2, -1, 1, b""), (quorum.SPARE, 2, -1, 1, INDEX)]
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            quorums, pending = one.node("n1").batches.quorums, flight_of((GET, b"a"))
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            quorums, pending = cluster.node("n1").batches.quorums, flight_of((GET, b"a"))
             quorums._defer_spare_reads(pending, nodes, shares)
             assert pending.deferred == (FIRST_NS, nodes, [(quorum.READ, 2, -1, 1, INDEX)])
             for _ in range(50):
@@ -70,28 +70,28 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
             assert not quorums.send_deferred_reads(pending)
             assert pending.deferred is None
 
-    run(story())
+    run(scenario())
 
 
 def test_far_replicas_are_asked_at_once_if_a_near_one_cannot_read() -> None:
-    async def story() -> None:
-        async with cluster(4, zones=("a", "a", "a", "b")) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="a=3,b=1", r=2))
-            assert (await one.set("n1", b"k", b"v", w=4)).ok
-            one.engines["n2"].spoil(one.digest(b"k"))
-            one.cut("n3", "n1")
-            began_s = one.loop.time()
-            assert (await one.get("n1", b"k")).value == b"v"
-            assert one.loop.time() - began_s < LEAST_NS / 1e9
+    async def scenario() -> None:
+        async with Cluster(4, zones=("a", "a", "a", "b")) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="a=3,b=1", r=2))
+            assert (await cluster.set("n1", b"k", b"v", w=4)).ok
+            cluster.engines["n2"].spoil(cluster.digest(b"k"))
+            cluster.cut("n3", "n1")
+            began_s = cluster.loop.time()
+            assert (await cluster.get("n1", b"k")).value == b"v"
+            assert cluster.loop.time() - began_s < LEAST_NS / 1e9
 
-    run(story())
+    run(scenario())
 
 
 def test_far_replicas_are_asked_if_the_coordinator_cannot_read() -> None:
-    async def story() -> None:
-        async with cluster(3, zones=("a", "a", "b")) as one:
-            assert (await one.set("n1", b"k", b"v", w=3)).ok
-            one.engines["n1"].spoil(one.digest(b"k"))
-            assert await one.connect("n1").call(b"GET", b"k") == b"$1\r\nv\r\n"
+    async def scenario() -> None:
+        async with Cluster(3, zones=("a", "a", "b")) as cluster:
+            assert (await cluster.set("n1", b"k", b"v", w=3)).ok
+            cluster.engines["n1"].spoil(cluster.digest(b"k"))
+            assert await cluster.connect("n1").call(b"GET", b"k") == b"$1\r\nv\r\n"
 
-    run(story())
+    run(scenario())

@@ -7,13 +7,13 @@ import random
 import pytest
 
 from tests.network import in_virtual_time
-from tests.node.cluster import cluster
+from tests.node.cluster import Cluster
 
 
 @pytest.mark.parametrize("r", [b"1", b"2"])
 @in_virtual_time
 async def test_no_command_reports_an_old_key_as_absent(r):
-    async with cluster(5) as nodes:
+    async with Cluster(5) as nodes:
         order = nodes.preference(b"k")
         string, members = nodes.keys_of(order[:3], 2)
         clients = {name: nodes.connect(name) for name in nodes.names}

@@ -7,29 +7,29 @@ import pytest
 from sadik.errors import Misrouted, StorageFull
 from sadik.kernels import batch as columns
 from sadik.node.coordinator.refusals import set_refusal_errors
-from tests.node.cluster import GET, SET, Cluster, cluster, run
+from tests.node.cluster import GET, SET, Cluster, run
 from tests.node.store import flight_of
 
 
-async def prepare(one: Cluster) -> None:
+async def prepare(cluster: Cluster) -> None:
     """n1 may read 1 MiB at once; of k it has a newer value than the others, whose hints are gone."""
-    assert (await one.set("n2", b"k", b"old")).ok
+    assert (await cluster.set("n2", b"k", b"old")).ok
     for number in range(4):
-        assert (await one.set("n1", b"big%d" % number, b"x" * 500_000)).ok
-    await one.pass_s(0.1)
-    stale = one.holds("n2", b"k")
-    assert (await one.set("n1", b"k", b"new")).ok
-    await one.pass_s(0.1)
-    one.put("n2", b"k", stale)
-    one.put("n3", b"k", stale)
-    one.node("n1").store.read_bytes_max = 1 << 20
+        assert (await cluster.set("n1", b"big%d" % number, b"x" * 500_000)).ok
+    await cluster.pass_s(0.1)
+    stale = cluster.holds("n2", b"k")
+    assert (await cluster.set("n1", b"k", b"new")).ok
+    await cluster.pass_s(0.1)
+    cluster.put("n2", b"k", stale)
+    cluster.put("n3", b"k", stale)
+    cluster.node("n1").store.read_bytes_max = 1 << 20
 
 
 def test_a_read_before_a_write_that_is_left_is_answered() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await prepare(one)
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await prepare(cluster)
+            client = cluster.connect("n1")
             client.send(
                 b"GET k\r\n", *[b"GET big%d\r\n" % n for n in range(4)], b"SET k next\r\n", b"GET k\r\n"
             )
@@ -37,64 +37,64 @@ def test_a_read_before_a_write_that_is_left_is_answered() -> None:
             assert replies[0] == b"$3\r\nnew\r\n"
             assert replies[5:] == [b"+OK\r\n", b"$4\r\nnext\r\n"]
 
-    run(story())
+    run(scenario())
 
 
 def test_what_such_a_batch_held_is_given_back() -> None:
     """With n3 down the answer of n2 is the last one."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await prepare(one)
-            await one.kill("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await prepare(cluster)
+            await cluster.kill("n3")
             many = [(GET, b"big%d" % number, b"") for number in range(4)]
-            one.submit("n1", [(GET, b"k", b""), *many, (SET, b"k", b"next")], stops=[1, 6])
-            await one.pass_s(60)
-            batches = one.node("n1").batches
+            cluster.submit("n1", [(GET, b"k", b""), *many, (SET, b"k", b"next")], stops=[1, 6])
+            await cluster.pass_s(60)
+            batches = cluster.node("n1").batches
             assert (len(batches), batches.bytes_held) == (0, 0)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_does_not_see_the_write_before_it_that_the_disk_refuses() -> None:
     def refuse(*arguments: object) -> int:
         raise StorageFull("no room")
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            assert (await one.set("n1", b"k", b"old")).ok
-            one.engines["n1"].write_batch = refuse  # type: ignore[method-assign]
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            assert (await cluster.set("n1", b"k", b"old")).ok
+            cluster.engines["n1"].write_batch = refuse  # type: ignore[method-assign]
+            client = cluster.connect("n1")
             client.send(b"SET k new\r\nGET k\r\n")
             written, read = await client.wait(2)
             assert b"no room" in written
             assert read == b"$3\r\nold\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_the_quorum_of_one_request_is_not_that_of_the_next() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.isolate("n1")
-            assert (await one.set("n1", b"k", b"v", w=1)).ok
-            assert (await one.set("n1", b"k", b"v", w=1)).ok
-            assert (await one.set("n1", b"k", b"w")).refused
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.isolate("n1")
+            assert (await cluster.set("n1", b"k", b"v", w=1)).ok
+            assert (await cluster.set("n1", b"k", b"v", w=1)).ok
+            assert (await cluster.set("n1", b"k", b"w")).refused
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("place", "error"), [(0, StorageFull), (3, Misrouted)])
 def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: type[Exception]) -> None:
     """Any other node was the wrong one to ask, so the sender must route the write again."""
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            coordinator = one.node(one.preference(b"k")[place])
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            coordinator = cluster.node(cluster.preference(b"k")[place])
             coordinator.health.write_error = StorageFull("no room")
             batch = flight_of((SET, b"k")).batch
             batch.status[0] = columns.FAILED
             set_refusal_errors(batch, coordinator.batches.routes, None, coordinator.health, False)
             assert isinstance(batch.errors[0], error)
 
-    run(story())
+    run(scenario())

@@ -11,7 +11,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.selection import by_relay
 from sadik.sim.latency import Exponential, Shifted
 from sadik.sim.testbed import Testbed, measure, steady
-from tests.node.cluster import BUCKET, SET, cluster, run
+from tests.node.cluster import BUCKET, SET, Cluster, run
 
 KEYS = [b"key-%d" % number for number in range(60)]
 FAST, SLOW = Exponential(0.05), Shifted(Exponential(0.05), 20)
@@ -46,7 +46,7 @@ def test_each_set_is_sent_to_a_site_once() -> None:
 def test_a_site_that_was_cut_off_gets_each_write_once() -> None:
     """While it was there, and afterwards, whatever number of copies it has: its nodes pass them on."""
 
-    async def story(bed: Testbed) -> tuple[list[float], int]:
+    async def scenario(bed: Testbed) -> tuple[list[float], int]:
         await bed.set_properties(n=SITES, w="local", r="local")
         await bed.sleep(5)
         client, keys, sent = bed.client(site=0), [b"key %d" % number for number in range(2000)], []
@@ -63,7 +63,9 @@ def test_a_site_that_was_cut_off_gets_each_write_once() -> None:
         stored = [bed.cluster.shape.digest(key) for key in keys]
         return sent, sum(bool(one) for node in bed.nodes[1::2] for one in node.node.store.sets(stored))
 
-    sent, held = measure(story, steady(nodes=4, zones=2, sync="interval"), link=[[FAST, SLOW], [SLOW, FAST]])
+    sent, held = measure(
+        scenario, steady(nodes=4, zones=2, sync="interval"), link=[[FAST, SLOW], [SLOW, FAST]]
+    )
     assert held == 4000
     assert max(sent) < 1.2
 
@@ -71,29 +73,31 @@ def test_a_site_that_was_cut_off_gets_each_write_once() -> None:
 def test_a_node_in_between_that_dies_takes_no_write_with_it() -> None:
     """Hints bring what it has not passed on."""
 
-    async def story() -> None:
-        async with cluster(5, zones=("a", "b", "b", "b", "a")) as one:
+    async def scenario() -> None:
+        async with Cluster(5, zones=("a", "b", "b", "b", "a")) as cluster:
             properties = BucketProperties(n="a=1,b=3", w=1)
-            await one.node("n1").bucket_changes.set_properties(BUCKET, properties)
-            await one.wait_until(
-                lambda: all(one.node(name).buckets.get(BUCKET).properties == properties for name in one.names)
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, properties)
+            await cluster.wait_until(
+                lambda: all(
+                    cluster.node(name).buckets.get(BUCKET).properties == properties for name in cluster.names
+                )
             )
-            request: Any = one.submit("n1", [(SET, key, b"v") for key in KEYS])
-            one.crash("n2")
-            await one.answer(request)
-            await one.restart("n2")
-            await one.wait_until(
-                lambda: all(one.holds(name, key) for name in ("n2", "n3", "n4") for key in KEYS)
+            request: Any = cluster.submit("n1", [(SET, key, b"v") for key in KEYS])
+            cluster.crash("n2")
+            await cluster.answer(request)
+            await cluster.restart("n2")
+            await cluster.wait_until(
+                lambda: all(cluster.holds(name, key) for name in ("n2", "n3", "n4") for key in KEYS)
             )
 
-    run(story())
+    run(scenario())
 
 
 def test_replicas_behind_a_relay_count_for_the_quorum() -> None:
-    async def story() -> None:
-        async with cluster(3, zones=("a", "b", "b")) as one:
-            one.delay = lambda: 0.01
-            assert (await one.set("n1", b"k", b"v" * 5000, w=3)).ok
-            assert one.no_hints()
+    async def scenario() -> None:
+        async with Cluster(3, zones=("a", "b", "b")) as cluster:
+            cluster.delay = lambda: 0.01
+            assert (await cluster.set("n1", b"k", b"v" * 5000, w=3)).ok
+            assert cluster.no_hints()
 
-    run(story())
+    run(scenario())

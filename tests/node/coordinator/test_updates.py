@@ -15,7 +15,7 @@ from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.records import Record
 from tests.api.resp_node import NIL, OK, bulk, command
-from tests.node.cluster import BUCKET, cluster, run
+from tests.node.cluster import BUCKET, Cluster, run
 
 KEY = b"k"
 FORMS = (
@@ -42,16 +42,17 @@ def test_pipelines_are_answered_like_transactions(nodes, ttl_ms):
     """Commands between MULTI and EXEC run in their handlers."""
     rng = random.Random(nodes)
 
-    async def story():
-        async with cluster(nodes) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=ttl_ms))
-            await one.wait_until(
+    async def scenario():
+        async with Cluster(nodes) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=ttl_ms))
+            await cluster.wait_until(
                 lambda: all(
-                    one.node(name).buckets.get(BUCKET).properties.ttl_ms == ttl_ms for name in one.names
+                    cluster.node(name).buckets.get(BUCKET).properties.ttl_ms == ttl_ms
+                    for name in cluster.names
                 )
             )
-            for name in one.names:
-                one.connect(name)
+            for name in cluster.names:
+                cluster.connect(name)
             for number in range(40):
                 forms = [
                     [rng.choice(WORDS.get(word, [word])) for word in rng.choice(FORMS).split()]
@@ -63,29 +64,29 @@ def test_pipelines_are_answered_like_transactions(nodes, ttl_ms):
                         command(*(key if word == "K" else word.encode() for word in words)) for words in forms
                     )
 
-                client = one.connect(rng.choice(one.names))
+                client = cluster.connect(rng.choice(cluster.names))
                 client.send(sent(b"a%d" % number))
                 replies = await client.wait(len(forms))
                 client.send(command(b"MULTI") + sent(b"b%d" % number) + command(b"EXEC"))
                 wanted = (await client.wait(2 * len(forms) + 2))[-1]
                 assert b"*9\r\n" + b"".join(replies) == wanted, forms
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("words", ["SADD k m", "HSET k f v", "ZADD k 1 m", "HINCRBY k f 1"])
 def test_a_refused_collection_never_hides_the_value_that_its_coordinator_has_missed(words):
     """No replica stores anything else than the value, so nothing depends on the coordinator's survival."""
 
-    async def story():
-        async with cluster(3) as one:
-            first = await behind(one, "SET k old")
-            known = {one.holds(name, KEY) for name in one.names}
-            assert (await one.connect(first).call(*words.encode().split())).startswith(b"-WRONGTYPE")
-            await one.pass_s(0.01)
-            assert {one.holds(name, KEY) for name in one.names} <= known
+    async def scenario():
+        async with Cluster(3) as cluster:
+            first = await behind(cluster, "SET k old")
+            known = {cluster.holds(name, KEY) for name in cluster.names}
+            assert (await cluster.connect(first).call(*words.encode().split())).startswith(b"-WRONGTYPE")
+            await cluster.pass_s(0.01)
+            assert {cluster.holds(name, KEY) for name in cluster.names} <= known
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -100,44 +101,44 @@ def test_a_refused_collection_never_hides_the_value_that_its_coordinator_has_mis
     ],
 )
 def test_a_coordinator_that_is_behind_asks_before_it_writes(missed, words, reply):
-    async def story():
-        async with cluster(3) as one:
-            first = await behind(one, *missed)
-            assert not one.holds(first, KEY)
-            assert (await one.connect(first).call(*words.encode().split())).startswith(reply)
+    async def scenario():
+        async with Cluster(3) as cluster:
+            first = await behind(cluster, *missed)
+            assert not cluster.holds(first, KEY)
+            assert (await cluster.connect(first).call(*words.encode().split())).startswith(reply)
 
-    run(story())
+    run(scenario())
 
 
 def test_of_many_claims_at_many_nodes_one_wins_and_no_append_is_lost():
-    async def story():
-        async with cluster(5) as one:
-            clients = [one.connect(name) for name in one.names * 2]
+    async def scenario():
+        async with Cluster(5) as cluster:
+            clients = [cluster.connect(name) for name in cluster.names * 2]
             for client in clients:
                 client.send(command(b"SETNX", KEY, b"") + command(b"APPEND", KEY, b"x") * 3)
             replies = [await client.wait(4) for client in clients]
             assert sorted(some[0] for some in replies) == [b":0\r\n"] * 9 + [b":1\r\n"]
             assert sorted(int(reply[1:]) for some in replies for reply in some[1:]) == list(range(1, 31))
 
-    run(story())
+    run(scenario())
 
 
 def test_an_update_without_a_read_quorum_writes_nothing():
-    async def story():
-        async with cluster(3) as one:
-            client = one.connect(one.preference(KEY)[0])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            client = cluster.connect(cluster.preference(KEY)[0])
             client.send(command(b"SET", KEY, b"v"))
             assert await client.wait(1) == [OK]
-            await one.settle()
-            one.delay = lambda: 60.0
+            await cluster.settle()
+            cluster.delay = lambda: 60.0
             client.send(command(b"APPEND", KEY, b"x"))
-            await one.pass_s(10)
+            await cluster.pass_s(10)
             _, reply = await client.wait(2)
             assert reply.startswith(b"-UNAVAILABLE")
             assert b"may have been applied" not in reply
-            assert [one.values(name, KEY) for name in one.names] == [[b"v"]] * 3
+            assert [cluster.values(name, KEY) for name in cluster.names] == [[b"v"]] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_an_answer_is_not_made_of_a_replica_that_could_not_store_the_news():
@@ -146,150 +147,150 @@ def test_an_answer_is_not_made_of_a_replica_that_could_not_store_the_news():
     def refuse(*arguments):
         raise StorageFull("no room")
 
-    async def story():
-        async with cluster(3) as one:
-            assert (await one.set("n1", KEY, b"old", w=3)).ok
-            first = await behind(one, "DEL k")
-            one.engines[first].write_batch = refuse
-            assert await one.connect(first).call(b"SETNX", KEY, b"new") == b":1\r\n"
+    async def scenario():
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", KEY, b"old", w=3)).ok
+            first = await behind(cluster, "DEL k")
+            cluster.engines[first].write_batch = refuse
+            assert await cluster.connect(first).call(b"SETNX", KEY, b"new") == b":1\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_an_update_runs_by_itself_if_the_view_changes_while_it_asks():
-    async def story():
-        async with cluster(3) as one:
-            first, second, _ = one.preference(KEY)
-            client, batches = one.connect(first), one.node(first).batches
-            one.delay = lambda: 0.01
+    async def scenario():
+        async with Cluster(3) as cluster:
+            first, second, _ = cluster.preference(KEY)
+            client, batches = cluster.connect(first), cluster.node(first).batches
+            cluster.delay = lambda: 0.01
             client.send(command(b"APPEND", KEY, b"x"))
-            await one.wait_until(lambda: len(batches))
+            await cluster.wait_until(lambda: len(batches))
             view = batches.view
-            others = [name for name in one.names if name != second]
-            one.node(first).takeover.on_view(View(view.number, view.layout, first, others))
+            others = [name for name in cluster.names if name != second]
+            cluster.node(first).takeover.on_view(View(view.number, view.layout, first, others))
             assert await client.wait(1) == [b":1\r\n"]
-            assert one.values(first, KEY) == [b"x"]
+            assert cluster.values(first, KEY) == [b"x"]
 
-    run(story())
+    run(scenario())
 
 
 def test_updates_from_two_connections_on_one_coordinator_are_serial() -> None:
     """Nothing comes between the read of one APPEND and its write: none of them is lost."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            clients = [one.connect("n1"), one.connect("n1")]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            clients = [cluster.connect("n1"), cluster.connect("n1")]
             for number in range(50):
                 for client in clients:
                     client.send(command(b"APPEND", KEY, b"%02d" % number))
-            await one.wait_until(lambda: all(len(client.replies()) == 50 for client in clients))
+            await cluster.wait_until(lambda: all(len(client.replies()) == 50 for client in clients))
             lengths = sorted(int(reply[1:]) for client in clients for reply in client.replies())
             assert lengths == list(range(2, 202, 2))
-            value = await one.connect("n2").call(b"GET", KEY)
+            value = await cluster.connect("n2").call(b"GET", KEY)
             assert sorted(value[6:][n : n + 2] for n in range(0, 200, 2)) == sorted(
                 b"%02d" % number for number in range(50) for _ in clients
             )
 
-    run(story())
+    run(scenario())
 
 
 def test_updates_through_nodes_that_do_not_hold_the_key_meet_at_one_coordinator() -> None:
     """A command goes to the first live primary from all of them, so they do not update a key side by side."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            first, _, _, *others = one.preference(KEY)
-            clients = [one.connect(name) for name in (first, *others)]
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            first, _, _, *others = cluster.preference(KEY)
+            clients = [cluster.connect(name) for name in (first, *others)]
             for _ in range(10):
                 for client in clients:
                     client.send(command(b"APPEND", KEY, b"x"))
-            await one.wait_until(lambda: all(len(client.replies()) == 10 for client in clients))
+            await cluster.wait_until(lambda: all(len(client.replies()) == 10 for client in clients))
             lengths = sorted(int(reply[1:]) for client in clients for reply in client.replies())
             assert lengths == list(range(1, 31))
 
-    run(story())
+    run(scenario())
 
 
 def test_the_empty_key_is_at_every_replica() -> None:
     """Through nodes that hold it and nodes that forward it, and for one that was away."""
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            holder = one.preference(b"")[0]
-            for number, name in enumerate(one.names):
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            holder = cluster.preference(b"")[0]
+            for number, name in enumerate(cluster.names):
                 value = b"%d" % number
-                assert await one.connect(name).call(b"SET", b"", value) == OK
-                assert await one.connect(holder).call(b"GET", b"") == bulk(value)
-            await one.wait_until(one.equal)
+                assert await cluster.connect(name).call(b"SET", b"", value) == OK
+                assert await cluster.connect(holder).call(b"GET", b"") == bulk(value)
+            await cluster.wait_until(cluster.equal)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_delete_covers_what_r_replicas_know_and_not_just_its_coordinator() -> None:
     """With a coordinator that is behind, DEL would say "not there" of an acknowledged value, or leave it."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n2", KEY, b"v")).ok
-            await one.wait_until(one.equal)
-            one.lose("n1", KEY)
-            assert await one.connect("n1").call(b"DEL", KEY) == b":1\r\n"
-            await one.settle()
-            for name in one.names:
-                assert versions.is_dead(one.holds(name, KEY))
-                assert (await one.get(name, KEY)).value is None
-            assert await one.connect("n3").call(b"DEL", KEY) == b":0\r\n"
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n2", KEY, b"v")).ok
+            await cluster.wait_until(cluster.equal)
+            cluster.lose("n1", KEY)
+            assert await cluster.connect("n1").call(b"DEL", KEY) == b":1\r\n"
+            await cluster.settle()
+            for name in cluster.names:
+                assert versions.is_dead(cluster.holds(name, KEY))
+                assert (await cluster.get(name, KEY)).value is None
+            assert await cluster.connect("n3").call(b"DEL", KEY) == b":0\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_commands_over_many_keys_reach_every_coordinator_and_their_replies_are_joined() -> None:
     """MSET, MGET, EXISTS and DEL are one request of a client, wherever its keys live."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
             keys = [b"key-%d" % number for number in range(60)]
-            client = one.connect("n1")
+            client = cluster.connect("n1")
             pairs = [part for key in keys for part in (key, b"v" + key)]
             assert await client.call(b"MSET", *pairs) == OK
-            reader = one.connect("n4")
+            reader = cluster.connect("n4")
             reply = await reader.call(b"MGET", *keys, b"missing")
             assert reply == b"*61\r\n" + b"".join(bulk(b"v" + key) for key in keys) + bulk(None)
             assert await reader.call(b"EXISTS", *keys) == b":60\r\n"
             assert await reader.call(b"DEL", *keys[:30]) == b":30\r\n"
             assert await client.call(b"EXISTS", *keys) == b":30\r\n"
-            await one.wait_until(one.equal)
+            await cluster.wait_until(cluster.equal)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_command_without_its_quorum_is_refused_or_unknown_as_plain_ones_are() -> None:
     """ "-UNAVAILABLE" alone is safe to try again; "may have been applied" is not."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
             assert await client.call(b"SET", KEY, b"v") == OK
-            await one.isolate("n1")
+            await cluster.isolate("n1")
             for words in ((b"SET", KEY, b"w"), (b"APPEND", KEY, b"w"), (b"DEL", KEY), (b"GET", KEY)):
                 reply = await client.call(*words)
                 assert reply.startswith(b"-UNAVAILABLE"), words
                 assert b"may have been applied" not in reply, words
-            await one.heal()
+            await cluster.heal()
             assert await client.call(b"GET", KEY) == bulk(b"v")
             # Its read is answered, and then the others are gone.
 
             def change(record: Record) -> None:
                 record.put(b"unknown")
-                one.cut("n1")
+                cluster.cut("n1")
 
-            error = await one.update("n1", KEY, change)
+            error = await cluster.update("n1", KEY, change)
             assert isinstance(error, QuorumMissed)
             assert error.maybe_applied
-            await one.settle()
-            assert (await one.get("n2", KEY)).value == b"unknown"
+            await cluster.settle()
+            assert (await cluster.get("n2", KEY)).value == b"unknown"
 
-    run(story())
+    run(scenario())
 
 
 # Whole buckets.
@@ -298,59 +299,59 @@ def test_a_command_without_its_quorum_is_refused_or_unknown_as_plain_ones_are() 
 def test_a_key_that_was_written_by_clocks_far_ahead_goes_on_from_there() -> None:
     """The clocks were corrected and the nodes restarted. Its writes draw no other keys along."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            one.set_clocks(2)
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            cluster.set_clocks(2)
             keys = [b"set", b"del", b"append", b"sadik.put", b"flushed"]
             for key in keys:
-                assert (await one.set("n1", key, b"ahead", w=3)).ok
-            for name in one.names:
-                disk = one.crash(name)
-                await one.restart(name, files=disk)
-            ahead = versions.timestamp_max(one.holds("n1", b"set"))
-            for number, name in enumerate(one.names):
-                client = one.connect(name)
+                assert (await cluster.set("n1", key, b"ahead", w=3)).ok
+            for name in cluster.names:
+                disk = cluster.crash(name)
+                await cluster.restart(name, files=disk)
+            ahead = versions.timestamp_max(cluster.holds("n1", b"set"))
+            for number, name in enumerate(cluster.names):
+                client = cluster.connect(name)
                 for word in (b"x", b"y"):
                     assert await client.call(b"SET", b"set", name.encode() + word) == OK
                 assert await client.call(b"GET", b"set") == bulk(name.encode() + b"y")
                 assert await client.call(b"APPEND", b"append", b"!") == b":%d\r\n" % (6 + number)
                 assert await client.call(b"SADIK.PUT", b"sadik.put", b"", name.encode()) == bulk(None)
             assert await client.call(b"DEL", b"del", b"none") == b":1\r\n"
-            assert await one.connect("n1").call(b"EXISTS", b"del") == b":0\r\n"
-            await one.settle()
-            assert ahead < versions.timestamp_max(one.holds("n1", b"set")) < ahead + 20
+            assert await cluster.connect("n1").call(b"EXISTS", b"del") == b":0\r\n"
+            await cluster.settle()
+            assert ahead < versions.timestamp_max(cluster.holds("n1", b"set")) < ahead + 20
             assert await client.call(b"SET", b"other", b"v") == OK
-            assert versions.timestamp_max(one.holds("n3", b"other")) < ahead - timestamp_at(7_000_000)
+            assert versions.timestamp_max(cluster.holds("n3", b"other")) < ahead - timestamp_at(7_000_000)
 
             assert await client.call(b"FLUSHDB") == OK
-            for name in one.names:
-                assert await one.connect(name).call(b"MGET", *keys) == b"*5\r\n" + bulk(None) * 5
-            for name in one.names:
-                client = one.connect(name)
+            for name in cluster.names:
+                assert await cluster.connect(name).call(b"MGET", *keys) == b"*5\r\n" + bulk(None) * 5
+            for name in cluster.names:
+                client = cluster.connect(name)
                 assert await client.call(b"SET", b"flushed", name.encode()) == OK
                 assert await client.call(b"SET", name.encode(), b"new") == OK
-            for name in one.names:
-                found = await one.connect(name).call(b"MGET", b"flushed", b"n1", b"n2", b"n3")
+            for name in cluster.names:
+                found = await cluster.connect(name).call(b"MGET", b"flushed", b"n1", b"n2", b"n3")
                 assert found == b"*4\r\n" + bulk(b"n3") + bulk(b"new") * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_errors_of_redis_clients_say_why_each_replica_did_not_answer() -> None:
     """The error names the required answers, the received answers, and each peer's reason."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
-            one.crash("n2")
-            await one.kill("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
+            cluster.crash("n2")
+            await cluster.kill("n3")
             refused = await client.call(b"SET", KEY, b"v")
             assert b"1 of 2 replicas" in refused
             assert b"n2: " in refused
             assert b"n3: " in refused
             assert refused.endswith(b"; nothing was done\r\n")
 
-    run(story())
+    run(scenario())
 
 
 # Listing, counting, explaining.
@@ -359,8 +360,8 @@ def test_errors_of_redis_clients_say_why_each_replica_did_not_answer() -> None:
 def test_a_change_is_made_on_what_r_replicas_know_and_whole_or_not_at_all() -> None:
     """Nothing comes between the look at the records and the commit, so none of two such changes is lost."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
 
             def extend(transaction: Transaction) -> int:
                 first, second = transaction.key(KEY), transaction.key(b"other")
@@ -371,31 +372,31 @@ def test_a_change_is_made_on_what_r_replicas_know_and_whole_or_not_at_all() -> N
                 return len(first.payload)
 
             async def change() -> int:
-                return await one.transact(one.preference(KEY)[0], extend)
+                return await cluster.transact(cluster.preference(KEY)[0], extend)
 
             tasks = [asyncio.ensure_future(change()) for _ in range(21)]
-            await one.wait_until(lambda: all(task.done() for task in tasks))
+            await cluster.wait_until(lambda: all(task.done() for task in tasks))
             assert sorted(task.result() for task in tasks[:20]) == list(range(1, 21))
             assert isinstance(tasks[20].exception(), LimitReached)
-            assert await one.connect("n3").call(b"GET", KEY) == bulk(b"x" * 20)
+            assert await cluster.connect("n3").call(b"GET", KEY) == bulk(b"x" * 20)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_keeps_a_value_that_leaves_the_node_while_it_asks() -> None:
     """The other replicas only answer that they have the same."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            first = one.preference(KEY)[0]
-            assert (await one.set(first, KEY, b"v", w=3)).ok
-            batches = one.node(first).batches
-            one.delay = lambda: 0.01
-            reading = asyncio.ensure_future(one.read(first, KEY))
-            await one.wait_until(lambda: len(batches))
-            view = View(batches.view.number, batches.view.layout, first, one.names)
-            one.node(first).takeover.on_view(view)
-            one.put(first, KEY, b"")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            first = cluster.preference(KEY)[0]
+            assert (await cluster.set(first, KEY, b"v", w=3)).ok
+            batches = cluster.node(first).batches
+            cluster.delay = lambda: 0.01
+            reading = asyncio.ensure_future(cluster.read(first, KEY))
+            await cluster.wait_until(lambda: len(batches))
+            view = View(batches.view.number, batches.view.layout, first, cluster.names)
+            cluster.node(first).takeover.on_view(view)
+            cluster.put(first, KEY, b"")
             assert (await reading).exists
 
-    run(story())
+    run(scenario())

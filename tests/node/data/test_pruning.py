@@ -39,13 +39,15 @@ def is_possible(data: bytes) -> bool:
     A series has an actor of its own, so no head shares it.
     """
     values = versions.decode(data)[1]
-    for one in values:
-        if one.kind == typed.HEAD and any((it.actor, it.kind) == (one.actor, typed.TOTAL) for it in values):
+    for value in values:
+        if value.kind == typed.HEAD and any(
+            (it.actor, it.kind) == (value.actor, typed.TOTAL) for it in values
+        ):
             return False
-        first, second = (int.from_bytes(one.payload[at : at + 8], "little") for at in (0, 8))
-        if (one.actor, one.kind) == (typed.FOLD, typed.TOTAL) and first != one.stamp:
+        first, second = (int.from_bytes(value.payload[at : at + 8], "little") for at in (0, 8))
+        if (value.actor, value.kind) == (typed.FOLD, typed.TOTAL) and first != value.stamp:
             return False
-        if one.kind == typed.HEAD and one.payload[16] and second <= first:
+        if value.kind == typed.HEAD and value.payload[16] and second <= first:
             return False
     return True
 
@@ -71,7 +73,7 @@ def test_the_expiry_of_an_older_head_stays_beside_a_concurrent_creation(later: i
         versions.Value(actor, at, 0, typed.HEAD, expiry, b"", struct.pack("<QQB", first - 1, at, typed.SET))
         for actor, at, expiry in ((10, first, NOW - 10), (11, first + later, -1))
     ]
-    data = versions.encode([one[:2] for one in heads], heads)
+    data = versions.encode([head[:2] for head in heads], heads)
     left = reduced(data)
     assert shown(data)[0] == shown(left)[0] == shown(versions.merge(left, data))[0] == 0
     assert reduced(left) == left
@@ -126,12 +128,12 @@ def test_ended_series_become_one_total_everywhere(seed: int) -> None:
         replicas[node] = typed.increment(replicas[node], 0, run + 1, now_ms << 16, amount)
         total += amount
         # Within ten days everybody has heard of everything: that is what the horizon promises.
-        replicas[:] = [versions.merge(one, replicas[node]) for one in replicas]
+        replicas[:] = [versions.merge(replica, replicas[node]) for replica in replicas]
         node = chosen.randrange(3)
         replicas[node] = reduced(replicas[node], now_ms, (now_ms - 10 * DAY) << 16)
-    assert {typed.look(one, 0, now_ms).total for one in replicas} == {total}
+    assert {typed.look(replica, 0, now_ms).total for replica in replicas} == {total}
     horizon = (now_ms - 10 * DAY) << 16
-    assert len({reduced(one, now_ms, horizon) for one in replicas}) == 1
+    assert len({reduced(replica, now_ms, horizon) for replica in replicas}) == 1
     assert len(versions.decode(reduced(replicas[0], now_ms, horizon))[1]) < 40
 
 

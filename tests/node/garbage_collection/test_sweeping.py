@@ -66,7 +66,7 @@ class Replica:
 
     def take(self, entries: Sequence[Entry]) -> None:
         if entries:
-            self.store.merge_items([(one.digest, one.name, one.value) for one in entries])
+            self.store.merge_items([(entry.digest, entry.name, entry.value) for entry in entries])
 
     def change(self, key: bytes, change: Any, *arguments: Any) -> None:
         record = record_of(self.store, key)

@@ -13,7 +13,7 @@ from sadik.node.buckets.properties import BucketProperties
 from sadik.node.keyspace.failback import Failback
 from sadik.node.keyspace.messages import PauseRequest
 from tests.network import in_virtual_time
-from tests.node.cluster import cluster
+from tests.node.cluster import Cluster
 
 BUCKETS = (b"jobs", b"other")
 NAMES = ("n1", "n2", "n3", "n4")
@@ -23,7 +23,7 @@ FAILBACK, PLANNED = PauseRequest(b"jobs", returning=("n1",)), PauseRequest(b"job
 @asynccontextmanager
 async def marked_cluster():
     """All other nodes have marked n1 and n2 in both buckets. No worker runs a hand-over by itself."""
-    async with cluster(4, zones="aabc") as nodes:
+    async with Cluster(4, zones="aabc") as nodes:
         for name in BUCKETS:
             nodes.node("n1").buckets.set_properties(name, BucketProperties(n=4, w="local", home="a"))
         await nodes.pass_s(1)

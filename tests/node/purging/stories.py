@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from sadik.node.purging import leader
 from tests.backup.stories import merged_of, restoring_at
-from tests.node.cluster import cluster
+from tests.node.cluster import Cluster
 
 HOUR_MS = 3_600_000
 PEERS = {"gossip_interval_ms": 300, "heartbeat_interval_ms": 200, "peer_timeout_ms": 800}
@@ -18,10 +18,10 @@ async def proving(count=3, *, exchange_interval_ms=400, hint_age_ms=HOUR_MS, **o
     """A cluster on logs, whose proofs take about a second."""
     peers = PEERS | {"hint_age_ms": hint_age_ms}
     with patch.object(leader, "PAUSE_S", 0.3):
-        async with cluster(
+        async with Cluster(
             count, engine="log", exchange_interval_ms=exchange_interval_ms, peers=peers, **options
-        ) as one:
-            yield one
+        ) as cluster:
+            yield cluster
 
 
 def collect(one):
@@ -52,9 +52,9 @@ def holders(one, key):
     return [name for name in one.lives if one.holds(name, key)]
 
 
-async def restore(one, disks, made_ms, cluster_id=None):
+async def restore(cluster, disks, made_ms, cluster_id=None):
     """Returns the number of records that were left out."""
-    restoring = restoring_at(one, name := "n2" if "n2" in one.names else "n1")
-    origin = one.node(name).identity.cluster_id if cluster_id is None else cluster_id, made_ms
+    restoring = restoring_at(cluster, name := "n2" if "n2" in cluster.names else "n1")
+    origin = cluster.node(name).identity.cluster_id if cluster_id is None else cluster_id, made_ms
     told = [await restoring.merge(packet, *origin) for _, packet in merged_of(disks).packets()]
     return sum(document.get("outdated", 0) for document in told)

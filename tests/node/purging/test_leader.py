@@ -52,12 +52,12 @@ class Members:
     def lead(self, pauses):
         """Run the leader, and return the steps that n1 was given."""
 
-        async def story():
+        async def scenario():
             self.leader.start()
             await pass_ms(1000 * (PAUSE_S * pauses + 1))
             await self.leader.stop()
 
-        run(story())
+        run(scenario())
         assert not self.leader.status.errors
         return [request.step.name for request in self.requests["n1"]]
 

@@ -36,7 +36,7 @@ def put(row, place, content):
 
 def successors(state, steps, pairs, *, begins_anew, notices_old_copies):
     memory, disk = state.memory, state.disk
-    live = [one for one in range(len(memory)) if one not in state.stopped]
+    live = [number for number in range(len(memory)) if number not in state.stopped]
     is_proven = state.step == len(steps)
     restarted = state._replace(step=0, compared=frozenset()) if begins_anew and not is_proven else state
     if state.copy:

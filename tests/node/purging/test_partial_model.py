@@ -36,7 +36,7 @@ def merge(data, other):
     if element := data.get("element"):
         cleared_at = data.get("key", Record()).deleted_at
         data["element"] = element._replace(
-            values=frozenset(one for one in element.values if one > cleared_at)
+            values=frozenset(value for value in element.values if value > cleared_at)
         )
         if not any(data["element"]):
             del data["element"]

@@ -75,7 +75,7 @@ def test_quorums_that_meet_miss_nothing(n: int) -> None:
 def test_a_cluster_misses_what_its_own_times_predict() -> None:
     """Reads through every node in turn, each right after a write of the same key."""
 
-    async def story(bed: Testbed) -> tuple[float, float]:
+    async def scenario(bed: Testbed) -> tuple[float, float]:
         await bed.set_properties(r=2, w=1)
         told = Load()
         writer, readers = bed.client(node=0), [bed.client(told, node=number) for number in range(3)]
@@ -93,7 +93,7 @@ def test_a_cluster_misses_what_its_own_times_predict() -> None:
         return told.reads.stale_share, 1 - found.fresh[0]
 
     stale, expected = measure(
-        story, steady(nodes=3, sync="never"), link=Exponential(5), client_link=Constant(0), seed=3
+        scenario, steady(nodes=3, sync="never"), link=Exponential(5), client_link=Constant(0), seed=3
     )
     assert expected == pytest.approx(0.22, abs=0.02)
     assert stale == pytest.approx(expected, abs=0.04)

@@ -86,10 +86,10 @@ def missing(made: Cluster, name: str, keys: range = range(KEYS)) -> int:
     return sum(not made.values(name, b"%d" % key, TWO) for key in keys)
 
 
-def stored_digests(one: Cluster, name: str) -> set[bytes]:
+def stored_digests(cluster: Cluster, name: str) -> set[bytes]:
     """The digests of all records of a node."""
     found, after = set(), b""
-    while page := one.node(name).engine.scan(after, b"\xff" * 16, 1000):
+    while page := cluster.node(name).engine.scan(after, b"\xff" * 16, 1000):
         after = page[-1].digest
         found |= {entry.digest for entry in page}
     return found
@@ -102,11 +102,11 @@ class Writer:
         values: What was acknowledged last for each key. failed: Refused or unknown requests.
     """
 
-    def __init__(self, one: Cluster, keys: int = 200) -> None:
+    def __init__(self, cluster: Cluster, keys: int = 200) -> None:
         self.values: dict[bytes, bytes] = {}
         self.failed: list[str] = []
         self.done = False
-        self._one = one
+        self._one = cluster
         self._pause_s = 0.0
         self._keys = [b"w%d" % number for number in range(keys)]
         self._task = asyncio.get_running_loop().create_task(self._run())
@@ -148,18 +148,18 @@ class Writer:
         await self._task
 
 
-async def change_layout(one: Cluster, *changes: dict[str, object], by: str = "n1") -> None:
+async def change_layout(cluster: Cluster, *changes: dict[str, object], by: str = "n1") -> None:
     """Stage changes of the layout, and commit them."""
-    operator = one.node(by).administration
+    operator = cluster.node(by).administration
     for item in changes:
         plan = await operator.stage(item)
     assert plan["refusal"] is None
     await operator.commit(plan["version"], force=False)
 
 
-def check_whole(one: Cluster, values: dict[bytes, bytes], n: int = 3) -> None:
+def check_whole(cluster: Cluster, values: dict[bytes, bytes], n: int = 3) -> None:
     """Every primary has the last value of each key, and nobody else has anything."""
     for key, value in values.items():
-        primaries = one.preference(key)[:n]
-        for name in one.lives:
-            assert one.values(name, key) == ([value] if name in primaries else []), (key, name, primaries)
+        primaries = cluster.preference(key)[:n]
+        for name in cluster.lives:
+            assert cluster.values(name, key) == ([value] if name in primaries else []), (key, name, primaries)

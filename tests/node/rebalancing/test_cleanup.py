@@ -15,7 +15,7 @@ from sadik.node.rebalancing import cleanup
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.repair.anti_entropy.messages import Flags
 from sadik.sim.runtime.outside import SeededEntropy
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 from tests.node.rebalancing.stories import KEYS, TWO, fill, missing
 
 
@@ -62,8 +62,8 @@ class Giver:
 
 
 def test_what_the_owners_have_goes_and_nothing_else() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(KEYS))
             assert (await made.set("n1", b"other", b"bucket")).ok
             giver = Giver(made, "n3")
@@ -84,14 +84,14 @@ def test_what_the_owners_have_goes_and_nothing_else() -> None:
             assert await giver.give() == set(giver.owners)
             assert giver.node.store.actor == actor
 
-    run(story())
+    run(scenario())
 
 
 def test_what_only_this_node_has_is_sent_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cleanup, "PAGE_KEYS", 10)
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as made:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as made:
             await fill(made, range(KEYS))
             giver = Giver(made, "n3")
             giver.keep_all()
@@ -107,12 +107,12 @@ def test_what_only_this_node_has_is_sent_first(monkeypatch: pytest.MonkeyPatch) 
                 assert made.holds(owner, key, TWO) == values[key]
                 assert not made.holds("n3", key, TWO)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_key_that_was_written_meanwhile_stays() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(KEYS))
             giver = Giver(made, "n3")
             giver.keep_all()
@@ -133,12 +133,12 @@ def test_a_key_that_was_written_meanwhile_stays() -> None:
             giver.giving._hand_over = hand_over  # type: ignore[method-assign]
             assert await giver.give() == set(giver.owners)
 
-    run(story())
+    run(scenario())
 
 
 def test_nothing_goes_without_an_owner_that_has_it() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(200))
             giver = Giver(made, "n3")
             giver.keep_all()
@@ -164,12 +164,12 @@ def test_nothing_goes_without_an_owner_that_has_it() -> None:
             assert missing(made, "n3", range(200)) == absent
             assert giver.giving.progress.errors
 
-    run(story())
+    run(scenario())
 
 
 def test_what_one_owner_has_no_room_for_another_one_takes() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(KEYS))
             giver = Giver(made, "n3")
             giver.keep_all()
@@ -183,14 +183,14 @@ def test_what_one_owner_has_no_room_for_another_one_takes() -> None:
             assert await giver.give() == set(giver.owners)
             assert all(made.holds("n2", key, TWO) for key in giver.keys)
 
-    run(story())
+    run(scenario())
 
 
 def test_an_owner_that_takes_things_and_does_not_answer_holds_up_nothing_for_long() -> None:
     """As one does whose sync has failed."""
 
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(200))
             giver = Giver(made, "n3")
             giver.keep_all()
@@ -205,12 +205,12 @@ def test_an_owner_that_takes_things_and_does_not_answer_holds_up_nothing_for_lon
             assert await giver.give() == set(giver.owners)
             assert made.loop.time() - began < 100
 
-    run(story())
+    run(scenario())
 
 
 def test_unreadable_records_go_where_no_bucket_may_need_them() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log") as made:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as made:
             await fill(made, range(200))
             giver = Giver(made, "n3")
             giver.keep_all()
@@ -222,12 +222,12 @@ def test_unreadable_records_go_where_no_bucket_may_need_them() -> None:
             assert await giver.give() == set(giver.owners)
             assert engine.get(corrupt) is None
 
-    run(story())
+    run(scenario())
 
 
 def test_an_owner_that_answers_for_no_key_is_not_asked_again() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(50))
             giver = Giver(made, "n3")
             giver.keep_all()
@@ -243,4 +243,4 @@ def test_an_owner_that_answers_for_no_key_is_not_asked_again() -> None:
             assert "0 answers" in giver.giving.progress.errors[0]
             assert not missing(made, "n3", range(50))
 
-    run(story())
+    run(scenario())

@@ -8,30 +8,30 @@ from sadik.errors import ProtocolError
 from sadik.node.rebalancing import copy_source
 from sadik.node.rebalancing.copy_messages import CopyRequest, decode_request
 from sadik.node.repair.anti_entropy.messages import pack
-from tests.node.cluster import SET, cluster, run
+from tests.node.cluster import SET, Cluster, run
 from tests.node.rebalancing.stories import KEYS, TWO, Takers, fill, missing
 
 
 def test_pages_join_without_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 7)
 
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(200))
             takers = Takers(made)
             await takers.fetch_partitions("n3")
             assert not missing(made, "n3", range(200))
             assert len(takers.asked) > 7
 
-    run(story())
+    run(scenario())
 
 
 def test_keys_of_other_buckets_fill_a_page_too(monkeypatch: pytest.MonkeyPatch) -> None:
     """They are not in it, and looking at a million of them would hold up clients."""
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 10)
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as made:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as made:
             await fill(made, range(2))
             others = [(SET, b"%d" % key, b"") for key in range(300)]
             assert all(reply.ok for reply in await made.answer(made.submit("n1", others)))
@@ -40,14 +40,14 @@ def test_keys_of_other_buckets_fill_a_page_too(monkeypatch: pytest.MonkeyPatch) 
                 after, pages = page, pages + 1
             assert pages >= 300 // 10
 
-    run(story())
+    run(scenario())
 
 
 def test_what_a_flush_hides_is_not_copied() -> None:
     """The space of a big bucket leaves in steps, and was copied meanwhile where all buckets have one N."""
 
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(KEYS))
             node = made.node("n1")
             await node.bucket_changes.flush([TWO])
@@ -59,25 +59,25 @@ def test_what_a_flush_hides_is_not_copied() -> None:
             counts = [int.from_bytes(page.packet[:4], "little") for page in pages]
             assert sorted(counts) == [0, 1, 1]
 
-    run(story())
+    run(scenario())
 
 
 def test_values_that_fill_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_BYTES", 500)
 
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(30), size=400)
             takers = Takers(made)
             await takers.fetch_partitions("n3")
             assert not missing(made, "n3", range(30))
 
-    run(story())
+    run(scenario())
 
 
 def test_a_page_may_take_longer_than_a_minute_at_a_low_rate() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(10), size=300_000)
             takers = Takers(made)
             for name in ("n1", "n2"):
@@ -86,12 +86,12 @@ def test_a_page_may_take_longer_than_a_minute_at_a_low_rate() -> None:
             assert not missing(made, "n3", range(10))
             assert not takers.copies["n3"].progress.errors
 
-    run(story())
+    run(scenario())
 
 
 def test_retired_lives_of_a_bucket_are_not_sent() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(200))
             for name in made.names:
                 made.node(name).buckets.truncate(TWO, (1 << 64) - 1)
@@ -100,12 +100,12 @@ def test_retired_lives_of_a_bucket_are_not_sent() -> None:
             assert takers.asked
             assert not takers.copies["n3"].progress.keys
 
-    run(story())
+    run(scenario())
 
 
 def test_requests_out_of_bounds_are_refused() -> None:
-    async def story() -> None:
-        async with cluster(2) as made:
+    async def scenario() -> None:
+        async with Cluster(2) as made:
             node = made.node("n1")
             for partitions in ([], [16], [2, 1], [1, 1]):
                 with pytest.raises(ProtocolError):
@@ -114,17 +114,17 @@ def test_requests_out_of_bounds_are_refused() -> None:
                 with pytest.raises(ProtocolError):
                     decode_request(payload)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("engine", ["memory", "log"])
 def test_empty_partitions_fill_a_page_too(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 2)
 
-    async def story() -> None:
-        async with cluster(1, engine=engine) as made:
+    async def scenario() -> None:
+        async with Cluster(1, engine=engine) as made:
             page = made.node("n1").copies.page(CopyRequest(3, pack(range(0, 16, 2), 2), b""))
             # The next page begins with partition 4.
             assert page.last == b"\x3f" + b"\xff" * 15
 
-    run(story())
+    run(scenario())

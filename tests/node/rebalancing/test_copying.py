@@ -11,13 +11,13 @@ from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import copy_progress, copy_source
-from tests.node.cluster import SET, Cluster, cluster, run
+from tests.node.cluster import SET, Cluster, run
 from tests.node.rebalancing.stories import KEYS, TWO, VERSION, Takers, fill, missing
 
 
 def test_a_node_gets_all_that_the_old_replicas_hold() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(KEYS))
             takers = Takers(made)
             absent = missing(made, "n3")
@@ -33,12 +33,12 @@ def test_a_node_gets_all_that_the_old_replicas_hold() -> None:
             # All of its part was in one page.
             assert len(takers.asked) == 2 < progress.partitions
 
-    run(story())
+    run(scenario())
 
 
 def test_an_old_replica_that_stays_one_is_compared_only() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(200))
             takers = Takers(made)
             view = made.node("n3").members.view
@@ -47,12 +47,12 @@ def test_an_old_replica_that_stays_one_is_compared_only() -> None:
             assert await takers.fetch_partitions("n3", sources=mine) == {p: frozenset(mine[p]) for p in mine}
             assert not takers.asked
 
-    run(story())
+    run(scenario())
 
 
 def test_deletes_come_too_and_newer_values_stay() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(200))
             takers = Takers(made)
             view = made.node("n3").members.view
@@ -72,12 +72,12 @@ def test_deletes_come_too_and_newer_values_stay() -> None:
             assert made.holds("n3", gone, TWO) == made.holds("n1", gone, TWO) != b""
             assert made.values("n3", newer, TWO) == [b"newer"]
 
-    run(story())
+    run(scenario())
 
 
 def test_what_is_done_is_not_done_again_not_even_after_a_restart() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log") as made:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as made:
             await fill(made, range(300))
             takers = Takers(made)
             await takers.bring_all("n3")
@@ -92,15 +92,15 @@ def test_what_is_done_is_not_done_again_not_even_after_a_restart() -> None:
             await takers.fetch_partitions("n3", VERSION + 1)
             assert takers.asked
 
-    run(story())
+    run(scenario())
 
 
 def test_a_copy_goes_on_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 20)
     monkeypatch.setattr(copy_progress, "_WRITE_NS", 0)
 
-    async def story() -> None:
-        async with cluster(3, engine="log", partitions=4) as made:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", partitions=4) as made:
             await fill(made, range(KEYS))
             takers = Takers(made)
             absent = missing(made, "n3")
@@ -117,14 +117,14 @@ def test_a_copy_goes_on_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
             assert not missing(made, "n3")
             assert takers.copies["n3"].progress.keys <= absent - before + 100
 
-    run(story())
+    run(scenario())
 
 
 def test_a_copy_goes_on_with_another_holder(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy_source, "PAGE_KEYS", 20)
 
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(KEYS))
             takers = Takers(made)
             made.delay = lambda: 0.005
@@ -140,12 +140,12 @@ def test_a_copy_goes_on_with_another_holder(monkeypatch: pytest.MonkeyPatch) -> 
             await made.heal()
             await takers.bring_all("n3")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_key_that_is_written_all_the_time_does_not_keep_a_partition_from_being_whole() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(200))
             takers = Takers(made)
             view = made.node("n3").members.view
@@ -163,12 +163,12 @@ def test_a_key_that_is_written_all_the_time_does_not_keep_a_partition_from_being
             await takers.bring_all("n3")
             writing.cancel()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_that_cannot_read_something_does_not_count() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(200))
             takers = Takers(made)
             await takers.fetch_partitions("n3")
@@ -181,7 +181,7 @@ def test_a_replica_that_cannot_read_something_does_not_count() -> None:
             assert found.pop(spoilt) == frozenset({NodeId("n2")})
             assert set(found.values()) == {frozenset({NodeId("n1"), NodeId("n2")})}
 
-    run(story())
+    run(scenario())
 
 
 def partition_of(made: Cluster, key: bytes) -> int:
@@ -196,8 +196,8 @@ def rot(made: Cluster, name: str, key: bytes) -> None:
 
 
 def test_a_replica_that_finds_a_record_unreadable_as_it_lists_it_does_not_count() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log") as made:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as made:
             await fill(made, range(200))
             takers = Takers(made)
             await made.pass_s(3)
@@ -210,12 +210,12 @@ def test_a_replica_that_finds_a_record_unreadable_as_it_lists_it_does_not_count(
             found = await takers.fetch_partitions("n3")
             assert found[partition_of(made, key)] == frozenset({NodeId("n2")})
 
-    run(story())
+    run(scenario())
 
 
 def test_a_move_does_not_wait_for_records_that_nobody_can_ever_read() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log", spares=1, exchange_interval_ms=1000) as made:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", spares=1, exchange_interval_ms=1000) as made:
             await made.node("n1").bucket_changes.set_properties(TWO, BucketProperties(n=1))
             await made.pass_s(1)
             assert (await made.set("n1", b"other", b"bucket with more replicas")).ok
@@ -231,12 +231,12 @@ def test_a_move_does_not_wait_for_records_that_nobody_can_ever_read() -> None:
             await operator.commit(plan["version"], force=False)
             await made.wait_until(made.is_settled, within_s=60)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_has_all_asks_nobody() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(50))
             takers = Takers(made)
             await takers.bring_all("n3")
@@ -245,12 +245,12 @@ def test_a_node_that_has_all_asks_nobody() -> None:
             await takers.bring_all("n3")
             assert made.loop.time() - began_s < 0.01
 
-    run(story())
+    run(scenario())
 
 
 def test_values_that_go_to_an_old_replica_keep_to_the_rate_limit() -> None:
-    async def story() -> None:
-        async with cluster(3) as made:
+    async def scenario() -> None:
+        async with Cluster(3) as made:
             await fill(made, range(10), size=100_000)
             takers = Takers(made)
             key = next(key for key in (b"%d" % n for n in range(10)) if not made.holds("n3", key, TWO))
@@ -263,4 +263,4 @@ def test_values_that_go_to_an_old_replica_keep_to_the_rate_limit() -> None:
             assert made.holds("n2", key, TWO)
             assert made.loop.time() - began_s > 1.5
 
-    run(story())
+    run(scenario())

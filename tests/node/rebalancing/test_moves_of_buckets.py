@@ -18,7 +18,7 @@ from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import cleanup, copy_source
 from sadik.node.rebalancing import service as moves
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 from tests.node.rebalancing.stories import change_layout
 
 BUCKETS = (b"0", b"1", b"2", b"3", b"4")
@@ -39,9 +39,9 @@ def properties(rng: random.Random, n: int | None = None, tags: bool = False) -> 
     )
 
 
-def layout_change(rng: random.Random, one: Cluster) -> list[dict[str, object]]:
-    inside = list(one.node("n1").members.state.layout.names)
-    outside = [name for name in one.names if name not in inside]
+def layout_change(rng: random.Random, cluster: Cluster) -> list[dict[str, object]]:
+    inside = list(cluster.node("n1").members.state.layout.names)
+    outside = [name for name in cluster.names if name not in inside]
     changes: list[list[dict[str, object]]] = [
         [{"action": "weight", "node": rng.choice(inside), "capacity": rng.choice((10, 30, 300))}]
     ]
@@ -56,8 +56,8 @@ def layout_change(rng: random.Random, one: Cluster) -> list[dict[str, object]]:
 class Story:
     """One client after the other, and what the buckets should hold then."""
 
-    def __init__(self, one: Cluster, rng: random.Random) -> None:
-        self.one = one
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self.one = cluster
         self.rng = rng
         self.data: Data = {}
         self.turn = 0
@@ -137,11 +137,11 @@ class Story:
                     assert found == wanted, (entry, bucket, key)
 
 
-def misplaced(one: Cluster) -> list[str]:
+def misplaced(cluster: Cluster) -> list[str]:
     """Records that some primary does not hold as the others do, or that somebody else still has."""
     held: dict[tuple[bytes, bytes], dict[str, tuple[versions.Value, ...]]] = {}
-    for name in one.names:
-        node, after = one.node(name), b""
+    for name in cluster.names:
+        node, after = cluster.node(name), b""
         while page := node.engine.scan(after, b"\xff" * 16, 512):
             after = page[-1].digest
             for entry in page:
@@ -152,9 +152,9 @@ def misplaced(one: Cluster) -> list[str]:
                 if seen:
                     values = held.setdefault((entry.digest, bytes(entry.name)), {})
                     values[name] = tuple(versions.decode(seen)[1])
-    view, found = one.node("n1").members.view, []
+    view, found = cluster.node("n1").members.view, []
     for (digest, address), values in held.items():
-        n = one.node("n1").buckets.of(address).properties.n
+        n = cluster.node("n1").buckets.of(address).properties.n
         partition = view.partition_of(digest)
         primaries = sorted(map(str, view.preference(partition, view.effective_n(n), copies=n)))
         if sorted(values) != primaries or len(set(values.values())) > 1:
@@ -164,66 +164,66 @@ def misplaced(one: Cluster) -> list[str]:
 
 async def story(seed: int) -> None:
     rng = random.Random(seed)
-    async with cluster(6, engine="log", partitions=16, spares=rng.choice((1, 2)), seed=seed) as one:
-        it = Story(one, rng)
+    async with Cluster(6, engine="log", partitions=16, spares=rng.choice((1, 2)), seed=seed) as cluster:
+        it = Story(cluster, rng)
         for bucket in rng.sample(BUCKETS, 3):
-            await one.node("n1").bucket_changes.set_properties(bucket, properties(rng))
-        await one.wait_until(one.is_settled, "buckets have their copies", within_s=60)
+            await cluster.node("n1").bucket_changes.set_properties(bucket, properties(rng))
+        await cluster.wait_until(cluster.is_settled, "buckets have their copies", within_s=60)
         for _ in range(10):
-            await it.act(one.names)
+            await it.act(cluster.names)
         for _ in range(rng.randint(1, 2)):
             if rng.random() < 0.3:
                 bucket = rng.choice(BUCKETS)
-                tags = bool(one.node("n2").buckets.get(bucket).properties.tags)
-                await one.node("n2").bucket_changes.set_properties(bucket, properties(rng, tags=tags))
+                tags = bool(cluster.node("n2").buckets.get(bucket).properties.tags)
+                await cluster.node("n2").bucket_changes.set_properties(bucket, properties(rng, tags=tags))
             else:
-                await begin(one, it, rng)
-            await during(one, it, rng)
-        await one.pass_s(2)
-        await one.wait_until(
-            lambda: all(life.node.moves.is_over() for life in one.lives.values()), "all is given back", 30
+                await begin(cluster, it, rng)
+            await during(cluster, it, rng)
+        await cluster.pass_s(2)
+        await cluster.wait_until(
+            lambda: all(life.node.moves.is_over() for life in cluster.lives.values()), "all is given back", 30
         )
-        await one.wait_until(one.no_hints, "all hints are delivered")
-        assert misplaced(one) == []
+        await cluster.wait_until(cluster.no_hints, "all hints are delivered")
+        assert misplaced(cluster) == []
         await it.check()
 
 
-async def begin(one: Cluster, it: Story, rng: random.Random) -> None:
+async def begin(cluster: Cluster, it: Story, rng: random.Random) -> None:
     """Commit a change of the layout, sometimes while an old replica is away and misses the first steps."""
-    changes = layout_change(rng, one)
-    there = list(one.names)
+    changes = layout_change(rng, cluster)
+    there = list(cluster.names)
     if rng.random() < 0.5:
-        old = [str(name) for name in one.node("n1").members.state.layout.names if name != "n1"]
+        old = [str(name) for name in cluster.node("n1").members.state.layout.names if name != "n1"]
         there.remove(absent := rng.choice(old))
-        await one.isolate(absent)
+        await cluster.isolate(absent)
         await it.act(there)
-    await change_layout(one, *changes, by=rng.choice(there))
-    if len(there) < len(one.names):
+    await change_layout(cluster, *changes, by=rng.choice(there))
+    if len(there) < len(cluster.names):
         for _ in range(rng.randint(1, 6)):
             await it.act(there)
-            await one.pass_s(rng.choice((0.01, 0.5)))
-        await one.heal()
+            await cluster.pass_s(rng.choice((0.01, 0.5)))
+        await cluster.heal()
 
 
-async def during(one: Cluster, it: Story, rng: random.Random) -> None:
+async def during(cluster: Cluster, it: Story, rng: random.Random) -> None:
     """Clients work in each step of a move, while a node is cut off or all are there."""
     seen: set[int] = set()
     for _ in range(2000):
-        layout = one.node("n1").members.state.layout
+        layout = cluster.node("n1").members.state.layout
         if layout.step not in seen:
             seen.add(layout.step)
-            await it.act(one.names)
+            await it.act(cluster.names)
             if rng.random() < 0.6:
-                absent = rng.choice(one.names[1:])
-                await one.isolate(absent)
+                absent = rng.choice(cluster.names[1:])
+                await cluster.isolate(absent)
                 for _ in range(rng.randint(1, 5)):
-                    await it.act([name for name in one.names if name != absent])
-                await one.heal()
+                    await it.act([name for name in cluster.names if name != absent])
+                await cluster.heal()
             for _ in range(rng.randint(0, 4)):
-                await it.act(one.names)
-        if one.is_settled() and layout.is_settled:
+                await it.act(cluster.names)
+        if cluster.is_settled() and layout.is_settled:
             return
-        await one.pass_s(0.02)
+        await cluster.pass_s(0.02)
     raise AssertionError("the move does not end")
 
 

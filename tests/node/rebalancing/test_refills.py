@@ -13,7 +13,9 @@ COUNT = 4000
 
 
 async def write(nodes, numbers, value="v"):
-    await done(nodes.caller("n1"), [["MSET", *(word for one in numbers for word in (f"k{one}", value))]])
+    await done(
+        nodes.caller("n1"), [["MSET", *(word for number in numbers for word in (f"k{number}", value))]]
+    )
 
 
 async def miss(nodes, numbers):
@@ -35,7 +37,7 @@ async def wipe(nodes, name):
 @pytest.mark.parametrize("asker", ["n1", "n3"])
 @pytest.mark.parametrize("missed", [range(0, COUNT, 2), range(COUNT, 2 * COUNT)], ids=["changed", "new"])
 def test_a_replica_that_has_missed_much_gets_pages_whichever_side_asks(asker, missed):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await miss(nodes, missed)
             await nodes.repair(asker)
@@ -44,22 +46,22 @@ def test_a_replica_that_has_missed_much_gets_pages_whichever_side_asks(asker, mi
             assert total.keys_repaired == len(missed)
             assert total.keys_compared <= 512
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_that_has_missed_little_gets_only_that():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await miss(nodes, range(0, COUNT, 20))
             await nodes.repair("n3")
             assert nodes.equal()
             assert nodes.node("n3").moves.statistics().keys_received_total == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await write(nodes, range(2 * COUNT))
             node = await wipe(nodes, "n3")
@@ -80,7 +82,7 @@ def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
             await nodes.kill("n3")
             assert (await nodes.restart("n3", agreed=False)).exchange.is_complete
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("reader", ["n2", "n3"])
@@ -95,7 +97,7 @@ def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
     ],
 )
 def test_a_write_that_only_one_replica_still_has_is_read(reader, written, read, expected):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             key = nodes.keys_of(["n2"])[0].decode()
             await nodes.cut_off("n2")
@@ -110,15 +112,15 @@ def test_a_write_that_only_one_replica_still_has_is_read(reader, written, read, 
             slow_link(nodes, "n1", "n3", 0.005)
             assert await nodes.caller(reader)(*read.replace("#", key).split()) == expected
 
-    run(story())
+    run(scenario())
 
 
 def test_reads_go_on_if_another_node_dies_during_a_refill():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await write(nodes, [1])
             await wipe(nodes, "n3")
             await nodes.kill("n2")
             assert [await nodes.caller(name)("GET", "k1") for name in ("n1", "n3")] == ["v", "v"]
 
-    run(story())
+    run(scenario())

@@ -11,29 +11,29 @@ from sadik.kernels import digest, versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.rebalancing import service as moves
 from sadik.node.rebalancing.cleanup import PartitionCleanup
-from tests.node.cluster import BUCKET, GET, SET, cluster, run
+from tests.node.cluster import BUCKET, GET, SET, Cluster, run
 from tests.node.rebalancing.stories import Writer, change_layout, check_whole, stored_digests
 
 
 def test_node_that_joins_gets_its_share_of_the_data() -> None:
-    async def story() -> None:
-        async with cluster(4, engine="log", partitions=64, spares=1) as one:
+    async def scenario() -> None:
+        async with Cluster(4, engine="log", partitions=64, spares=1) as cluster:
             keys = [b"%d" % number for number in range(2000)]
-            replies = await one.answer(one.submit("n1", [(SET, key, key) for key in keys]))
+            replies = await cluster.answer(cluster.submit("n1", [(SET, key, key) for key in keys]))
             assert all(reply.ok for reply in replies)
-            operator = one.node("n1").administration
+            operator = cluster.node("n1").administration
             plan = await operator.stage({"action": "join", "node": "n4"})
             assert plan["refusal"] is None
             await operator.commit(plan["version"], force=False)
-            await one.wait_until(one.is_settled, within_s=60)
-            held = stored_digests(one, "n4")
-            owned = {one.digest(key) for key in keys if "n4" in one.preference(key)[:3]}
+            await cluster.wait_until(cluster.is_settled, within_s=60)
+            held = stored_digests(cluster, "n4")
+            owned = {cluster.digest(key) for key in keys if "n4" in cluster.preference(key)[:3]}
             assert len(owned) > 1000
             assert owned <= held
-            replies = await one.answer(one.submit("n4", [(GET, key, b"") for key in keys]))
+            replies = await cluster.answer(cluster.submit("n4", [(GET, key, b"") for key in keys]))
             assert [reply.value for reply in replies] == keys
 
-    run(story())
+    run(scenario())
 
 
 CHANGES = {
@@ -48,104 +48,106 @@ CHANGES = {
 def test_clients_do_not_notice_a_change_of_the_layout(name: str) -> None:
     """Each read sees the last acknowledged write, whoever is asked, and nothing fails."""
 
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=64, spares=1) as one:
-            writer = Writer(one)
-            await one.pass_s(0.5)
-            await change_layout(one, *CHANGES[name])
-            await one.wait_until(one.is_settled, within_s=60)
-            await one.pass_s(1)
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=64, spares=1) as cluster:
+            writer = Writer(cluster)
+            await cluster.pass_s(0.5)
+            await change_layout(cluster, *CHANGES[name])
+            await cluster.wait_until(cluster.is_settled, within_s=60)
+            await cluster.pass_s(1)
             await writer.stop()
             assert writer.failed == []
             assert len(writer.values) == 200
-            check_whole(one, writer.values)
+            check_whole(cluster, writer.values)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("before", "after"), [(3, 5), (3, 1), (1, 3), (5, 2)])
 def test_clients_do_not_notice_when_a_bucket_gets_other_copies(before: int, after: int) -> None:
-    async def story() -> None:
-        async with cluster(5, engine="log", partitions=64) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=before))
-            await one.pass_s(1)
-            writer = Writer(one)
-            await one.pass_s(0.5)
-            await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=after))
-            await one.wait_until(lambda: not one.is_settled())
-            await one.wait_until(one.is_settled, within_s=60)
+    async def scenario() -> None:
+        async with Cluster(5, engine="log", partitions=64) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=before))
+            await cluster.pass_s(1)
+            writer = Writer(cluster)
+            await cluster.pass_s(0.5)
+            await cluster.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=after))
+            await cluster.wait_until(lambda: not cluster.is_settled())
+            await cluster.wait_until(cluster.is_settled, within_s=60)
             await writer.see_the_end()
             assert writer.failed == []
-            check_whole(one, writer.values, after)
+            check_whole(cluster, writer.values, after)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("w", [1, "local"])
 def test_a_move_that_waits_for_a_dead_node_names_the_command_that_ends_it(w: int | str) -> None:
     """With such quorums one replica may alone have a write that was acknowledged."""
 
-    async def story() -> None:
-        async with cluster(4, engine="log", spares=1, zones=("ams", "ams", "nyc", "nyc")) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(w=w))
-            assert (await one.set("n1", b"key", b"v")).ok
-            one.crash("n3")
-            await one.wait_until(lambda: not one.sees("n1", "n3"))
-            await change_layout(one, {"action": "replace", "node": "n3", "with": "n4"})
+    async def scenario() -> None:
+        async with Cluster(4, engine="log", spares=1, zones=("ams", "ams", "nyc", "nyc")) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(w=w))
+            assert (await cluster.set("n1", b"key", b"v")).ok
+            cluster.crash("n3")
+            await cluster.wait_until(lambda: not cluster.sees("n1", "n3"))
+            await change_layout(cluster, {"action": "replace", "node": "n3", "with": "n4"})
             text = "start n3, or abandon data that has no other replica with `sadik remove n3`"
-            moves = one.node("n4").moves
-            await one.wait_until(lambda: moves.waits.endswith(text), within_s=60)
+            moves = cluster.node("n4").moves
+            await cluster.wait_until(lambda: moves.waits.endswith(text), within_s=60)
             for _ in range(50):
-                await one.pass_s(0.1)
+                await cluster.pass_s(0.1)
                 assert moves.waits.endswith(text)
             # Whoever is asked says so, and whoever wants the next change hears of it.
-            operator = one.node("n1").administration
+            operator = cluster.node("n1").administration
             assert (await operator.moves())["waits_for"].endswith(text)
             plan = await operator.stage({"action": "weight", "node": "n2", "capacity": 50})
             assert plan["under_way"].endswith(text)
             with pytest.raises(InvalidRequest, match="sadik remove n3"):
                 await operator.commit(plan["version"], force=False)
-            one.node("n1").administration.remove("n3")
-            await one.wait_until(one.is_settled, within_s=60)
+            cluster.node("n1").administration.remove("n3")
+            await cluster.wait_until(cluster.is_settled, within_s=60)
             assert moves.waits == ""
 
-    run(story())
+    run(scenario())
 
 
 def test_a_move_that_waits_for_a_dead_node_of_the_layout_says_how_to_go_back() -> None:
-    async def story() -> None:
-        async with cluster(4, engine="log", spares=1) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(w=1))
-            assert (await one.set("n1", b"key", b"v")).ok
-            one.crash("n3")
-            await one.wait_until(lambda: not one.sees("n1", "n3"))
-            await change_layout(one, {"action": "join", "node": "n4"})
+    async def scenario() -> None:
+        async with Cluster(4, engine="log", spares=1) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(w=1))
+            assert (await cluster.set("n1", b"key", b"v")).ok
+            cluster.crash("n3")
+            await cluster.wait_until(lambda: not cluster.sees("n1", "n3"))
+            await change_layout(cluster, {"action": "join", "node": "n4"})
             text = "start n3, or roll back with `sadik plan --revert`"
-            await one.wait_until(lambda: one.node("n4").moves.waits.endswith(text), within_s=60)
-            await one.node("n1").administration.revert()
-            await one.wait_until(one.is_settled, within_s=60)
+            await cluster.wait_until(lambda: cluster.node("n4").moves.waits.endswith(text), within_s=60)
+            await cluster.node("n1").administration.revert()
+            await cluster.wait_until(cluster.is_settled, within_s=60)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_move_is_over_only_when_no_late_request_can_come(monkeypatch: pytest.MonkeyPatch) -> None:
     """A request that was coordinated by the layout before may still write to an old replica."""
     monkeypatch.setattr(moves, "_LATE_S", 2.0)
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            await one.pass_s(1)
-            assert not one.node("n1").moves.is_over()
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            await cluster.pass_s(1)
+            assert not cluster.node("n1").moves.is_over()
             key = b"late"
-            old = one.preference(key)[3]
-            timestamp = one.lives[old].clock.wall_ms() << 16
+            old = cluster.preference(key)[3]
+            timestamp = cluster.lives[old].clock.wall_ms() << 16
             late = versions.event(b"", (), 7, timestamp, payload=b"v")
-            one.node(old).store.merge_items([(one.digest(key), digest.address_name(BUCKET, key), late)])
-            await one.wait_until(one.node("n1").moves.is_over, within_s=3)
-            await one.wait_until(lambda: not one.holds(old, key), within_s=1)
-            assert one.values(one.preference(key)[0], key) == [b"v"]
+            cluster.node(old).store.merge_items(
+                [(cluster.digest(key), digest.address_name(BUCKET, key), late)]
+            )
+            await cluster.wait_until(cluster.node("n1").moves.is_over, within_s=3)
+            await cluster.wait_until(lambda: not cluster.holds(old, key), within_s=1)
+            assert cluster.values(cluster.preference(key)[0], key) == [b"v"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("error", "is_bug"), [(StorageFull("no room"), False), (KeyError("no room"), True)])
@@ -155,25 +157,29 @@ def test_a_step_that_fails_is_logged_and_only_a_bug_has_a_traceback(
     async def fail(*arguments: object) -> set[int]:
         raise error
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            await one.wait_until(lambda: "no room" in one.node("n4").moves.waits)
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            await cluster.wait_until(lambda: "no room" in cluster.node("n4").moves.waits)
 
     monkeypatch.setattr(PartitionCleanup, "clean_up", fail)
-    run(story())
-    assert {bool(one.exc_info) for one in caplog.records if "no room" in one.getMessage()} == {is_bug}
+    run(scenario())
+    assert {bool(record.exc_info) for record in caplog.records if "no room" in record.getMessage()} == {
+        is_bug
+    }
 
 
 def test_partitions_count_as_done_only_when_they_are_copied() -> None:
-    async def story() -> None:
-        async with cluster(4, spares=1) as one:
-            assert (await one.set("n1", b"key", b"v")).ok
-            one.delay = lambda: 0.01
-            statistics = one.node("n4").moves.statistics
-            joining = asyncio.ensure_future(change_layout(one, {"action": "join", "node": "n4"}))
-            await one.wait_until(lambda: statistics().partitions_total > 0)
+    async def scenario() -> None:
+        async with Cluster(4, spares=1) as cluster:
+            assert (await cluster.set("n1", b"key", b"v")).ok
+            cluster.delay = lambda: 0.01
+            statistics = cluster.node("n4").moves.statistics
+            joining = asyncio.ensure_future(change_layout(cluster, {"action": "join", "node": "n4"}))
+            await cluster.wait_until(lambda: statistics().partitions_total > 0)
             assert statistics().partitions_done == 0
-            await one.wait_until(lambda: statistics().partitions_done == statistics().partitions_total > 0)
+            await cluster.wait_until(
+                lambda: statistics().partitions_done == statistics().partitions_total > 0
+            )
             await joining
 
-    run(story())
+    run(scenario())

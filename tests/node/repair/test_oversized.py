@@ -7,7 +7,7 @@ import pytest
 from sadik.node.quorums.options import RequestOptions
 from tests.api.node_reports import overview_of
 from tests.node import cluster as clusters
-from tests.node.cluster import BUCKET, SET, cluster, run
+from tests.node.cluster import BUCKET, SET, Cluster, run
 
 MESSAGE_BYTES = 2 << 20
 KEYS = [b"k%d" % number for number in range(60)]
@@ -50,55 +50,55 @@ async def follow_the_advice(one, name):
 
 
 def test_hints_of_other_keys_are_delivered():
-    async def story():
-        async with cluster(3, engine="log") as one:
-            await one.isolate("n1")
-            await write_at(one, "n1")
-            await one.heal()
-            await one.wait_until(one.no_hints, "no hint waits")
-            assert has_small_keys(one, "n2", "n3")
-            await follow_the_advice(one, "n1")
-            await one.wait_until(one.equal)
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.isolate("n1")
+            await write_at(cluster, "n1")
+            await cluster.heal()
+            await cluster.wait_until(cluster.no_hints, "no hint waits")
+            assert has_small_keys(cluster, "n2", "n3")
+            await follow_the_advice(cluster, "n1")
+            await cluster.wait_until(cluster.equal)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("asker", ["n1", "n3"])
 def test_the_exchange_repairs_other_keys_and_does_not_count_as_complete(asker):
-    async def story():
-        async with cluster(3, engine="log") as one:
-            await one.isolate("n1")
-            await write_at(one, "n1")
-            listen = one.deafen("n2"), one.deafen("n3")
-            await one.heal()
-            await one.wait_until(one.no_hints, "all hints are lost", within_s=60)
+    async def scenario():
+        async with Cluster(3, engine="log") as cluster:
+            await cluster.isolate("n1")
+            await write_at(cluster, "n1")
+            listen = cluster.deafen("n2"), cluster.deafen("n3")
+            await cluster.heal()
+            await cluster.wait_until(cluster.no_hints, "all hints are lost", within_s=60)
             for again in listen:
                 again()
-            assert not has_small_keys(one, "n3")
-            await one.repair(asker)
-            exchange = one.node(asker).exchange
-            assert has_small_keys(one, "n3")
+            assert not has_small_keys(cluster, "n3")
+            await cluster.repair(asker)
+            exchange = cluster.node(asker).exchange
+            assert has_small_keys(cluster, "n3")
             assert (exchange.statistics().errors, exchange.last_complete_round) == ((), 0)
-            await follow_the_advice(one, "n1")
-            await one.repair()
-            assert one.equal()
+            await follow_the_advice(cluster, "n1")
+            await cluster.repair()
+            assert cluster.equal()
 
-    run(story())
+    run(scenario())
 
 
 def test_a_move_copies_other_keys_and_ends_once_the_key_is_replaced():
-    async def story():
-        async with cluster(2, engine="log", spares=1, partitions=8) as one:
-            await write_at(one, "n1")
-            operator = one.node("n1").administration
+    async def scenario():
+        async with Cluster(2, engine="log", spares=1, partitions=8) as cluster:
+            await write_at(cluster, "n1")
+            operator = cluster.node("n1").administration
             await operator.commit(
                 (await operator.stage({"action": "join", "node": "n2"}))["version"], force=False
             )
-            await one.wait_until(lambda: has_small_keys(one, "n2"), "the small keys have moved")
-            await one.pass_s(5)
-            assert not one.is_settled()
-            await follow_the_advice(one, "n1")
-            await one.wait_until(one.is_settled, "the move ends", within_s=60)
-            assert one.values("n2", b"big") == [b"small"]
+            await cluster.wait_until(lambda: has_small_keys(cluster, "n2"), "the small keys have moved")
+            await cluster.pass_s(5)
+            assert not cluster.is_settled()
+            await follow_the_advice(cluster, "n1")
+            await cluster.wait_until(cluster.is_settled, "the move ends", within_s=60)
+            assert cluster.values("n2", b"big") == [b"small"]
 
-    run(story())
+    run(scenario())

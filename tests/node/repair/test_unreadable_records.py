@@ -48,7 +48,7 @@ def silence(cluster: ExchangeCluster, name: NodeId) -> None:
 
 
 def test_what_no_other_replica_has_is_given_up() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         assert first.get(KEY) is None
         await cluster.repair(cluster.names[0])
@@ -57,19 +57,19 @@ def test_what_no_other_replica_has_is_given_up() -> None:
         assert not first.trees.unreadable
         assert [first.get(key) for key in (1, 2, 3)] == [one(1, key) for key in (1, 2, 3)]
 
-    run(story)
+    run(scenario)
 
 
 def test_the_timer_does_it_too() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         await cluster.until(lambda: first.get(KEY) == b"")
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def test_it_stays_an_error_until_every_other_replica_has_said_so() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         silence(cluster, cluster.names[2])
         await cluster.repair(cluster.names[0])
@@ -78,11 +78,11 @@ def test_it_stays_an_error_until_every_other_replica_has_said_so() -> None:
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == b""
 
-    run(story)
+    run(scenario)
 
 
 def test_replicas_that_a_bucket_is_about_to_lose_are_asked_too() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         settled = cluster.layout
         fewer = ResizedBucket(BUCKET, 5, 3)
         moving = replace(settled, version=2, before=settled, step=COPYING, resized=(fewer,))
@@ -95,11 +95,11 @@ def test_replicas_that_a_bucket_is_about_to_lose_are_asked_too() -> None:
         await cluster.repair(next(name for name, side in cluster.sides.items() if side is first))
         assert first.get(KEY) == one(9, 9)
 
-    run(story, count=5)
+    run(scenario, count=5)
 
 
 def test_what_another_replica_cannot_read_either_is_not_nothing() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         second = cluster.sides[cluster.names[1]]
         second.put(KEY, one(9, 9))
@@ -109,12 +109,12 @@ def test_what_another_replica_cannot_read_either_is_not_nothing() -> None:
         assert first.get(KEY) is None
         assert second.get(KEY) is None
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("holder", [1, 2])
 def test_what_another_replica_has_is_brought_back(holder: int) -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         other = cluster.sides[cluster.names[holder]]
         other.put(KEY, one(9, 9))
@@ -122,7 +122,7 @@ def test_what_another_replica_has_is_brought_back(holder: int) -> None:
         assert first.get(KEY) == other.get(KEY) == one(9, 9)
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
 
-    run(story)
+    run(scenario)
 
 
 def test_it_is_brought_back_from_nodes_that_hints_wait_for_here() -> None:
@@ -130,7 +130,7 @@ def test_it_is_brought_back_from_nodes_that_hints_wait_for_here() -> None:
     wait for is left out of the timer's comparisons. All others are asked: each may have missed a write.
     """
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         cluster.hints.waiting = set(cluster.names)
         first = only_copy(cluster)
         for name, actor in zip(cluster.names[1:], (7, 8), strict=True):
@@ -139,14 +139,14 @@ def test_it_is_brought_back_from_nodes_that_hints_wait_for_here() -> None:
         assert first.get(KEY) == versions.merge(one(7, 9), one(8, 9))
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 @pytest.mark.parametrize("is_listed", [False, True])
 def test_an_older_set_in_its_place_does_not_end_the_search(is_listed: bool) -> None:
     """An old hint makes the key readable again; what has rotted is still with another replica alone."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         cluster.hints.waiting = set(cluster.names)
         first, second = (cluster.sides[name] for name in cluster.names[:2])
         for side in (first, second):
@@ -166,7 +166,7 @@ def test_an_older_set_in_its_place_does_not_end_the_search(is_listed: bool) -> N
         assert first.get(KEY) == versions.merge(one(8, 1), one(9, 9))
         assert not first.trees.unreadable
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def listen(cluster: ExchangeCluster, name: NodeId, hear: Callable[[], None]) -> None:
@@ -185,20 +185,20 @@ def listen(cluster: ExchangeCluster, name: NodeId, hear: Callable[[], None]) -> 
 def test_what_is_written_again_meanwhile_stays() -> None:
     """Here, after the others have said that they have nothing."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         listen(cluster, cluster.names[2], lambda: first.put(KEY, one(8, 8)))
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == one(8, 8)
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
 
-    run(story)
+    run(scenario)
 
 
 def test_the_same_is_not_nothing() -> None:
     """The others had the same as this node when they were asked, and then it rotted here."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         for side in cluster.sides.values():
             side.put(KEY, one(8, 1))
@@ -208,13 +208,13 @@ def test_the_same_is_not_nothing() -> None:
         assert first.get(KEY) is None
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 0
 
-    run(story)
+    run(scenario)
 
 
 def test_a_node_in_doubt_does_not_say_that_it_has_nothing() -> None:
     """It may have had the key."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         cluster.sides[cluster.names[1]].engine.doubtful = True
         await cluster.repair(cluster.names[0])
@@ -223,11 +223,11 @@ def test_a_node_in_doubt_does_not_say_that_it_has_nothing() -> None:
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == b""
 
-    run(story)
+    run(scenario)
 
 
 def test_what_the_disk_may_give_another_time_is_not_given_up() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         first.engine.refusing = True
         await cluster.repair(cluster.names[0])
@@ -236,13 +236,13 @@ def test_what_the_disk_may_give_another_time_is_not_given_up() -> None:
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == b""
 
-    run(story)
+    run(scenario)
 
 
 def test_who_does_not_answer_is_asked_once_in_a_round() -> None:
     """Each time would take a timeout, and there may be thousands of such records."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         for key in range(10, 30):
             first.put(key, one(9, key))
@@ -256,11 +256,11 @@ def test_who_does_not_answer_is_asked_once_in_a_round() -> None:
         await cluster.repair(cluster.names[0])
         assert cluster.services[cluster.names[0]].statistics().total.keys_given_up == 21
 
-    run(story)
+    run(scenario)
 
 
 def test_a_bug_does_not_end_the_timer(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         service = cluster.services[cluster.names[0]]
 
@@ -272,13 +272,13 @@ def test_a_bug_does_not_end_the_timer(monkeypatch: pytest.MonkeyPatch) -> None:
             await cluster.until(lambda: service.statistics().failures > 0)
         await cluster.until(lambda: first.get(KEY) == b"")
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def test_single_copies_are_not_given_up_and_no_others_are_kept_for_them() -> None:
     """Nobody else is expected to have a single copy; whose record it is the engine knows."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         first.buckets.set_properties(b"single", BucketProperties(n=1))
         first.put(KEY, one(9, 9), b"single")
@@ -291,11 +291,11 @@ def test_single_copies_are_not_given_up_and_no_others_are_kept_for_them() -> Non
         await cluster.repair(cluster.names[0])
         assert first.get(KEY, b"single") == b""
 
-    run(story)
+    run(scenario)
 
 
 def test_what_is_of_no_known_bucket_may_be_a_single_copy() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         first.buckets.set_properties(b"single", BucketProperties(n=1))
         first.engine.spaceless = True
@@ -305,11 +305,11 @@ def test_what_is_of_no_known_bucket_may_be_a_single_copy() -> None:
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == b""
 
-    run(story)
+    run(scenario)
 
 
 def test_a_full_disk_is_told_and_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         service = cluster.services[cluster.names[0]]
 
@@ -324,7 +324,7 @@ def test_a_full_disk_is_told_and_tried_again(monkeypatch: pytest.MonkeyPatch) ->
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) == b""
 
-    run(story)
+    run(scenario)
 
 
 def test_so_many_are_known_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -347,7 +347,7 @@ def test_a_node_in_doubt_first_gets_what_others_have_and_then_gives_up_the_rest(
     stayed an error on that node.
     """
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         last = cluster.sides[cluster.names[2]]
         cluster.sides[cluster.names[0]].fill([1, 2])
         cluster.sides[cluster.names[1]].fill([2, 3])
@@ -361,22 +361,22 @@ def test_a_node_in_doubt_first_gets_what_others_have_and_then_gives_up_the_rest(
         await cluster.repair(cluster.names[2])
         assert not last.engine.in_doubt
 
-    run(story)
+    run(scenario)
 
 
 def test_the_timer_of_a_node_in_doubt_compares_with_all() -> None:
     """Also with those whose part it would be to ask."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         last = cluster.sides[cluster.names[2]]
         last.engine.doubtful = True
         await cluster.until(lambda: not last.engine.in_doubt)
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def test_doubt_lasts_while_another_node_cannot_be_asked() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.sides[cluster.names[0]]
         first.engine.doubtful = True
         silence(cluster, cluster.names[2])
@@ -388,28 +388,28 @@ def test_doubt_lasts_while_another_node_cannot_be_asked() -> None:
         await cluster.repair(cluster.names[0])
         assert not first.engine.in_doubt
 
-    run(story)
+    run(scenario)
 
 
 def test_doubt_lasts_while_a_bucket_has_single_copies() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.sides[cluster.names[0]]
         first.engine.doubtful = True
         first.buckets.set_properties(b"single", BucketProperties(n=1))
         await cluster.repair(cluster.names[0])
         assert first.engine.in_doubt
 
-    run(story)
+    run(scenario)
 
 
 def test_nothing_is_given_up_of_single_keys_in_doubt() -> None:
     """Such a record may be readable after all, once the doubt has ended."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = only_copy(cluster)
         first.engine.doubtful = True
         cluster.on_call = lambda node: setattr(first.engine, "doubtful", True)
         await cluster.repair(cluster.names[0])
         assert first.get(KEY) is None
 
-    run(story)
+    run(scenario)

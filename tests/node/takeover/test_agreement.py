@@ -28,7 +28,7 @@ def view_of(name, layout, members):
 
 
 def coordinator(inputs):
-    return next((one for one in inputs.view.nodes if one not in inputs.demoted), inputs.view.nodes[0])
+    return next((node for node in inputs.view.nodes if node not in inputs.demoted), inputs.view.nodes[0])
 
 
 class Update:

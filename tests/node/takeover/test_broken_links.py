@@ -43,7 +43,7 @@ async def increments(nodes: Nodes, key: str, names: list[str]) -> list[bool]:
 def test_a_key_has_one_coordinator_while_links_are_broken(size, broken, serving):
     """Digits are positions in the key's preference list."""
 
-    async def story():
+    async def scenario():
         nodes = await started(size)
         order = nodes.preference(b"id")
         for first, second in broken.split():
@@ -53,14 +53,14 @@ def test_a_key_has_one_coordinator_while_links_are_broken(size, broken, serving)
         assert "".join(str(at) for at in range(size) if served[at]) == serving
         await nodes.close()
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(16))
 def test_no_number_comes_twice_in_a_random_connected_network(seed):
-    async def story():
+    async def scenario():
         rng, size = random.Random(seed), 4 + seed % 4
         nodes = await started(size, "abababa" if seed % 3 == 0 else "")
         names, share = rng.sample(nodes.names, size), rng.choice((0.3, 0.6, 1))
@@ -76,13 +76,13 @@ def test_no_number_comes_twice_in_a_random_connected_network(seed):
         await nodes.wait_until(nodes.are_all_in)
         await nodes.close()
 
-    run(story())
+    run(scenario())
 
 
 def test_an_update_is_applied_once_if_the_clients_node_reaches_only_a_write_quorum():
     words = "ZINCRBY", "k", 1, "m"
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             coordinator, other, entry = nodes.preference(b"k")
             await nodes.caller(entry)("SADIK.BUCKET", "SET", '{"r": 3}')
@@ -96,7 +96,7 @@ def test_an_update_is_applied_once_if_the_clients_node_reaches_only_a_write_quor
             assert sorted(map(float, replies)) == [2, 3]
             assert float(await nodes.caller(coordinator)("ZSCORE", "k", "m")) == 3
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_an_update_is_applied_once_if_the_clients_node_reaches_only_a_write_quor
 def test_a_command_whose_read_is_refused_says_whether_it_has_written(write, read, changed):
     creation = {"H": "HSET k f v", "S": "SADD k a"}.get(write[0], "SET k 1")
 
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             *primaries, entry = nodes.preference(b"k")
             await nodes.caller(entry)("SADIK.BUCKET", "SET", '{"r": 3, "pr": 3}')
@@ -125,4 +125,4 @@ def test_a_command_whose_read_is_refused_says_whether_it_has_written(write, read
             is_applied = await nodes.caller(entry)(*read.split()) == changed
             assert reply.text.endswith("may have been applied" if is_applied else "nothing was done")
 
-    run(story())
+    run(scenario())

@@ -97,18 +97,18 @@ async def prepared(nodes: Nodes, fast: str | None = None, age_s: float = 0.5) ->
     ("size", "fast"), [(3, None), (3, "n1"), (3, "n2"), pytest.param(5, "n1", marks=pytest.mark.deep)]
 )
 def test_updates_after_a_takeover_stay(size, fast, age_s):
-    async def story():
+    async def scenario():
         async with serving(size, "plain") as nodes:
             keys = await prepared(nodes, fast, age_s)
             await fail_updates(nodes, "n1", keys)
             await check_later_updates_stay(nodes, "n2", keys, "n1")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("fast", [None, "n2"])
 def test_updates_of_a_restarted_coordinator_outrank_those_of_its_substitute(fast):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             keys = await prepared(nodes, fast)
             await nodes.kill("n1")
@@ -117,11 +117,11 @@ def test_updates_of_a_restarted_coordinator_outrank_those_of_its_substitute(fast
             await nodes.wait_until(lambda: nodes.node("n3").routing.route(b"0", keys[0]) == "n1")
             await check_later_updates_stay(nodes, "n1", keys, "n2")
 
-    run(story())
+    run(scenario())
 
 
 def test_updates_after_a_layout_change_outrank_those_that_one_replica_has():
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             (key,) = nodes.keys_of(["n1", "n2"])
             await nodes.pass_s(7)
@@ -141,7 +141,7 @@ def test_updates_after_a_layout_change_outrank_those_that_one_replica_has():
             nodes.node("n2").store.merge_items([(failed.digest, failed.name, failed.stored)])
             assert await nodes.caller("n2")("GET", key) == "0b"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_updates_after_a_layout_change_outrank_those_that_one_replica_has():
     ],
 )
 def test_updates_after_a_takeover_lose_to_a_blind_write_that_was_in_flight(write, update, read):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1", "n2"])
             writer, client = nodes.caller("n1"), nodes.caller("n2")
@@ -171,7 +171,7 @@ def test_updates_after_a_takeover_lose_to_a_blind_write_that_was_in_flight(write
             assert await writer.take() in ([OK], [0])
             assert await done(client, commands(read, key)) == ["new"]
 
-    run(story())
+    run(scenario())
 
 
 def increment_only_at(nodes: Nodes, name: str, *, is_field: bool) -> None:
@@ -185,7 +185,7 @@ def increment_only_at(nodes: Nodes, name: str, *, is_field: bool) -> None:
 @pytest.mark.parametrize("gap_s", [0.02, 1], ids=["overlapping", "sequential"])
 @pytest.mark.parametrize(("count", "words"), [(3, ["INCR", b"k"]), (5, ["HINCRBY", b"k", "f", 1])])
 def test_a_failed_increment_on_one_replica_makes_no_number_repeat(count, words, gap_s):
-    async def story():
+    async def scenario():
         async with serving(count, "plain") as nodes:
             await nodes.wait_until(nodes.are_all_in)
             await done(nodes.caller("n1"), [words])
@@ -201,12 +201,12 @@ def test_a_failed_increment_on_one_replica_makes_no_number_repeat(count, words, 
             later = await done(nodes.caller(first), [words])
             assert await earlier + later == [3, 4]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("words", [["INCR", b"k"], ["HINCRBY", b"k", "f", 1]])
 def test_an_increment_does_not_count_a_later_one_that_has_overtaken_its_read(words):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.wait_until(nodes.are_all_in)
             await done(nodes.caller("n1"), [words])
@@ -225,11 +225,11 @@ def test_an_increment_does_not_count_a_later_one_that_has_overtaken_its_read(wor
             )
             assert await asyncio.gather(*calls) == [[3], [4]]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_late_response_does_not_change_an_increment_that_waits_in_a_pipeline():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.wait_until(nodes.are_all_in)
             await done(nodes.caller("n1"), [["INCR", b"k"]])
@@ -244,4 +244,4 @@ def test_a_late_response_does_not_change_an_increment_that_waits_in_a_pipeline()
             assert await done(nodes.caller(first), [["INCR", b"k"]]) == [3]
             assert await pipeline == [2, 1]
 
-    run(story())
+    run(scenario())

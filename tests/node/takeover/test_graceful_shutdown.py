@@ -39,7 +39,7 @@ async def drawn_over_a_stop(nodes: Nodes, step: Step, key: bytes, names: list[st
 @pytest.mark.parametrize(("size", "seed"), [(3, 1), (5, 2)])
 @pytest.mark.parametrize("kind", STEPS)
 def test_clients_of_other_nodes_draw_each_number_once(kind: str, size: int, seed: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(size, "plain", seed) as nodes:
             (key,) = nodes.keys_of(["n1"])
             if kind.endswith("pop"):
@@ -47,11 +47,11 @@ def test_clients_of_other_nodes_draw_each_number_once(kind: str, size: int, seed
             nodes.jitter(seed)
             check_each_once(await drawn_over_a_stop(nodes, STEPS[kind], key, nodes.names[1:]))
 
-    run(story())
+    run(scenario())
 
 
 def test_next_coordinator_begins_when_the_replicas_have_the_last_write() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(5, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
             _, *replicas, first, second = nodes.preference(key)
@@ -68,25 +68,25 @@ def test_next_coordinator_begins_when_the_replicas_have_the_last_write() -> None
             assert await writer.take() == [1]
             await stopping
 
-    run(story())
+    run(scenario())
 
 
 def test_write_that_needs_all_replicas_is_done_or_refused() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             assert not isinstance(await nodes.caller("n2")("SADIK.BUCKET", "SET", '{"w": 3}'), Error)
             (key,) = nodes.keys_of(["n2"])
             nodes.jitter(1)
             replies = await drawn_over_a_stop(nodes, alone("SET", "v"), key, ["n2", "n3"])
-            errors = {one.text for one in replies if one != OK}
+            errors = {reply.text for reply in replies if reply != OK}
             assert errors
             assert all("nothing was done" in text for text in errors), errors
 
-    run(story())
+    run(scenario())
 
 
 def test_node_is_not_ready_while_it_stops_and_coordinates_again_after_its_restart() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
             await nodes.node("n1").hand_over.begin()
@@ -96,11 +96,11 @@ def test_node_is_not_ready_while_it_stops_and_coordinates_again_after_its_restar
             await nodes.restart("n1")
             await nodes.wait_until(lambda: nodes.node("n2").routing.route(b"0", key) == "n1")
 
-    run(story())
+    run(scenario())
 
 
 def test_last_coordinator_of_a_key_goes_on_lending() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             client = nodes.caller("n2")
             assert not isinstance(await client("SADIK.BUCKET", "SET", '{"n": 1}'), Error)
@@ -113,12 +113,12 @@ def test_last_coordinator_of_a_key_goes_on_lending() -> None:
             await nodes.node("n1").hand_over.begin()
             assert await client("BLPOP", key, 1) == [key.decode(), "x"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("is_hanging", [False, True])
 def test_all_nodes_stop_at_once_within_their_time(is_hanging: bool) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             if is_hanging:
                 nodes.node("n3").peers._served_kinds[Kind.STOPPING] = lambda *arguments: None
@@ -126,4 +126,4 @@ def test_all_nodes_stop_at_once_within_their_time(is_hanging: bool) -> None:
             await asyncio.gather(*map(nodes.terminate, nodes.names[: 3 - is_hanging]))
             assert nodes.loop.time() - begun < (5.5 if is_hanging else 0.1)
 
-    run(story())
+    run(scenario())

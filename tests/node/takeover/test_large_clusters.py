@@ -29,7 +29,7 @@ def test_the_views_of_a_cluster_grow_no_faster_than_its_links(monkeypatch):
 
 @pytest.mark.parametrize(("dead", "is_damped"), [((2, 5), True), ((1, 2), False)])
 def test_a_node_that_keeps_stalling_stays_demoted_unless_a_key_has_no_other_primary(dead, is_damped):
-    async def story(bed):
+    async def scenario(bed):
         for number in dead:
             bed.nodes[number].kill()
         await bed.sleep(4)
@@ -43,4 +43,4 @@ def test_a_node_that_keeps_stalling_stays_demoted_unless_a_key_has_no_other_prim
             returns.append(stalling.name not in bed.demoted())
         assert returns == [not is_damped] * 4
 
-    measure(story, steady(nodes=8, zones=3))
+    measure(scenario, steady(nodes=8, zones=3))

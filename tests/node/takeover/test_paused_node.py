@@ -27,7 +27,7 @@ def play(story, size: int = 3) -> None:
     [("pause", 0.6, 3), ("pause", 3, 3), ("paused peer", 0.6, 3), ("paused peer", 3, 4), ("stall", 0.6, 4)],
 )
 def test_only_the_writes_of_clients_that_still_wait_are_run(fault, seconds, size, is_consistent):
-    async def story(bed):
+    async def scenario(bed):
         paused, peer = await coordinator_and_peer(bed, is_consistent=is_consistent)
         entry = paused if fault == "pause" else peer
         # Blind writes need no particular node.
@@ -57,12 +57,12 @@ def test_only_the_writes_of_clients_that_still_wait_are_run(fault, seconds, size
         for at, write in enumerate(writes):
             assert await ask(paused, f"EXISTS {{k}}{at}") == b":0\r\n", write
 
-    play(story, size)
+    play(scenario, size)
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
 def test_an_update_that_a_pause_interrupts_is_not_retried_for_a_client_that_has_left(is_forwarded):
-    async def story(bed):
+    async def scenario(bed):
         paused, peer = await coordinator_and_peer(bed)
         await bed.set_properties(r=3)
         for node in bed.nodes:
@@ -78,21 +78,21 @@ def test_an_update_that_a_pause_interrupts_is_not_retried_for_a_client_that_has_
         await bed.sleep(0.5)
         assert await ask(peer, "GET {k}") == b"$3\r\nnew\r\n"
 
-    play(story)
+    play(scenario)
 
 
 def test_a_client_that_closes_its_side_at_once_is_served_although_its_coordinator_pauses():
-    async def story(bed):
+    async def scenario(bed):
         paused, peer = await coordinator_and_peer(bed)
         paused.pause()
         asyncio.get_running_loop().call_later(0.6, paused.resume)
         assert await ask(peer, "INCR {k}\r\nGETSET {k} 5\r\nINCR {k}") == b":1\r\n$1\r\n1\r\n:6\r\n"
 
-    play(story)
+    play(scenario)
 
 
 def test_a_forwarded_transaction_that_stalls_its_coordinator_each_time_runs_once(monkeypatch):
-    async def story(bed):
+    async def scenario(bed):
         coordinator, peer = await coordinator_and_peer(bed)
         loop, prepare, stalls = asyncio.get_running_loop(), transactions.prepare, []
 
@@ -109,17 +109,17 @@ def test_a_forwarded_transaction_that_stalls_its_coordinator_each_time_runs_once
         assert stalls == [coordinator.name] * 2
         assert await ask(peer, "GET {k}") == b"$1\r\n1\r\n"
 
-    play(story)
+    play(scenario)
 
 
 def test_a_single_node_runs_all_input_after_a_pause():
-    async def story(bed):
+    async def scenario(bed):
         (node,) = bed.nodes
         node.pause()
         asyncio.get_running_loop().call_later(1, node.resume)
         assert await ask(node, "INCR k") == b":1\r\n"
 
-    play(story, 1)
+    play(scenario, 1)
 
 
 async def slow_cluster(bed):
@@ -135,7 +135,7 @@ async def slow_cluster(bed):
 @pytest.mark.parametrize("first", ["SET {k} 1", "GETSET {k} 1"])
 @pytest.mark.parametrize(("silence_s", "is_served"), [(0, True), (0.02, True), (0.28, False)])
 def test_a_timeout_on_slow_links_counts_from_the_last_input(first, silence_s, is_served):
-    async def story(bed):
+    async def scenario(bed):
         node = await slow_cluster(bed)
         reader, writer = await send(node, first)
         await bed.sleep(0.3 - silence_s)
@@ -146,11 +146,11 @@ def test_a_timeout_on_slow_links_counts_from_the_last_input(first, silence_s, is
         writer.close()
         assert await ask(node, "LLEN {k}list") == b":%d\r\n" % is_served
 
-    play(story)
+    play(scenario)
 
 
 def test_a_pipeline_longer_than_the_input_buffer_is_served_on_slow_links():
-    async def story(bed):
+    async def scenario(bed):
         reader, writer = await send(await slow_cluster(bed), "GETSET {k} 1")
         for _ in range(30):
             writer.write(b"SET {k} %s\r\n" % (b"v" * 50_000))
@@ -159,12 +159,12 @@ def test_a_pipeline_longer_than_the_input_buffer_is_served_on_slow_links():
         assert await reader.read() == b"$-1\r\n" + b"+OK\r\n" * 30
         writer.close()
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("is_consistent", [False, True])
 def test_a_client_that_sends_until_it_times_out_on_a_paused_coordinator_is_dropped(is_consistent):
-    async def story(bed):
+    async def scenario(bed):
         paused, peer = await coordinator_and_peer(bed, is_consistent=is_consistent)
         await ask(peer, "INCR {k}other")
         paused.pause()
@@ -177,4 +177,4 @@ def test_a_client_that_sends_until_it_times_out_on_a_paused_coordinator_is_dropp
         await bed.sleep(1)
         assert await ask(peer, "EXISTS {k}") == b":0\r\n"
 
-    play(story)
+    play(scenario)

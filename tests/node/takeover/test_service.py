@@ -52,7 +52,7 @@ def check_none_twice(drawn: list[Any], unknown_max: int) -> None:
 @pytest.mark.parametrize("bucket", ["plain", "exact"])
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_request_for_a_silent_coordinator_waits_a_tenth_of_a_second(bucket, size):
-    async def story():
+    async def scenario():
         async with serving(size, bucket) as nodes:
             first, second = nodes.keys_of(["n1"], 2)
             unlucky, client = nodes.caller("n2"), nodes.caller("n2")
@@ -68,11 +68,11 @@ def test_a_request_for_a_silent_coordinator_waits_a_tenth_of_a_second(bucket, si
             assert [one.get("passed_over") for one in shown[:2]] == ["it is not responding", None]
             assert "may have been applied" in (await unlucky.take())[0].text
 
-    run(story())
+    run(scenario())
 
 
 def test_a_request_that_was_held_back_goes_to_its_coordinator_if_that_answers_in_time():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
             clients = nodes.caller("n2"), nodes.caller("n2")
@@ -84,12 +84,12 @@ def test_a_request_that_was_held_back_goes_to_its_coordinator_if_that_answers_in
             assert [(await client.take())[0] for client in clients] == [1, 2]
             assert not nodes.is_demoted("n1")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("kind", UPDATES)
 def test_no_number_comes_twice_and_none_fails_when_the_coordinator_returns(kind):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
             await nodes.terminate("n1")
@@ -103,12 +103,12 @@ def test_no_number_comes_twice_and_none_fails_when_the_coordinator_returns(kind)
             check_each_once(await drawn_during(nodes, kind, key, ["n2", "n3"] * 2, restart))
             assert nodes.node("n2").routing.route(b"0", key) == "n1"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("updates", ["one", "spread"])
 def test_no_number_comes_twice_and_none_fails_when_a_bucket_changes_its_coordinators(updates):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             operator, route = nodes.caller("n3"), nodes.node("n3").routing.route
 
@@ -126,12 +126,12 @@ def test_no_number_comes_twice_and_none_fails_when_a_bucket_changes_its_coordina
             check_each_once(await drawn_during(nodes, "script", key, nodes.names * 2, change))
             assert route(b"0", key) != before
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("kind", ["incr", "script"])
 def test_no_number_comes_twice_and_none_fails_while_the_layout_changes(kind):
-    async def story():
+    async def scenario():
         async with serving(4, "plain") as nodes:
             (key,) = nodes.keys_of(["n4"])
             nodes.delay = lambda: 0.01
@@ -144,14 +144,14 @@ def test_no_number_comes_twice_and_none_fails_while_the_layout_changes(kind):
 
             check_each_once(await drawn_during(nodes, kind, key, nodes.names, leave))
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", ["incr", "script"])
 @pytest.mark.parametrize(("size", "cut"), [(3, ["n2"]), (3, ["n2", "n3"]), (5, ["n2", "n3", "n4", "n5"])])
 def test_no_number_comes_twice_while_links_of_the_coordinator_stall(size, cut, kind, seed):
-    async def story():
+    async def scenario():
         async with serving(size, "plain", seed) as nodes:
             (key,) = nodes.keys_of(["n1"])
             nodes.jitter(seed)
@@ -164,11 +164,11 @@ def test_no_number_comes_twice_while_links_of_the_coordinator_stall(size, cut, k
 
             check_none_twice(await drawn_during(nodes, kind, key, nodes.names, stall), unknown_max=size)
 
-    run(story())
+    run(scenario())
 
 
 def test_all_nodes_serve_while_one_link_is_broken_and_its_ends_stay_out():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             keys = [nodes.keys_of([name])[0] for name in nodes.names]
             await nodes.isolate("n1", "n2")
@@ -181,11 +181,11 @@ def test_all_nodes_serve_while_one_link_is_broken_and_its_ends_stay_out():
             await nodes.heal()
             await nodes.wait_until(nodes.are_all_in)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_is_cut_off_passes_over_nobody():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             nodes.cut("n1")
             assert isinstance(await nodes.caller("n1")("SET", "k", "v"), Error)
@@ -193,12 +193,12 @@ def test_a_node_that_is_cut_off_passes_over_nobody():
             await nodes.wait_until(nodes.are_all_in)
             assert nodes.node("n2").batches.routes.epochs == {"n1": 2}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("is_used", [False, True])
 def test_an_update_under_way_at_a_takeover_is_unknown_only_if_its_key_was_used(is_used):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             key, other = nodes.keys_of(["n1"], 2)
             former, client = nodes.caller("n1"), nodes.caller("n2")
@@ -212,11 +212,11 @@ def test_an_update_under_way_at_a_takeover_is_unknown_only_if_its_key_was_used(i
             assert "may have been applied" in reply.text if is_used else reply == 1
             assert await client("GET", key) == str(1 + is_used)
 
-    run(story())
+    run(scenario())
 
 
 def test_the_while_that_a_node_stays_out_doubles_with_each_relapse():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             whiles = []
             for _ in range(3):
@@ -228,11 +228,11 @@ def test_the_while_that_a_node_stays_out_doubles_with_each_relapse():
                 whiles.append(round(nodes.loop.time() - begun))
             assert whiles == [1, 2, 4]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_restarted_node_knows_who_was_passed_over():
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             await nodes.kill("n1")
             for name in ("n2", "n3"):
@@ -240,12 +240,12 @@ def test_a_restarted_node_knows_who_was_passed_over():
             node = await nodes.restart("n2", agreed=False)
             assert node.batches.routes.epochs == {"n1": 1, "n2": 1}
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("round_trip_s", [0.2, 1.5])
 def test_a_slow_link_makes_no_suspicion_once_it_is_measured(round_trip_s):
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             (key,) = nodes.keys_of(["n1"])
             nodes.delay = lambda: round_trip_s / 2
@@ -257,12 +257,12 @@ def test_a_slow_link_makes_no_suspicion_once_it_is_measured(round_trip_s):
                 await nodes.pass_s(0.7)
             assert nodes.node("n2").batches.routes.epochs == epochs
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("is_split", [False, True])
 def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_split):
-    async def story():
+    async def scenario():
         async with serving(5, "plain") as nodes:
             first, second, third, fallback, last = nodes.preference(b"k")
             await nodes.kill(first)
@@ -280,7 +280,7 @@ def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_s
             # A side of a split goes on by itself.
             assert isinstance(reply, int) if is_split else reply == 3
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -290,7 +290,7 @@ def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_s
 def test_no_fallback_updates_a_key_whose_primaries_other_nodes_still_reach(place, update, expected):
     """The fallback relays the update through a peer that has a link to the coordinator."""
 
-    async def story():
+    async def scenario():
         async with serving(7, "plain") as nodes:
             order, words = nodes.preference(b"lock"), (update[0], "lock", *update[1:])
             primaries, client = order[:3], nodes.caller(order[place])
@@ -305,4 +305,4 @@ def test_no_fallback_updates_a_key_whose_primaries_other_nodes_still_reach(place
             await nodes.pass_s(1)
             assert not isinstance(await client(*words), Error)
 
-    run(story())
+    run(scenario())

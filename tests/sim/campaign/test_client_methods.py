@@ -60,7 +60,9 @@ def recording(member, name, called):
 
 
 def test_seeds_draw_the_workloads_of_the_client():
-    drawn = {name for seed in range(1, 31) for one in draw_trial(seed).buckets for name in one.workloads}
+    drawn = {
+        name for seed in range(1, 31) for bucket in draw_trial(seed).buckets for name in bucket.workloads
+    }
     assert {"logins", "python calls"} <= drawn
 
 

@@ -31,7 +31,10 @@ NOT_DRAWN = {
 WITHOUT_EXAMPLE = {"flushdb": "flushes", "sadik.del": "documents"}
 """The commands that only another workload sends."""
 WRITING = {
-    row.name for one in COMMANDS.values() for row in (one, *one.by_word.values()) if "write" in row.flags
+    row.name
+    for command in COMMANDS.values()
+    for row in (command, *command.by_word.values())
+    if "write" in row.flags
 }
 
 
@@ -58,7 +61,7 @@ def buckets():
 
 
 def test_each_writing_command_is_drawn_or_has_a_reason():
-    drawn = {name_of(words) for one in EXAMPLES for words in commands_of(one.commands, "tag")}
+    drawn = {name_of(words) for example in EXAMPLES for words in commands_of(example.commands, "tag")}
     assert WRITING - drawn - WITHOUT_EXAMPLE.keys() == NOT_DRAWN.keys()
 
 

@@ -217,7 +217,7 @@ def found(history: History, invariant: str) -> list[Violation]:
 
 
 def invariants(violations: Iterable[Violation]) -> list[str]:
-    return sorted({one.invariant for one in violations})
+    return sorted({violation.invariant for violation in violations})
 
 
 def spoil_sets(history: History, node: str, change: Callable[[StoredSet], StoredSet | None]) -> None:
@@ -240,7 +240,7 @@ def settled_history(setup: Setup | None = None) -> History:
 def node_of(history: History, name: str) -> NodeEnd:
     """What one node holds at the end."""
     assert history.end
-    (one,) = [one for one in history.end.nodes if one.node == name]
+    (one,) = [node for node in history.end.nodes if node.node == name]
     return one
 
 
@@ -258,8 +258,10 @@ def with_siblings() -> tuple[ModelStore, History, dict[str, Operation]]:
 
 def held(*operations: Operation, entries: tuple[tuple[int, int], ...] = ()) -> StoredSet:
     """A stored set with the values of writes."""
-    values = [StoredValue(one.dots[0], one.value or b"", one.deletes) for one in operations]
-    return StoredSet(KEY, entries or tuple(sorted({one.dot for one in values})), tuple(values))
+    values = [
+        StoredValue(operation.dots[0], operation.value or b"", operation.deletes) for operation in operations
+    ]
+    return StoredSet(KEY, entries or tuple(sorted({value.dot for value in values})), tuple(values))
 
 
 def everywhere(history: History, stored: StoredSet) -> None:
@@ -268,4 +270,4 @@ def everywhere(history: History, stored: StoredSet) -> None:
         spoil_sets(history, node, lambda _: replace(stored))
     for read in history.operations:
         if read.session == 99:
-            read.values = tuple(Seen(one.value) for one in stored.values if not one.tombstone)
+            read.values = tuple(Seen(value.value) for value in stored.values if not value.tombstone)

@@ -27,15 +27,15 @@ def test_taking_a_live_value_from_one_replica_never_goes_unnoticed(
         (node, number)
         for node in history.end.nodes
         for number, stored in enumerate(node.sets)
-        if any(not one.tombstone and one.expires_at_ms < 0 for one in stored.values)
+        if any(not value.tombstone and value.expires_at_ms < 0 for value in stored.values)
     ]
     assume(places)
     node, number = data.draw(st.sampled_from(places))
     stored = node.sets[number]
-    live = [one for one in stored.values if not one.tombstone and one.expires_at_ms < 0]
+    live = [value for value in stored.values if not value.tombstone and value.expires_at_ms < 0]
     gone = data.draw(st.sampled_from(live))
     node.sets[number] = replace(
-        stored, values=tuple(one for one in stored.values if one != gone), encoded=b""
+        stored, values=tuple(value for value in stored.values if value != gone), encoded=b""
     )
     assert {"C1", "D2"} <= set(invariants(judge(history)))
 
@@ -47,7 +47,7 @@ def test_a_value_under_another_key_never_goes_unnoticed(
     store = ModelStore()
     run(store, steps)
     history = store.finish()
-    reads = [one for one in history.operations if one.values]
+    reads = [operation for operation in history.operations if operation.values]
     assume(reads)
     read: Any = data.draw(st.sampled_from(reads))
     read.values = (*read.values[1:], Seen(encode_value(1, 1, b"elsewhere")))

@@ -78,7 +78,7 @@ def mortal(ttl_ms: float = 1000.0, skew_ms: float = 0.0) -> tuple[ModelStore, Op
 
 
 def spoil_expiry(read: Operation, by_ms: int) -> None:
-    read.values = tuple(one._replace(expires_at_ms=one.expires_at_ms + by_ms) for one in read.values)
+    read.values = tuple(value._replace(expires_at_ms=value.expires_at_ms + by_ms) for value in read.values)
 
 
 @pytest.mark.parametrize("by_ms", [-100, 100])
@@ -99,12 +99,12 @@ def test_an_expiry_that_changes_is_reported() -> None:
 
 def test_a_value_that_lost_its_expiry_or_got_one_is_reported() -> None:
     store, _, read = mortal()
-    read.values = tuple(one._replace(expires_at_ms=-1) for one in read.values)
+    read.values = tuple(value._replace(expires_at_ms=-1) for value in read.values)
     assert found(store.history, "T4")
     store = ModelStore()
     store.write()
     read = store.read()
-    read.values = tuple(one._replace(expires_at_ms=2 << 40) for one in read.values)
+    read.values = tuple(value._replace(expires_at_ms=2 << 40) for value in read.values)
     assert found(store.history, "T4")
 
 

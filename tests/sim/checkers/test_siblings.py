@@ -40,7 +40,7 @@ def test_siblings_that_pile_up_under_two_writers_are_reported() -> None:
     for _ in range(5):
         writes.append(store.write(after=store.read()))
     read = store.read()
-    read.values = tuple(Seen(one.value or b"") for one in writes)
+    read.values = tuple(Seen(write.value or b"") for write in writes)
     assert found(store.history, "D4")
 
 

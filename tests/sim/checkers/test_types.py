@@ -61,7 +61,9 @@ SPLIT = Fault("split", 40, 60, ("n1",), ("n2",))
 def test_a_counter_is_the_sum_of_what_surely_counts_and_may(
     changes: tuple[TypedRequest, ...], sums: set[int]
 ) -> None:
-    shown = {one for one in range(130) if not judged(counters_add_up, *changes, counter(b"%d" % one))}
+    shown = {
+        number for number in range(130) if not judged(counters_add_up, *changes, counter(b"%d" % number))
+    }
     assert shown == sums
 
 
@@ -105,7 +107,7 @@ def test_a_remove_ends_what_it_has_seen() -> None:
 
 def test_the_newest_field_is_shown() -> None:
     fields = [change(at, "add", b"t2", b"e0", value=b"v%d" % at) for at in (1, 50)]
-    old, new = (change(FINAL_MS, "look", b"t2", shown=((b"e0", one.value),)) for one in fields)
+    old, new = (change(FINAL_MS, "look", b"t2", shown=((b"e0", field.value),)) for field in fields)
     assert judged(removes_cancel_observed_adds, *fields, old)
     assert not judged(removes_cancel_observed_adds, *fields, new)
     assert not judged(removes_cancel_observed_adds, *fields, old, skew_ms=30)
@@ -157,7 +159,7 @@ def test_a_member_is_new_once(key: bytes) -> None:
     def told(*answers: int) -> list[str]:
         return judged(
             add_replies_are_serializable,
-            *(change(1, "add", key, b"e0", value=b"1", told=one) for one in answers),
+            *(change(1, "add", key, b"e0", value=b"1", told=answer) for answer in answers),
         )
 
     assert [bool(told(*answers)) for answers in ((1,), (0, 1, 0))] == [False, False]

@@ -13,7 +13,7 @@ from tests.sim.machines import ask, client, play
 def test_every_change_that_is_drawn_is_one_that_its_key_takes() -> None:
     """And a look shows what the changes before it have made."""
 
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         one = client(cluster)
         made: dict[tuple[bytes, bytes], TypedRequest] = {}
         for verb in ("add", "add", "remove", "look"):
@@ -31,7 +31,7 @@ def test_every_change_that_is_drawn_is_one_that_its_key_takes() -> None:
             (look,) = [await ask(cluster, one, one.change(0, "look", key))]
             assert [value for _, value in look.shown] in ([], [b"0"])
 
-    play(Shape(nodes=1, n=1), story)
+    play(Shape(nodes=1, n=1), scenario)
 
 
 def test_increments_and_scores_of_one_run_are_different() -> None:

@@ -12,7 +12,7 @@ from tests.sim.machines import ask, client, play
 def test_what_is_written_with_a_context_replaces_what_was_read_and_without_one_stands_beside_it() -> None:
     """As with SADIK.PUT: the same reads, writes and deletes are in the history."""
 
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         one = client(cluster, HttpClient)
         seen = []
         for verb in ("forge", "rmw", "forge", "rmw", "delete"):
@@ -23,11 +23,11 @@ def test_what_is_written_with_a_context_replaces_what_was_read_and_without_one_s
             seen.append(len(read.values))
         assert seen == [1, 1, 2, 1, 0]
 
-    play(Shape(nodes=1, n=1), story, with_http=True)
+    play(Shape(nodes=1, n=1), scenario, with_http=True)
 
 
 def test_a_request_that_was_never_sent_is_refused_and_one_that_was_cut_off_is_of_unknown_outcome() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         (node,) = cluster.nodes.values()
         one = client(cluster, HttpClient)
         operations = one._journal.history.operations
@@ -35,13 +35,13 @@ def test_a_request_that_was_never_sent_is_refused_and_one_that_was_cut_off_is_of
         cluster.loop.call_later(0.5, node.kill)
         await ask(cluster, one, one.take(Step(0, 0, "put", (1,))))
         await ask(cluster, one, one.take(Step(0, 0, "put", (1,))))
-        assert [one.outcome for one in operations] == ["unknown", "refused"], operations
+        assert [operation.outcome for operation in operations] == ["unknown", "refused"], operations
 
-    play(Shape(nodes=1, n=1), story, with_http=True)
+    play(Shape(nodes=1, n=1), scenario, with_http=True)
 
 
 def test_an_error_is_told_with_its_code() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         cluster.nodes["n2"].kill()
         cluster.nodes["n3"].kill()
         await cluster.wait_until(cluster.is_agreed, "n1 is alone", 60)
@@ -51,4 +51,4 @@ def test_an_error_is_told_with_its_code() -> None:
         assert write.outcome == "refused"
         assert "1 of 2 replicas can be reached" in write.reason
 
-    play(Shape(nodes=3), story, with_http=True)
+    play(Shape(nodes=3), scenario, with_http=True)

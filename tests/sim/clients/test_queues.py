@@ -13,7 +13,7 @@ from tests.sim.machines import ask, client, play
 
 
 def test_each_verb_notes_the_jobs_of_its_answer() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         one = client(cluster)
 
         async def jobs(verb: str, place: int = 0) -> tuple[bytes, ...]:
@@ -28,7 +28,7 @@ def test_each_verb_notes_the_jobs_of_its_answer() -> None:
         assert [await jobs(verb) for verb in ("pop", "wait", "pop")] == [(job,) for job in pushed]
         assert [await jobs(verb) for verb in ("pop", "wait", "browse")] == [(), (), ()]
 
-    play(Shape(nodes=1, n=1), story)
+    play(Shape(nodes=1, n=1), scenario)
 
 
 def test_clients_with_sessions_use_queues_too() -> None:

@@ -21,11 +21,11 @@ def test_each_way_notes_its_replies():
     )
     assert result.clean, result.violations
     requests = result.history.exact
-    assert [one.replies for one in requests[:9]] == [
+    assert [request.replies for request in requests[:9]] == [
         *(None, ["x"], ["x"], [2, 1], [0], ["ERR no such key"], ["xy", None], [2, ["a", "b"]], None)
     ]
     assert (requests[3].watched, requests[4].commands) == (("{0}a", "x"), ("DELEX {0}a IFEQ x",))
-    assert {one.outcome for one in requests} == {"done"}
+    assert {request.outcome for request in requests} == {"done"}
 
 
 def test_a_silent_node_leaves_the_outcome_unknown_and_a_dead_one_refuses():

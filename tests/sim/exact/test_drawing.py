@@ -16,7 +16,9 @@ SEEDS = range(120)
 
 def test_plans_have_every_fault_and_every_way_and_survive_being_written_down():
     plans = [draw_plan(seed, "exact", operations=20) for seed in SEEDS]
-    assert {one.kind for plan in plans for one in plan.disturbances} == set(PROFILES["exact"].faults)
+    assert {disturbance.kind for plan in plans for disturbance in plan.disturbances} == set(
+        PROFILES["exact"].faults
+    )
     assert {step.way for plan in plans for step in plan.exact_steps} == set(get_args(Way))
     assert all(decode_plan(encode_plan(plan)) == plan for plan in plans)
 
@@ -24,9 +26,19 @@ def test_plans_have_every_fault_and_every_way_and_survive_being_written_down():
 def test_plans_stay_within_the_promise():
     for seed in SEEDS:
         plan = draw_plan(seed, "exact", operations=20)
-        kinds = {one.kind for one in plan.disturbances}
-        nodes_that_may_lose = {*plan.lost, *(one.nodes[0] for one in plan.disturbances if one.kind in LOSSES)}
-        sizes = [plan.shape.exact_n, *(one.copies for one in plan.rearrangements if one.action == "resize")]
+        kinds = {disturbance.kind for disturbance in plan.disturbances}
+        nodes_that_may_lose = {
+            *plan.lost,
+            *(disturbance.nodes[0] for disturbance in plan.disturbances if disturbance.kind in LOSSES),
+        }
+        sizes = [
+            plan.shape.exact_n,
+            *(
+                rearrangement.copies
+                for rearrangement in plan.rearrangements
+                if rearrangement.action == "resize"
+            ),
+        ]
         assert not nodes_that_may_lose or min(sizes) >= 3
         assert len(nodes_that_may_lose) <= 1 or not (plan.lost or kinds & {"flip", "eio"})
         for step in plan.exact_steps:

@@ -26,7 +26,9 @@ def test_a_second_node_loses_its_disk_only_when_the_voters_are_whole_again(secon
 
 def test_a_salvaged_partition_is_a_violation(monkeypatch):
     monkeypatch.setattr(oversight.StrongBucketChecks, "may_lose", lambda self, name: True)
-    assert "A2" in {one.invariant for one in run_plan(plan_of(WRITE, faults=wipes(0.5))).violations}
+    assert "A2" in {
+        violation.invariant for violation in run_plan(plan_of(WRITE, faults=wipes(0.5))).violations
+    }
 
 
 def test_replicas_that_differ_are_a_violation(monkeypatch):
@@ -35,7 +37,7 @@ def test_replicas_that_differ_are_a_violation(monkeypatch):
     monkeypatch.setattr(
         following.CopyReceiver, "_store", lambda self, stands: self._hard_state.adopt(None, (), stands)
     )
-    assert "A4" in {one.invariant for one in run_plan(plan).violations}
+    assert "A4" in {violation.invariant for violation in run_plan(plan).violations}
 
 
 @pytest.mark.parametrize("seed", [2, 3])

@@ -13,7 +13,7 @@ from tests.sim.machines import ask, client, play
 
 
 def test_replicas_differ_until_who_was_away_has_heard_of_it() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         away = cluster.nodes["n3"]
         away.kill()
         one = client(cluster)
@@ -30,22 +30,22 @@ def test_replicas_differ_until_who_was_away_has_heard_of_it() -> None:
         await cluster.wait_until(lambda: not cluster.hints(), "no hint is left", 60)
         assert cluster.is_ready()
 
-    play(Shape(nodes=3), story)
+    play(Shape(nodes=3), scenario)
 
 
 def test_a_node_that_never_comes_back_is_not_waited_for() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         cluster.nodes["n2"].kill()
         with pytest.raises(NotInTime, match=r"timed out after 3 s waiting until all serve"):
             await cluster.wait_until(cluster.is_ready, "all serve", 3)
         cluster.lost.append("n2")
         await cluster.wait_until(cluster.is_ready, "the others serve", 3)
 
-    play(Shape(nodes=3), story)
+    play(Shape(nodes=3), scenario)
 
 
 def test_a_key_is_held_by_the_first_nodes_of_its_order() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         one = client(cluster)
         await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
         await cluster.wait_until(lambda: not cluster.in_flight(), "all is written", 60)
@@ -54,7 +54,7 @@ def test_a_key_is_held_by_the_first_nodes_of_its_order() -> None:
         holders = {node.name for node in cluster.up() if b"k1" in cluster.stored_sets(node.node)}
         assert holders == set(order[:3])
 
-    play(Shape(nodes=4), story)
+    play(Shape(nodes=4), scenario)
 
 
 def test_disks_of_a_formed_cluster_are_copies() -> None:
@@ -80,7 +80,7 @@ def test_a_large_cluster_is_planned_once_and_builds_its_mesh_only_in_the_run(mon
         pairs.add(frozenset(stream.local[0] for stream in streams))
         return streams
 
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         assert not cluster.is_moving()
         assert not cluster.in_doubt()
         one = client(cluster)
@@ -93,4 +93,4 @@ def test_a_large_cluster_is_planned_once_and_builds_its_mesh_only_in_the_run(mon
     shape = Shape(nodes=LARGE_NODES, r=1, zones=3, placement=place)
     formed_disks(shape)
     assert (plans, len(pairs)) == ([LARGE_NODES], LARGE_NODES - 1)
-    play(shape, story)
+    play(shape, scenario)

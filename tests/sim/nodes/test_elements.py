@@ -11,7 +11,7 @@ SET = 1
 
 
 def test_elements_are_there_until_they_or_their_key_are_removed() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         (node,) = cluster.nodes.values()
         one = client(cluster)
 
@@ -27,4 +27,4 @@ def test_elements_are_there_until_they_or_their_key_are_removed() -> None:
         await ask(cluster, one, one.change(0, "reset", SET))
         assert shown() == []
 
-    play(Shape(nodes=1, n=1), story)
+    play(Shape(nodes=1, n=1), scenario)

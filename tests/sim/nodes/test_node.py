@@ -20,7 +20,7 @@ LAZY = Shape(nodes=1, n=1, sync="never")
 def test_a_killed_process_loses_nothing_that_it_wrote_and_a_machine_without_power_what_it_never_synced(
     power: bool, left: set[bytes]
 ) -> None:
-    async def story(cluster: SimCluster) -> set[bytes]:
+    async def scenario(cluster: SimCluster) -> set[bytes]:
         (node,) = cluster.nodes.values()
         one = client(cluster)
         await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
@@ -33,11 +33,11 @@ def test_a_killed_process_loses_nothing_that_it_wrote_and_a_machine_without_powe
         await cluster.wait_until(lambda: node.up, "it serves again", 60)
         return set(cluster.stored_sets(node.node))
 
-    assert play(LAZY, story) == left
+    assert play(LAZY, scenario) == left
 
 
 def test_a_node_that_cannot_open_its_disk_ends_and_says_why() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         (node,) = cluster.nodes.values()
         node.kill()
         node.disk.inject(Fault("lock", errno.EIO))
@@ -49,13 +49,13 @@ def test_a_node_that_cannot_open_its_disk_ends_and_says_why() -> None:
         await cluster.wait_until(lambda: node.up, "it serves again", 60)
         assert node.failure == ""
 
-    play(LAZY, story)
+    play(LAZY, scenario)
 
 
 def test_a_paused_node_answers_when_it_goes_on() -> None:
     """It is alive, and nobody is told anything."""
 
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         (node,) = cluster.nodes.values()
         one = client(cluster)
         node.pause()
@@ -66,13 +66,13 @@ def test_a_paused_node_answers_when_it_goes_on() -> None:
         assert read.outcome == "done"
         assert cluster.loop.now_s - began_s >= 0.2
 
-    play(LAZY, story)
+    play(LAZY, scenario)
 
 
 def test_a_wiped_disk_is_of_another_life() -> None:
     """Its node mints under an actor that it never had."""
 
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         node = cluster.nodes["n3"]
         node.kill()
         node.wipe()
@@ -80,4 +80,4 @@ def test_a_wiped_disk_is_of_another_life() -> None:
         await cluster.wait_until(cluster.is_ready, "it has joined again", 60)
         assert len(set(node.actors)) == 2
 
-    play(Shape(nodes=3), story)
+    play(Shape(nodes=3), scenario)

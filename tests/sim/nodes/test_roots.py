@@ -10,7 +10,7 @@ from tests.sim.machines import ask, client, play
 
 
 def test_a_tree_that_has_missed_a_write_has_another_root_than_its_data() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         node = cluster.nodes["n1"]
         one = client(cluster)
         trees = node.node.trees
@@ -24,4 +24,4 @@ def test_a_tree_that_has_missed_a_write_has_another_root_than_its_data() -> None
         await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
         assert sum(root.kept != root.rebuilt for root in merkle_roots(node.node)) == 1
 
-    play(Shape(nodes=3), story)
+    play(Shape(nodes=3), scenario)

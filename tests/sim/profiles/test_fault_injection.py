@@ -23,7 +23,7 @@ def test_each_failed_sync_is_on_record() -> None:
     result = run_plan(plan)
     assert result.clean, result.violations
     began_ms = result.history.runs[0].start_ms
-    failed = [one.start_ms - began_ms for one in result.history.faults if one.kind == "sync_failed"]
+    failed = [fault.start_ms - began_ms for fault in result.history.faults if fault.kind == "sync_failed"]
     assert [100 < failed[0] < 500, 700 < failed[1] < 1500] == [True, True], failed
 
 
@@ -40,7 +40,7 @@ def test_who_is_stopped_again_in_another_life_stays_so() -> None:
     result = run_plan(plan)
     assert result.clean, result.violations
     stopped = result.history.faults[-1]
-    seen = [one for one in result.history.suspicions if one.start_ms > stopped.start_ms]
+    seen = [suspicion for suspicion in result.history.suspicions if suspicion.start_ms > stopped.start_ms]
     assert stopped.kind == "pause"
     assert {one.by for one in seen if one.node == stopped.nodes[0]} == {*plan.shape.names} - {*stopped.nodes}
     assert all(one.end_ms >= stopped.end_ms for one in seen), seen

@@ -26,7 +26,7 @@ def test_a_cluster_whose_nodes_were_all_replaced_starts_again(power_cut: bool) -
     loop = VirtualLoop(random.Random("replaced"))
     shape = Shape(nodes=3)
 
-    async def story() -> None:
+    async def scenario() -> None:
         cluster = SimCluster(shape, loop, EventLog(loop.time), "replaced")
         nodes = list(cluster.nodes.values())
         await cluster.form()
@@ -48,7 +48,7 @@ def test_a_cluster_whose_nodes_were_all_replaced_starts_again(power_cut: bool) -
         await cluster.wait_until(lambda: nodes[0].node.members.view.up == (True,) * 3, "they serve", 60)
         assert [node.node.members.state.layout.version for node in nodes] == [2, 2, 2]
 
-    run(story(), lambda: loop)
+    run(scenario(), lambda: loop)
 
 
 BUCKETS = 10_000
@@ -58,7 +58,7 @@ def test_a_node_comes_back_to_a_cluster_of_many_buckets() -> None:
     """10,000 of 65,536 buckets, with names as long as they may be, and --set-bytes-max 512KiB (``Shape``)."""
     loop = VirtualLoop(random.Random("frames"))
 
-    async def story() -> None:
+    async def scenario() -> None:
         cluster = SimCluster(Shape(nodes=3), loop, EventLog(loop.time), "frames")
         await cluster.form()
         first, _, third = cluster.nodes.values()
@@ -70,14 +70,14 @@ def test_a_node_comes_back_to_a_cluster_of_many_buckets() -> None:
         await cluster.wait_until(lambda: all(first.node.members.view.up), "it is up", 60)
         await cluster.wait_until(lambda: len(third.node.buckets.names()) >= BUCKETS, "it knows them", 60)
 
-    run(story(), lambda: loop)
+    run(scenario(), lambda: loop)
 
 
 def test_a_value_that_others_do_not_take_yet_breaks_no_links() -> None:
     loop = VirtualLoop(random.Random("limits"))
     shape = Shape(nodes=3)
 
-    async def story() -> int:
+    async def scenario() -> int:
         cluster = SimCluster(shape, loop, EventLog(loop.time), "limits")
         await cluster.form()
         first, second, _third = cluster.nodes.values()
@@ -100,7 +100,7 @@ def test_a_value_that_others_do_not_take_yet_breaks_no_links() -> None:
         await asyncio.sleep(60)
         return sum(one.reconnects for one in second.node.transport.statistics()) - before
 
-    breaks = run(story(), lambda: loop)
+    breaks = run(scenario(), lambda: loop)
     assert breaks == 0
 
 
@@ -112,7 +112,7 @@ def test_changes_fit_the_layout_that_the_ones_before_make() -> None:
         changes = draw_rearrangements(random.Random(seed), 4, shape, 4.0, ())
         inside = set(range(shape.nodes))
         assert 1 <= len(changes) <= 4
-        assert sum(one.action == "leave" for one in changes) <= shape.nodes - shape.replicas
+        assert sum(change.action == "leave" for change in changes) <= shape.nodes - shape.replicas
         for one in changes:
             seen.add(one.action)
             assert 0 < one.at_s < 4
@@ -144,12 +144,12 @@ def test_operators_are_answered_and_the_layout_follows() -> None:
         Rearrangement(2.5, "leave", 0, asked=5),
     )
     assert result.violations == []
-    assert [(one.by, one.outcome) for one in result.history.layout_changes] == [
+    assert [(change.by, change.outcome) for change in result.history.layout_changes] == [
         ("n3", "done"),
         ("n6", "done"),
     ]
     assert result.history.end
-    assert {one.members for one in result.history.end.nodes} == {("n2", "n3", "n4", "n5")}
+    assert {node.members for node in result.history.end.nodes} == {("n2", "n3", "n4", "n5")}
 
 
 def test_an_operator_who_is_refused_is_told_why() -> None:

@@ -18,13 +18,13 @@ def test_a_failing_plan_is_shrunk_to_what_makes_it_fail() -> None:
     plan = next(
         plan
         for plan in (draw_plan(seed) for seed in range(1000))
-        if len({one.kind for one in plan.disturbances}) > 3
-        and any(one.kind == "power_cut" for one in plan.disturbances)
+        if len({disturbance.kind for disturbance in plan.disturbances}) > 3
+        and any(disturbance.kind == "power_cut" for disturbance in plan.disturbances)
     )
     template = run_plan(replace(plan, steps=(), disturbances=()))
 
     def fake(candidate: Plan) -> Result:
-        fails = any(one.kind == "power_cut" for one in candidate.disturbances) and any(
+        fails = any(disturbance.kind == "power_cut" for disturbance in candidate.disturbances) and any(
             step.client == 2 for step in candidate.steps
         )
         return replace(template, violations=[Violation("D2", "made up")] if fails else [])
@@ -49,11 +49,11 @@ def test_changes_that_do_not_matter_are_left_out(needed: str) -> None:
     template = run_plan(replace(plan, steps=(), disturbances=(), rearrangements=()))
 
     def fake(candidate: Plan) -> Result:
-        fails = any(one.action == needed for one in candidate.rearrangements)
+        fails = any(rearrangement.action == needed for rearrangement in candidate.rearrangements)
         return replace(template, violations=[Violation("D2", "made up")] if fails else [])
 
     small = PlanShrinker(plan, run=fake).shrink()
-    assert [one.action for one in small.rearrangements] == [needed]
+    assert [rearrangement.action for rearrangement in small.rearrangements] == [needed]
     # Who leaves needs a node more than there are replicas, and who joins a spare.
     assert (small.shape.nodes, small.shape.spares) == {"join": (3, 1), "leave": (4, 0)}[needed]
     (left,) = small.rearrangements

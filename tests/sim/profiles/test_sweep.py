@@ -21,7 +21,10 @@ def report(summary: CampaignSummary, options: CampaignOptions) -> str:
     """What has failed, and how to see it."""
     lines = []
     for result in summary.failed:
-        lines += [replay_command(result.seed, options), *(f"  {one}" for one in result.violations)]
+        lines += [
+            replay_command(result.seed, options),
+            *(f"  {violation}" for violation in result.violations),
+        ]
     lines += [f"{replay_command(seed, options)}: not the same twice" for seed in summary.mismatches]
     return "\n".join(lines)
 

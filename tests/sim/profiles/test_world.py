@@ -26,6 +26,6 @@ def test_only_a_disk_that_is_full_excuses_an_end_for_want_of_room(
     monkeypatch.setattr("sadik.sim.profiles.fault_injection.SimFiles", tiny)
     faults = (Disturbance("wiped", 0.4, 0.2, (0,)), Disturbance("full", full_s, 0.2, (0,)))
     plan = replace(draw_plan(1, "disks"), steps=(), disturbances=faults, sessions=0, lost=())
-    violations = [(one.invariant, one.text) for one in run_plan(plan).violations]
+    violations = [(violation.invariant, violation.text) for violation in run_plan(plan).violations]
     told = [text for invariant, text in violations if invariant == "X" and "n1 exited unexpectedly" in text]
     assert (not told) is excused, violations

@@ -30,13 +30,13 @@ class Nodes(AsyncExitStack):
 def simulated(test):
     """Turn ``async def test(world, nodes, ...)`` into a test that runs seed 1."""
 
-    async def story(world, arguments):
+    async def scenario(world, arguments):
         async with Nodes() as nodes:
             await test(world, nodes, **arguments)
 
     @wraps(test)
     def run(**arguments):
-        simulate(lambda world: story(world, arguments))
+        simulate(lambda world: scenario(world, arguments))
 
     signature = inspect.signature(test)
     run.__signature__ = signature.replace(parameters=[*signature.parameters.values()][2:])

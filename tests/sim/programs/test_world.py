@@ -126,14 +126,14 @@ def test_three_processes_keep_their_addresses_and_crash_with_their_nodes(peer, a
             counts.append(len((await node.get(b"starts")).values))
             await asyncio.Event().wait()
 
-    async def story(world):
+    async def scenario(world):
         for number in range(3):
             world.start(f"n{number}", partial(service, number))
         await asyncio.sleep(10)
         await world.restart("n0")
         await asyncio.sleep(10)
 
-    simulate(story)
+    simulate(scenario)
     assert counts[3:] == [4]
 
 
@@ -146,7 +146,7 @@ def test_programs_reach_each_other_by_the_names_of_their_machines():
         await asyncio.start_server(greet, "0.0.0.0", 80)
         await asyncio.Event().wait()
 
-    async def story(world):
+    async def scenario(world):
         answer = asyncio.get_running_loop().create_future()
 
         async def client():
@@ -160,7 +160,7 @@ def test_programs_reach_each_other_by_the_names_of_their_machines():
         world.start("client", client, site="nyc")
         return await answer
 
-    assert simulate(story, rtt_ms=100) == (b"hello, client\n", 1.2)
+    assert simulate(scenario, rtt_ms=100) == (b"hello, client\n", 1.2)
 
 
 @simulated
@@ -190,12 +190,12 @@ async def test_random_faults_are_over_after_their_block(world, nodes):
     ],
 )
 def test_what_cannot_be_simulated_is_refused(misdeed, text):
-    async def story(world):
+    async def scenario(world):
         with suppress(Exception):
             await misdeed()
 
     with pytest.raises(SimulationError, match=text):
-        simulate(story)
+        simulate(scenario)
 
 
 @pytest.mark.parametrize(
@@ -205,26 +205,26 @@ def test_an_error_that_the_story_does_not_await_fails_the_run(start):
     async def work():
         raise KeyError("lost")
 
-    async def story(world):
+    async def scenario(world):
         start(world, work)
         await asyncio.sleep(5)
 
     with pytest.raises(KeyError, match="lost") as failure:
-        simulate(story, seed=9)
+        simulate(scenario, seed=9)
     assert "story with seed=9, after 0.000 s" in failure.value.__notes__[-1]
 
 
 def test_a_simulation_runs_inside_an_event_loop_and_seeds_the_random_module():
     """A notebook's cells run in an event loop."""
 
-    async def story(world):
+    async def scenario(world):
         async with open_node("a", partitions=16) as node:
             await node.put(b"key", b"%d" % random.getrandbits(32))
             return (await node.get(b"key")).values
 
     async def cell():
         state = random.getstate()
-        results = [simulate(story, seed=seed) for seed in (1, 1, 2)]
+        results = [simulate(scenario, seed=seed) for seed in (1, 1, 2)]
         assert random.getstate() == state
         await asyncio.sleep(0)
         return results
@@ -234,13 +234,13 @@ def test_a_simulation_runs_inside_an_event_loop_and_seeds_the_random_module():
 
 
 def test_wrong_arguments_are_named():
-    async def story(world):
+    async def scenario(world):
         pass
 
     for arguments, options, text in (
-        ([story(None)], {}, "not story()"),
-        ([story], {"seed": "7"}, "seed must be an integer"),
-        ([story], {"rtt_ms": -1}, "rtt_ms must be"),
+        ([scenario(None)], {}, "not story()"),
+        ([scenario], {"seed": "7"}, "seed must be an integer"),
+        ([scenario], {"rtt_ms": -1}, "rtt_ms must be"),
     ):
         with pytest.raises(InvalidRequest, match=text):
             simulate(*arguments, **options)

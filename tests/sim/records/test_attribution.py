@@ -25,7 +25,7 @@ def filled(witness: Witness, *operations: Operation) -> list[tuple[bytes | None,
     history = History()
     history.operations.extend(operations)
     fill_in_dots(history, witness)
-    return [(one.base, one.value, one.dots) for one in operations]
+    return [(operation.base, operation.value, operation.dots) for operation in operations]
 
 
 def test_an_update_is_made_of_what_was_there():

@@ -12,7 +12,7 @@ from tests.sim.machines import play
 
 
 def test_a_layout_counts_until_no_node_acts_by_it() -> None:
-    async def story(cluster: SimCluster) -> None:
+    async def scenario(cluster: SimCluster) -> None:
         placements = LayoutTracker(cluster, lambda: true_ms(cluster.loop))
         began_ms = true_ms(cluster.loop)
         placements.look()
@@ -30,4 +30,4 @@ def test_a_layout_counts_until_no_node_acts_by_it() -> None:
             {"n2", "n3", "n4"},
         ]
 
-    play(Shape(nodes=3, spares=1), story)
+    play(Shape(nodes=3, spares=1), scenario)

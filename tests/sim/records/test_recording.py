@@ -21,21 +21,21 @@ def recorded(story, **shape) -> History:
 
 
 def test_a_write_has_its_messages_and_leaves_a_version_at_each_node() -> None:
-    async def story(bed: Testbed) -> None:
+    async def scenario(bed: Testbed) -> None:
         await bed.set_properties(r=1, w=3)
         client = bed.client(node=0)
         await client.open()
         await client.set(b"cart", 2)
         await client.get(b"cart")
 
-    history = recorded(story)
+    history = recorded(scenario)
     write, read = history.operations
     assert (history.setup.r, history.setup.w) == (1, 3)
     assert (write.kind, write.node, write.outcome, read.values[0].value) == ("blind", "n1", "done", b"0.")
     way = [
-        (one.kind, round(one.sent_ms - write.start_ms), round(one.arrived_ms - write.start_ms))
-        for one in history.messages
-        if one.keys == ("cart",) and one.sent_ms < write.end_ms
+        (message.kind, round(message.sent_ms - write.start_ms), round(message.arrived_ms - write.start_ms))
+        for message in history.messages
+        if message.keys == ("cart",) and message.sent_ms < write.end_ms
     ]
     assert way == [
         ("request", 0, 1),
@@ -48,7 +48,7 @@ def test_a_write_has_its_messages_and_leaves_a_version_at_each_node() -> None:
 
 
 def test_a_message_arrives_after_a_cut_or_never_and_a_wiped_node_holds_nothing() -> None:
-    async def story(bed: Testbed) -> None:
+    async def scenario(bed: Testbed) -> None:
         await bed.set_properties(w=1)
         client = bed.client(node=0)
         await client.set(b"cart", 2000)
@@ -62,23 +62,27 @@ def test_a_message_arrives_after_a_cut_or_never_and_a_wiped_node_holds_nothing()
         await bed.start(bed.nodes[2])
         await bed.sleep(3)
 
-    history = recorded(story, zones=3)
+    history = recorded(scenario, zones=3)
     split, _, crash = history.faults
     assert (split.nodes, split.others, crash.kind, crash.nodes) == (("n2", "n3"), ("n1",), "crash", ("n3",))
     assert split.end_ms == crash.end_ms == pytest.approx(crash.start_ms + 300)
-    during = {one.receiver: one for one in history.messages if split.start_ms < one.sent_ms < split.end_ms}
+    during = {
+        message.receiver: message
+        for message in history.messages
+        if split.start_ms < message.sent_ms < split.end_ms
+    }
     assert during["n2"].arrived_ms > split.end_ms
     assert during["n3"].arrived_ms == -1
     assert [len(one.values) for one in history.holdings if one.node == "n3"] == [1, 0, 1]
 
 
 def test_recording_changes_no_latency() -> None:
-    async def story(bed: Testbed) -> list[float]:
+    async def scenario(bed: Testbed) -> list[float]:
         return (await bed.load(Mixed(), per_s=100, seconds=1, clients=5)).writes.times_ms
 
-    plain = measure(story, steady(nodes=3))
+    plain = measure(scenario, steady(nodes=3))
     with recording():
-        assert measure(story, steady(nodes=3)) == plain
+        assert measure(scenario, steady(nodes=3)) == plain
 
 
 @pytest.mark.parametrize(("seed", "profile"), [(1, "default"), (2, "disks"), (3, "types"), (4, "sites")])
@@ -89,21 +93,27 @@ def test_recording_changes_no_seed(seed: int, profile: str) -> None:
     history = decode_lines(encode_run(result.history).splitlines(keepends=True))
     assert history.operations == plain.history.operations
     assert history.holdings
-    assert all(one.arrived_ms == -1 or one.arrived_ms >= one.sent_ms for one in history.messages)
-    assert sum(one.arrived_ms > 0 for one in history.messages) > len(history.messages) / 2
+    assert all(
+        message.arrived_ms == -1 or message.arrived_ms >= message.sent_ms for message in history.messages
+    )
+    assert sum(message.arrived_ms > 0 for message in history.messages) > len(history.messages) / 2
 
 
 def test_writes_between_sites_are_told_though_they_are_compressed_and_passed_on() -> None:
-    async def story(bed: Testbed) -> None:
+    async def scenario(bed: Testbed) -> None:
         await bed.set_properties(n=4, w=4)
         await bed.sleep(5)
         await bed.client(node=0).ask(b"cart", b"SET", b"cart", b"milk" * 500)
 
     with recording() as histories:
         far, near = Constant(40), Constant(1)
-        measure(story, steady(nodes=4, zones=2, sync="never"), link=[[near, far], [far, near]])
-    told = [(one.sender, one.receiver, one.kind) for one in histories[0].messages if one.keys == ("cart",)]
+        measure(scenario, steady(nodes=4, zones=2, sync="never"), link=[[near, far], [far, near]])
+    told = [
+        (message.sender, message.receiver, message.kind)
+        for message in histories[0].messages
+        if message.keys == ("cart",)
+    ]
     (relay,) = [receiver for _, receiver, kind in told if kind == "SPREAD"]
     (other,) = {"n2", "n4"} - {relay}
     assert {(relay, other, "PASSED"), (relay, "n1", "SETS reply"), (other, "n1", "SETS reply")} <= set(told)
-    assert "COMPRESSED" not in {one.kind for one in histories[0].messages}
+    assert "COMPRESSED" not in {message.kind for message in histories[0].messages}

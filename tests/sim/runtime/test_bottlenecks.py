@@ -58,7 +58,7 @@ def test_a_loss_costs_a_round_trip_and_the_time_until_it_is_noticed(pause_s: flo
 def test_a_write_waits_for_the_copies_that_share_its_link(sites: int, w: int, copies: int) -> None:
     """A copy of 50,000 bytes takes 41 ms at 10 Mbit/s. The link of the client has no limit."""
 
-    async def story(bed: Testbed) -> list[float]:
+    async def scenario(bed: Testbed) -> list[float]:
         await bed.set_properties(w=w)
         told = Load()
         client = bed.client(told, node=0)
@@ -69,5 +69,5 @@ def test_a_write_waits_for_the_copies_that_share_its_link(sites: int, w: int, co
             await bed.sleep(1)
         return told.writes.times_ms
 
-    times_ms = measure(story, steady(nodes=3, zones=sites, sync="never"), link=Constant(0.1))
+    times_ms = measure(scenario, steady(nodes=3, zones=sites, sync="never"), link=Constant(0.1))
     assert times_ms == pytest.approx([41.5 * copies, 0], abs=1.5)

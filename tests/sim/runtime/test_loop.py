@@ -16,7 +16,7 @@ from sadik.sim.runtime.loop import START_S, Process, SimulationError, VirtualLoo
 
 
 def test_time_goes_on_only_while_nobody_has_anything_to_do() -> None:
-    async def story() -> float:
+    async def scenario() -> float:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(3600)
         assert loop.time() == START_S + 3600
@@ -24,18 +24,18 @@ def test_time_goes_on_only_while_nobody_has_anything_to_do() -> None:
             await asyncio.sleep(0)
         return loop.time()
 
-    assert run(story()) == START_S + 3600
+    assert run(scenario()) == START_S + 3600
 
 
 def test_within_a_process_callbacks_run_in_the_order_in_which_they_became_ready() -> None:
-    async def story() -> list[int]:
+    async def scenario() -> list[int]:
         found: list[int] = []
         for number in range(50):
             asyncio.get_running_loop().call_soon(found.append, number)
         await asyncio.sleep(0.1)
         return found
 
-    assert run(story()) == list(range(50))
+    assert run(scenario()) == list(range(50))
 
 
 def _turns(seed: int) -> list[str]:
@@ -46,14 +46,14 @@ def _turns(seed: int) -> list[str]:
             found.append(name)
             await asyncio.sleep(0)
 
-    async def story() -> list[str]:
+    async def scenario() -> list[str]:
         found: list[str] = []
         for name in "abc":
             loop.spawn(Process(name), work(found, name))
         await asyncio.sleep(1)
         return found
 
-    return run(story(), lambda: loop)
+    return run(scenario(), lambda: loop)
 
 
 def test_between_processes_the_seed_chooses() -> None:
@@ -73,7 +73,7 @@ def test_a_killed_process_runs_nothing_any_more_not_even_its_cleanup() -> None:
         finally:
             found.append("cleaned up")
 
-    async def story() -> list[str]:
+    async def scenario() -> list[str]:
         process = Process("victim")
         loop.spawn(process, victim())
         await asyncio.sleep(1)
@@ -81,7 +81,7 @@ def test_a_killed_process_runs_nothing_any_more_not_even_its_cleanup() -> None:
         await asyncio.sleep(10)
         return list(found)
 
-    assert run(story(), lambda: loop) == []
+    assert run(scenario(), lambda: loop) == []
 
 
 def test_a_task_that_is_killed_before_it_starts_leaves_no_unawaited_coroutine() -> None:
@@ -90,12 +90,12 @@ def test_a_task_that_is_killed_before_it_starts_leaves_no_unawaited_coroutine() 
     async def reply(outcome) -> None:
         await outcome
 
-    async def story() -> None:
+    async def scenario() -> None:
         process = Process("victim")
         loop.spawn(process, reply(handler))
         loop.kill(process)
 
-    run(story(), lambda: loop)
+    run(scenario(), lambda: loop)
     assert inspect.getcoroutinestate(handler) == inspect.CORO_CLOSED
 
 
@@ -106,7 +106,7 @@ def test_a_paused_process_does_later_what_was_due_meanwhile() -> None:
         await asyncio.sleep(2)
         return loop.time()
 
-    async def story() -> float:
+    async def scenario() -> float:
         process = Process("sleeper")
         task = loop.spawn(process, sleeper())
         await asyncio.sleep(1)
@@ -116,38 +116,38 @@ def test_a_paused_process_does_later_what_was_due_meanwhile() -> None:
         loop.resume(process)
         return await task
 
-    assert run(story(), lambda: loop) == START_S + 6
+    assert run(scenario(), lambda: loop) == START_S + 6
 
 
 def test_sets_of_tasks_have_an_order_that_no_address_decides() -> None:
-    async def story() -> list[str]:
+    async def scenario() -> list[str]:
         tasks = [asyncio.create_task(asyncio.sleep(1), name=str(number)) for number in range(20)]
         done, _ = await asyncio.wait(tasks)
         return [task.get_name() for task in done]
 
     kept = [object() for _ in range(1000)]
-    first = run(story())
+    first = run(scenario())
     del kept[::3]
-    assert run(story()) == first
+    assert run(scenario()) == first
 
 
 def test_waiting_for_ever_is_an_error() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         await asyncio.get_running_loop().create_future()
 
     with pytest.raises(SimulationError, match="deadlock: all tasks are waiting"):
-        run(story())
+        run(scenario())
 
 
 def test_going_round_without_time_going_on_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sadik.sim.runtime.scheduler.RUNAWAY_TURNS", 1000)
 
-    async def story() -> None:
+    async def scenario() -> None:
         for _ in range(2000):
             await asyncio.sleep(0)
 
     with pytest.raises(SimulationError, match="livelock at virtual time"):
-        run(story())
+        run(scenario())
 
 
 def test_threads_and_sockets_are_errors() -> None:
@@ -179,7 +179,7 @@ def test_threads_and_sockets_are_errors() -> None:
 def test_error_on_its_way_to_a_task_is_not_reported_when_the_task_dies(caplog):
     """The task would have taken it, so no code has overlooked it."""
 
-    async def story():
+    async def scenario():
         loop, process = asyncio.get_running_loop(), Process("waiter")
         answer = loop.create_future()
 
@@ -191,7 +191,7 @@ def test_error_on_its_way_to_a_task_is_not_reported_when_the_task_dies(caplog):
         loop.pause(process)
         answer.set_exception(OSError("no answer"))
 
-    run(story())
+    run(scenario())
     gc.collect()
     assert "never retrieved" not in caplog.text
 
@@ -211,9 +211,9 @@ def test_a_simulation_runs_inside_a_running_loop_and_restores_it() -> None:
 
 
 def test_other_threads_may_open_sockets_during_a_simulation() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         threads.submit(socket.socket).result().close()
 
     with ThreadPoolExecutor(1) as threads:
         threads.submit(int).result()
-        run(story())
+        run(scenario())

@@ -11,7 +11,7 @@ from tests.sim.hosts import A, B, Hosts, Peer, hosts
 
 
 def test_bytes_arrive_in_order_whatever_the_weather() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         sent = b""
         for number in range(500):
@@ -22,11 +22,11 @@ def test_bytes_arrive_in_order_whatever_the_weather() -> None:
         assert far.data == sent
         assert far.pieces > 10
 
-    hosts(story, LinkConditions(latency_s=0.01, slow=0.001, bytes_per_s=1e5, torn=0.5))
+    hosts(scenario, LinkConditions(latency_s=0.01, slow=0.001, bytes_per_s=1e5, torn=0.5))
 
 
 def test_bandwidth_takes_time() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         near.transport.write(bytes(100_000))
         await asyncio.sleep(9)
@@ -34,13 +34,13 @@ def test_bandwidth_takes_time() -> None:
         await asyncio.sleep(2)
         assert len(far.data) == 100_000
 
-    hosts(story, LinkConditions(latency_s=0.001, bytes_per_s=1e4, torn=0))
+    hosts(scenario, LinkConditions(latency_s=0.001, bytes_per_s=1e4, torn=0))
 
 
 def test_queued_bytes_do_not_block_a_path_after_its_bandwidth_returns() -> None:
     """Otherwise a thin link would outlast its fault, and the campaign would blame the cluster."""
 
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         sent = bytes(range(250)) * 800
         one.network.set_bandwidth(A, B, 4000)
@@ -55,11 +55,11 @@ def test_queued_bytes_do_not_block_a_path_after_its_bandwidth_returns() -> None:
         await asyncio.sleep(0.15)
         assert far.data == sent + b"later"
 
-    hosts(story, LinkConditions(latency_s=0.001, torn=0))
+    hosts(scenario, LinkConditions(latency_s=0.001, torn=0))
 
 
 def test_a_closed_path_holds_bytes_back_and_breaks_nothing() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         one.network.close_path(A, B)
         near.transport.write(b"there")
@@ -72,11 +72,11 @@ def test_a_closed_path_holds_bytes_back_and_breaks_nothing() -> None:
         assert far.data == b"there"
         assert not near.lost + far.lost
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_nobody_connects_over_a_closed_path_and_the_attempt_goes_on() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         one.network.close_path(B, A)
         connecting = asyncio.create_task(one.connect())
         await asyncio.sleep(10)
@@ -88,19 +88,19 @@ def test_nobody_connects_over_a_closed_path_and_the_attempt_goes_on() -> None:
         await asyncio.sleep(1)
         assert far.data == b"x"
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_a_port_where_nobody_listens_refuses() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         with pytest.raises(ConnectionRefusedError):
             await one.loop.create_connection(Peer, B, 81)
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_a_killed_process_breaks_its_connections_and_refuses_new_ones() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, _ = await one.connect()
         one.loop.kill(one.processes[B])
         one.network.died(one.processes[B])
@@ -109,11 +109,11 @@ def test_a_killed_process_breaks_its_connections_and_refuses_new_ones() -> None:
         with pytest.raises(ConnectionRefusedError):
             await one.loop.create_connection(Peer, B, 80)
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_a_machine_without_power_is_silent_until_it_is_back() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, _ = await one.connect()
         one.loop.kill(one.processes[B])
         one.network.power_off(one.processes[B])
@@ -124,21 +124,21 @@ def test_a_machine_without_power_is_silent_until_it_is_back() -> None:
         await asyncio.sleep(5)
         assert isinstance(near.lost[0], ConnectionResetError)
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_a_reset_of_a_path_is_heard_at_both_ends() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         assert one.network.reset(A, B) == 2
         await asyncio.sleep(1)
         assert [type(peer.lost[0]) for peer in (near, far)] == [ConnectionResetError] * 2
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_a_clogged_path_delivers_everything_when_it_is_free() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         one.network.path(A, B).clogged_until_s = one.loop.time() + 5
         near.transport.write(b"x")
@@ -147,4 +147,4 @@ def test_a_clogged_path_delivers_everything_when_it_is_free() -> None:
         await asyncio.sleep(1)
         assert far.data == b"x"
 
-    hosts(story)
+    hosts(scenario)

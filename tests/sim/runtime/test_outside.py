@@ -12,7 +12,7 @@ from sadik.sim.runtime.outside import EPOCH_MS, NodeClock, SeededEntropy, SimWor
 def test_a_wrong_wall_clock_leaves_the_monotonic_one_alone() -> None:
     loop = VirtualLoop()
 
-    async def story() -> None:
+    async def scenario() -> None:
         right, wrong = NodeClock(loop), NodeClock(loop, 300)
         assert (right.wall_ms(), wrong.wall_ms()) == (EPOCH_MS, EPOCH_MS + 300)
         before = wrong.monotonic_ns()
@@ -22,7 +22,7 @@ def test_a_wrong_wall_clock_leaves_the_monotonic_one_alone() -> None:
         assert wrong.monotonic_ns() - before == right.monotonic_ns() - before == 10**9
         assert true_ms(loop) == EPOCH_MS + 1000
 
-    run(story(), lambda: loop)
+    run(scenario(), lambda: loop)
 
 
 def test_random_bytes_are_those_of_the_seed() -> None:
@@ -38,7 +38,7 @@ def test_a_worker_does_one_piece_after_another() -> None:
     def fail() -> None:
         raise OSError(errno.EIO, "sync")
 
-    async def story() -> None:
+    async def scenario() -> None:
         began_s = loop.now_s
         worker = SimWorker(loop, lambda: 0.5)
 
@@ -52,6 +52,6 @@ def test_a_worker_does_one_piece_after_another() -> None:
         worker.close()
         await asyncio.sleep(2)
 
-    run(story(), lambda: loop)
+    run(scenario(), lambda: loop)
     assert [(name, at_s) for name, at_s, _ in done] == [("first", 0.5), ("second", 1.0), ("last", 2.0)]
     assert [error and error.errno for *_, error in done] == [None, errno.EIO, None]

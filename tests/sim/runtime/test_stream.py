@@ -14,7 +14,7 @@ from tests.sim.hosts import A, B, Hosts, hosts
 def test_a_close_delivers_what_was_written_and_then_the_end(how: str) -> None:
     """Of both directions at once, or of one, and the other side closes in answer: nothing of it is left."""
 
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         near.transport.write(b"last words")
         getattr(near.transport, how)()
@@ -26,22 +26,22 @@ def test_a_close_delivers_what_was_written_and_then_the_end(how: str) -> None:
         assert near.lost == far.lost == [None]
         assert one.network.reset(A, B) == one.network.reset(B, A) == 0
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_an_abort_resets_the_other_end() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         near.transport.abort()
         await asyncio.sleep(1)
         assert near.lost == [None]
         assert isinstance(far.lost[0], ConnectionResetError)
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_who_is_not_read_from_is_told_to_pause() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         far.transport.pause_reading()
         for _ in range(10):
@@ -55,11 +55,11 @@ def test_who_is_not_read_from_is_told_to_pause() -> None:
         assert near.paused == 0
         assert len(far.data) == 10 * (WINDOW_BYTES // 4)
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_a_writer_is_paused_one_byte_beyond_the_window_and_its_buffer() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, _ = await one.connect()
         near.transport.set_write_buffer_limits(high=1000)
         near.transport.write(bytes(WINDOW_BYTES + 1000))
@@ -67,15 +67,15 @@ def test_a_writer_is_paused_one_byte_beyond_the_window_and_its_buffer() -> None:
         near.transport.write(b"x")
         assert near.paused == 1
 
-    hosts(story)
+    hosts(scenario)
 
 
 def test_bytes_for_an_end_that_is_gone_are_answered_with_a_reset() -> None:
-    async def story(one: Hosts) -> None:
+    async def scenario(one: Hosts) -> None:
         near, far = await one.connect()
         far.transport.vanish(silent=True)
         near.transport.write(b"hello")
         await asyncio.sleep(1)
         assert isinstance(near.lost[0], ConnectionResetError)
 
-    hosts(story)
+    hosts(scenario)

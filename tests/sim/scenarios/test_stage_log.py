@@ -27,7 +27,7 @@ def recorded(story: str) -> History:
 def test_each_shipped_scenario_has_a_page_with_only_its_own_names(path):
     history = recorded(path.read_text())
     known = {*history.setup.nodes, *history.setup.clients}
-    assert {name for one in history.messages for name in (one.sender, one.receiver)} <= known
+    assert {name for message in history.messages for name in (message.sender, message.receiver)} <= known
     assert {one.node for one in [*history.operations, *history.holdings]} <= known
     assert not [one.text for one in [*history.messages, *history.holdings] if "?:" in one.text]
     assert data_of(history)["title"] in " ".join(path.read_text().replace("#", "").split())
@@ -39,9 +39,10 @@ def test_commands_become_operations_and_only_plain_ones_are_judged():
         *("MSET a 1 b 2", "MGET a none", 'SADIK.PUT c "" 3', "SADIK.GET c", "SADIK.DEL c CONTEXT", "del b"),
         *("PING", "GET", "SET d 4 NX", "MULTI", "GET e", "EXEC", "SELECT 1", "GET a", "FLUSHDB"),
     ]
-    history = recorded("cluster A\n" + "".join(f"alice@A> {one}\n" for one in commands))
+    history = recorded("cluster A\n" + "".join(f"alice@A> {command}\n" for command in commands))
     assert [
-        (one.key, one.kind, one.value, *(seen.value for seen in one.values)) for one in history.operations
+        (operation.key, operation.kind, operation.value, *(seen.value for seen in operation.values))
+        for operation in history.operations
     ] == [
         (b"a", "blind", b"1"),
         (b"b", "blind", b"2"),
@@ -56,7 +57,7 @@ def test_commands_become_operations_and_only_plain_ones_are_judged():
         (b"1/a", "read", None),
     ]
     assert history.operations[4].words == 'SADIK.PUT c "" 3'
-    assert [one.outcome for one in history.flushes] == ["done"]
+    assert [flush.outcome for flush in history.flushes] == ["done"]
     assert [one.word for one in judge(of_run(history))][-2:] == ["kept", "partly judged"]
 
 
@@ -64,14 +65,14 @@ def test_faults_have_their_times_and_a_wiped_node_holds_nothing():
     steps = "alice@A> SET k v;split A > B;wait 10ms;heal;clock B +5;pause B;wait 20ms;resume B;clock B -5"
     steps += ";kill C;wipe C;alice@C> GET k;start C;split A | B"
     history = recorded("cluster A B C for k\n" + steps.replace(";", "\n"))
-    faults = [(one.kind, *one.nodes, *one.others) for one in history.faults]
+    faults = [(fault.kind, *fault.nodes, *fault.others) for fault in history.faults]
     assert faults == [
         *(("split", "A", "B"), ("clock", "B"), ("pause", "B"), ("crash", "C"), ("wiped", "C")),
         *(("split", "A", "B"), ("split", "B", "A")),
     ]
-    assert [round(one.end_ms - one.start_ms) for one in history.faults[:3]] == [10, 20, 20]
-    assert [one.end_ms < 0 for one in history.faults[3:]] == [False, False, True, True]
-    assert [one.outcome for one in history.operations] == ["done", "refused"]
+    assert [round(fault.end_ms - fault.start_ms) for fault in history.faults[:3]] == [10, 20, 20]
+    assert [fault.end_ms < 0 for fault in history.faults[3:]] == [False, False, True, True]
+    assert [operation.outcome for operation in history.operations] == ["done", "refused"]
     assert [one.values for one in history.holdings if one.node == "C"][:2] == [(b"v",), ()]
 
 

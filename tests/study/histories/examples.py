@@ -29,8 +29,8 @@ def drawn(rng, count: int, *, distinct: bool = True, keys: bytes = b"x") -> list
         end = inf if kind != "read" and rng.random() < 0.1 else start + rng.randrange(1, 5)
         value = None if kind == "read" else b"%d" % (number if distinct else rng.randrange(2))
         accesses.append(Access(number, rng.choice("ab"), bytes([rng.choice(keys)]), kind, start, end, value))
-    for one in accesses:
-        if one.kind in ("read", "cas"):
-            begun = [other for other in accesses if other.key == one.key and other.start <= one.end]
-            one.seen = rng.choice([(), *((other.value,) for other in begun if other.value)])
+    for access in accesses:
+        if access.kind in ("read", "cas"):
+            begun = [other for other in accesses if other.key == access.key and other.start <= access.end]
+            access.seen = rng.choice([(), *((other.value,) for other in begun if other.value)])
     return accesses

@@ -36,7 +36,7 @@ HISTORY = History(
 
 def test_refused_expiring_and_flushed_operations_do_not_count():
     found = of_run(HISTORY)
-    assert [(one.number, one.value, one.end) for one in found.accesses] == [
+    assert [(access.number, access.value, access.end) for access in found.accesses] == [
         (0, b"a", 1),
         (2, None, inf),
         (5, None, 51),

@@ -37,7 +37,7 @@ KEYS = """{:process 3, :type :invoke, :f :get, :key "a", :value nil}
 def edn(*events: str) -> str:
     """A map for each event, such as ``1 invoke write 3 :time 5``."""
     form = "{{:process {} :type :{} :f :{} :value {}}}\n"
-    return "".join(form.format(*one.split(" ", 3)) for one in events)
+    return "".join(form.format(*event.split(" ", 3)) for event in events)
 
 
 def words_of(text: str) -> dict[str, str]:
@@ -65,11 +65,11 @@ def test_a_coarse_clock_changes_no_verdict_because_the_order_of_the_lines_counts
     for _ in range(150):
         accesses = drawn(rng, 5)
         events = []
-        for one in accesses:
-            value = (one.value or (*one.seen, b"nil")[0]).decode()
-            events.append((one.start, rng.random(), f"{one.number} invoke {one.kind} {value}"))
-            if one.end < inf:
-                events.append((one.end, rng.random(), f"{one.number} ok {one.kind} {value}"))
+        for access in accesses:
+            value = (access.value or (*access.seen, b"nil")[0]).decode()
+            events.append((access.start, rng.random(), f"{access.number} invoke {access.kind} {value}"))
+            if access.end < inf:
+                events.append((access.end, rng.random(), f"{access.number} ok {access.kind} {value}"))
         lines = [line for *_, line in sorted(events)]
         timed = [f"{line} :time {first_ns + place // lines_a_tick}" for place, line in enumerate(lines)]
         assert read_history(edn(*timed).encode()).is_timed
@@ -117,7 +117,9 @@ def test_a_process_may_have_a_name_and_all_that_is_left_out_has_a_note():
 )
 def test_each_format_is_read(text, is_timed, expected, encoding):
     found = read_history(text.replace("\n", "\r\n").encode(encoding))
-    assert [(one.key, one.kind, one.end, one.value, one.seen) for one in found.accesses] == expected
+    assert [
+        (access.key, access.kind, access.end, access.value, access.seen) for access in found.accesses
+    ] == expected
     assert found.is_timed == is_timed
 
 

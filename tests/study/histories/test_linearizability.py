@@ -41,10 +41,10 @@ def test_histories_with_many_unknown_outcomes_agree_with_brute_force():
     rng, answers = random.Random(2), Counter()
     for _ in range(3000):
         accesses = drawn(rng, 7, distinct=False)
-        for one in accesses:
-            one.kind = "write" if one.kind == "append" and rng.random() < 0.8 else one.kind
-            one.value = None if one.kind == "write" and rng.random() < 0.2 else one.value
-            one.end = inf if one.kind != "read" and rng.random() < 0.6 else one.end
+        for access in accesses:
+            access.kind = "write" if access.kind == "append" and rng.random() < 0.8 else access.kind
+            access.value = None if access.kind == "write" and rng.random() < 0.2 else access.value
+            access.end = inf if access.kind != "read" and rng.random() < 0.6 else access.end
         answers[expected := by_all_orders(accesses)] += 1
         assert is_linearizable(accesses) == expected, accesses
     assert min(answers[True], answers[False]) > 300

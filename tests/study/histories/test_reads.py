@@ -17,11 +17,14 @@ def joined(*relations):
 
 
 def by_definition(accesses):
-    before = {(one, other) for one in accesses for other in accesses if one.end <= other.start}
+    before = {(access, other) for access in accesses for other in accesses if access.end <= other.start}
     session = {(one, other) for one, other in before if one.client == other.client}
-    writes = [one for one in accesses if one.kind == "write"]
+    writes = [access for access in accesses if access.kind == "write"]
     sees = {
-        (one, read) for one in writes for read in accesses if read.key == one.key and one.value in read.seen
+        (write, read)
+        for write in writes
+        for read in accesses
+        if read.key == write.key and write.value in read.seen
     }
     known = session | joined(sees, session)
     while more := joined(known, known) - known:

@@ -37,7 +37,7 @@ def commands(run: History, model: str) -> str | None:
         return None
     scenario = parse(text)
     assert scenario.difference(play(scenario)) == ""
-    return "; ".join(one.text for one in scenario.commands[1:])
+    return "; ".join(command.text for command in scenario.commands[1:])
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ def run():
 
 def test_the_shipped_code_keeps_all_models(run):
     verdicts = verdicts_of(run)
-    assert {one.word for one in verdicts} == {"kept"}
+    assert {verdict.word for verdict in verdicts} == {"kept"}
     assert verdicts[0].judged > 10
     checked = [one for one in run.exact if one.outcome == "done"]
     checked += [one for one in run.exact if one.outcome == "unknown" and not strong_requests.is_read(one)]
@@ -74,7 +74,7 @@ def test_a_search_that_gives_up_keeps_nothing(monkeypatch):
 
 def test_the_model_knows_each_command_that_seeds_draw():
     steps = [step for seed in range(20) for step in draw_plan(seed, "exact").exact_steps]
-    assert [one for step in steps for one in step.commands if not model.knows(one)] == []
+    assert [command for step in steps for command in step.commands if not model.knows(command)] == []
 
 
 @pytest.mark.parametrize(

@@ -103,12 +103,16 @@ def test_stale_reads_among_deletes_and_repeated_values_agree_with_the_definition
         for one in accesses:
             if one.kind in ("cas", "append"):
                 one.kind, one.seen, one.value = "write", (), one.value if one.kind == "cas" else None
-        writes, stale = [one for one in accesses if one.kind == "write"], set()
+        writes, stale = [access for access in accesses if access.kind == "write"], set()
         for read in set(accesses) - set(writes):
-            ends = [one.end for one in writes if one.start < read.end and one.value == (*read.seen, None)[0]]
+            ends = [
+                write.end
+                for write in writes
+                if write.start < read.end and write.value == (*read.seen, None)[0]
+            ]
             ends += [] if read.seen else [-1]
             if ends and all(
-                any(end <= one.start and one.end <= read.start for one in writes) for end in ends
+                any(end <= write.start and write.end <= read.start for write in writes) for end in ends
             ):
                 stale.add(read)
         regular = judge(Accesses(accesses))[-2]

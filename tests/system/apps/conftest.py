@@ -47,11 +47,11 @@ def large_cluster(directory: Path) -> Iterator[Cluster]:
         wait_until(
             lambda: (
                 all(
-                    len(processes.live_processes(one, other.name)) == 2
-                    for one in cluster.nodes
+                    len(processes.live_processes(node, other.name)) == 2
+                    for node in cluster.nodes
                     for other in cluster.nodes
                 )
-                and all(one.layout()["step"] == "settled" for one in cluster.nodes)
+                and all(node.layout()["step"] == "settled" for node in cluster.nodes)
             ),
             processes.TIMEOUT_S,
             "all processes are up",

@@ -101,7 +101,7 @@ def test_aiocache(port: int) -> None:
     from aiocache.lock import OptimisticLock, OptimisticLockError, RedLock
     from aiocache.serializers import PickleSerializer
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with RedisCache(endpoint=HOST, port=port, namespace="app") as cache:
             assert await cache.set("key", {"a": [1, 2]}, ttl=20)
             assert await cache.get("key") == {"a": [1, 2]}
@@ -148,7 +148,7 @@ def test_aiocache(port: int) -> None:
         assert calls == [4, 5]
         await square.cache.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @needs_package("cachelib")
@@ -245,7 +245,7 @@ def test_fastapi_cache(url: str) -> None:
         calls.append(article)
         return {"article": article}
 
-    async def story() -> None:
+    async def scenario() -> None:
         client = redis.asyncio.from_url(url)
         FastAPICache.init(RedisBackend(client), prefix="shop")
         transport = httpx.ASGITransport(app=app)
@@ -260,4 +260,4 @@ def test_fastapi_cache(url: str) -> None:
         FastAPICache.reset()
         await client.aclose()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

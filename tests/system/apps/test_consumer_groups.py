@@ -21,7 +21,7 @@ def nodes(tmp_path):
     """The coordinator of the stream, and the addresses of the two other nodes."""
     with Cluster.form(tmp_path, 3) as cluster:
         first = cluster.named(cluster[0].explain([STREAM.encode()])[0]["replicas"][0]["node"])
-        yield first, [f"redis://{HOST}:{one.resp_port}" for one in cluster.nodes if one is not first]
+        yield first, [f"redis://{HOST}:{node.resp_port}" for node in cluster.nodes if node is not first]
 
 
 async def until(condition) -> None:
@@ -68,7 +68,7 @@ def test_faststream(nodes):
     async def work(number: int) -> None:
         done.append(number)
 
-    async def story() -> None:
+    async def scenario() -> None:
         brokers = [RedisBroker(url, logger=None) for url in nodes[1]]
         for number, broker in enumerate(brokers):
             broker.subscriber(stream=StreamSub(STREAM, group=GROUP, consumer=f"worker{number}"))(work)
@@ -81,7 +81,7 @@ def test_faststream(nodes):
                 await broker.start()
             await check_jobs(nodes, lambda number: brokers[0].publish(number, stream=STREAM), done)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @needs_package("taskiq_redis")
@@ -94,7 +94,7 @@ def test_taskiq(nodes):
     async def work(number: int) -> None:
         done.append(number)
 
-    async def story() -> None:
+    async def scenario() -> None:
         options = {"queue_name": STREAM, "consumer_group_name": GROUP, "idle_timeout": 2000}
         brokers = [RedisStreamBroker(url, **options) for url in nodes[1]]
         tasks = [broker.register_task(work, "work") for broker in brokers]
@@ -110,4 +110,4 @@ def test_taskiq(nodes):
             for broker in brokers:
                 await broker.shutdown()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

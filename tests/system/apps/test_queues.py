@@ -84,7 +84,7 @@ def serve(request, tmp_path):
 
 def has_seen(node, dead):
     members = node.document("GET", "/v1/members")["members"]
-    return next(one["state"] for one in members if one["node"] == dead) != "alive"
+    return next(member["state"] for member in members if member["node"] == dead) != "alive"
 
 
 DONE = queue.Queue()

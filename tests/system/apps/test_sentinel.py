@@ -122,7 +122,7 @@ def test_go_redis_goes_on_likewise(tmp_path: Path, secret_options: list[str]) ->
 def test_node_of_several_processes_hands_its_shared_port_over(tmp_path: Path) -> None:
     with Cluster.form(tmp_path, 3, options=processes.options(2)) as cluster:
         wait_until(
-            lambda: all(len(processes.live_processes(cluster[0], one.name)) == 2 for one in cluster.nodes),
+            lambda: all(len(processes.live_processes(cluster[0], node.name)) == 2 for node in cluster.nodes),
             processes.TIMEOUT_S,
             "all processes are up",
         )

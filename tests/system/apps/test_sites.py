@@ -30,7 +30,7 @@ def sites(tmp_path):
         cluster[0].document("PATCH", "/v1/buckets/0", LOCAL)
         cluster[0].document("PATCH", "/v1/buckets/1", LOCAL | {"home": "ams"})
         wait_until(
-            lambda: all(one.document("GET", "/v1/buckets/1").get("home") for one in cluster.nodes),
+            lambda: all(node.document("GET", "/v1/buckets/1").get("home") for node in cluster.nodes),
             30,
             "all nodes know the buckets",
         )
@@ -78,7 +78,9 @@ def applications(node):
 @needs_package("limits")
 def test_only_requests_in_flight_fail_when_a_node_dies_and_a_site_is_cut_off(configured_django, sites):
     cluster, links = sites
-    steps = {(one.zone, name): step for one in cluster.nodes[:2] for name, step in applications(one).items()}
+    steps = {
+        (node.zone, name): step for node in cluster.nodes[:2] for name, step in applications(node).items()
+    }
     # Workers on both sides of a network partition could get the same job.
     del steps["nyc", "worker"]
     results, errors, is_over = {place: [] for place in steps}, Counter(), Event()
@@ -92,7 +94,7 @@ def test_only_requests_in_flight_fail_when_a_node_dies_and_a_site_is_cut_off(con
 
     def all_go_on():
         before = {place: len(found) for place, found in results.items()}
-        wait_until(lambda: all(len(results[one]) > before[one] + 10 for one in steps), 30, "all go on")
+        wait_until(lambda: all(len(results[step]) > before[step] + 10 for step in steps), 30, "all go on")
 
     with ThreadPoolExecutor(len(steps)) as pool:
         threads = [pool.submit(repeat, place) for place in steps]

@@ -89,8 +89,8 @@ def judge_registers(accesses: Sequence[Access]) -> Iterator[Violation]:
 
 def judge_counter(key: str, outcomes: Sequence[Outcome]) -> Iterator[Violation]:
     """Each increment must get a number of its own, in the order of time, and with no gap unexplained."""
-    done = sorted((one for one in outcomes if one.name == "done"), key=lambda one: one.reply)
-    unknown = [one.start for one in outcomes if one.name == "unknown"]
+    done = sorted((outcome for outcome in outcomes if outcome.name == "done"), key=lambda one: one.reply)
+    unknown = [outcome.start for outcome in outcomes if outcome.name == "unknown"]
     number, latest_start = 0, -inf
     for place, one in enumerate(done, 1):
         if one.reply <= number:

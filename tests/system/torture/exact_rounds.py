@@ -43,8 +43,8 @@ class ExactRound(Round):
         seed = f"{self._seed}/{self.number}"
         clients = [Client(f"c{it}", self.cluster.nodes, findings, seed) for it in range(WORKERS + LOCKERS)]
         with ThreadPoolExecutor(len(clients)) as pool:
-            works = [pool.submit(one.work, is_over) for one in clients[:WORKERS]]
-            works += [pool.submit(one.count_in_file, path, is_over) for one in clients[WORKERS:]]
+            works = [pool.submit(client.work, is_over) for client in clients[:WORKERS]]
+            works += [pool.submit(client.count_in_file, path, is_over) for client in clients[WORKERS:]]
             try:
                 await self._disturb(seconds)
             finally:

@@ -162,11 +162,11 @@ class Round:
         violations = self.found + self._judge()
         path = self.cluster.directory / f"round-{self.number}.jsonl"
         path.write_bytes(b"".join(map(encode_line, self.history.records())))
-        lines = (f"{one.invariant}  {one.key!r}  {one.text}\n" for one in violations)
+        lines = (f"{violation.invariant}  {violation.key!r}  {violation.text}\n" for violation in violations)
         path.with_suffix(".txt").write_text("".join(lines))
         self.counts.update(f"faults {fault.kind}" for fault in self.history.faults)
         self.counts.update(f"requests {operation.outcome}" for operation in self.history.operations)
-        findings = [Finding(one.invariant, one.text) for one in violations]
+        findings = [Finding(violation.invariant, violation.text) for violation in violations]
         return Verdict(self.number, findings, counts=self.counts)
 
     async def _exercise(self, seconds: float) -> None:
@@ -337,15 +337,15 @@ class Round:
             sets,
             layout_digest=str(layout["assignment"]),
             layout_version=layout["version"],
-            members=tuple(one["node"] for one in layout["nodes"]),
+            members=tuple(node["node"] for node in layout["nodes"]),
             hints=Hints(*hints, present=int(figures["sadik_hints", ()])),
         )
 
     async def _look_at_members(self) -> None:
         for node in self.cluster.nodes:
             document = await asyncio.to_thread(node.document, "GET", "/v1/members")
-            for one in document["members"]:
-                seen = MemberSeen(node.name, one["node"], now_ms(), one["incarnation"], one["state"])
+            for member in document["members"]:
+                seen = MemberSeen(node.name, member["node"], now_ms(), member["incarnation"], member["state"])
                 self.history.add(seen)
 
     # The resources and logs of the nodes.

@@ -171,7 +171,7 @@ def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
     apart = [name for name in WORKLOADS if name not in mixed]
     for number in count(1000 * seed):
         episodes = []
-        while (left := acts - sum(len(one.acts) for one in episodes)) > 0:
+        while (left := acts - sum(len(episode.acts) for episode in episodes)) > 0:
             kinds = kinds or rng.sample(drawn := [kind for kind in ACTS if ACTS[kind]], len(drawn))
             size = min(left, rng.randint(1, 3))
             drawn, kinds = kinds[:size], kinds[size:]

@@ -13,7 +13,7 @@ from sadik.api.http.openapi import document as openapi
 from sadik.api.http.openapi.schemas import PLACE, schemas
 from sadik.node.buckets import property_documents as properties
 from tests.api.openapi_checker import Checker
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 CHECK = Checker(json.loads(json.dumps(openapi.document(HttpLimits()))))
 
@@ -70,8 +70,8 @@ def test_bucket_properties_are_those_that_the_server_takes() -> None:
 def test_documents_of_a_real_node_are_as_described() -> None:
     """Routes hand on the node's documents as they are."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log") as nodes:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as nodes:
             await nodes.set("n1", b"k", b"v")
             operator = nodes.node("n1").administration
             plan = await operator.stage({"action": "weight", "node": "n2", "capacity": 10})
@@ -86,4 +86,4 @@ def test_documents_of_a_real_node_are_as_described() -> None:
             for name, answer in answers.items():
                 assert CHECK.fits(json.loads(json.dumps(answer)), {"$ref": PLACE + name}), name
 
-    run(story())
+    run(scenario())

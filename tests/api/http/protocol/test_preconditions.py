@@ -16,22 +16,22 @@ KEY = "/v1/kv/0/k"
 def test_conditions_decide_at_every_node():
     """The owner, a follower and a node without a copy give the same answers."""
 
-    async def story():
-        async with exact_cluster(4) as one:
-            for name in one.names:
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            for name in cluster.names:
 
                 async def status(method, header, tags, name=name):
                     body = b"value" if method == "PUT" else None
-                    return (await ask(one, name, method, KEY, {header: tags}, body)).status
+                    return (await ask(cluster, name, method, KEY, {header: tags}, body)).status
 
                 assert await status("PUT", "If-Match", "*") == 412
                 assert await status("DELETE", "If-Match", "*") == 412
-                made = await ask(one, name, "PUT", KEY, {"If-None-Match": "*"}, b"first")
+                made = await ask(cluster, name, "PUT", KEY, {"If-None-Match": "*"}, b"first")
                 tag = made.headers["etag"]
                 assert made.status == 204
-                for other in one.names:
+                for other in cluster.names:
                     for method in ("GET", "HEAD"):
-                        assert (await ask(one, other, method, KEY)).headers["etag"] == tag
+                        assert (await ask(cluster, other, method, KEY)).headers["etag"] == tag
                 assert await status("GET", "If-None-Match", tag) == 304
                 for header, tags in (
                     ("If-None-Match", "*"),
@@ -42,35 +42,35 @@ def test_conditions_decide_at_every_node():
                 ):
                     assert await status("PUT", header, tags) == 412, tags
                     assert await status("DELETE", header, tags) == 412, tags
-                assert (await ask(one, name, "GET", KEY)).body == b"first"
+                assert (await ask(cluster, name, "GET", KEY)).body == b"first"
                 assert await status("PUT", "If-Match", f'"a,b", {tag}') == 204
-                refused = await ask(one, name, "PUT", KEY, {"If-Match": tag}, b"late")
+                refused = await ask(cluster, name, "PUT", KEY, {"If-Match": tag}, b"late")
                 assert fits(refused.json(), "Problem")
                 assert (refused.json()["code"], refused.json()["outcome"]) == ("CONDITION", "refused")
                 assert await status("PUT", "If-None-Match", tag) == 204
                 assert await status("PUT", "If-Match", "*") == 204
-                as_json = await ask(one, name, "GET", KEY, {"Accept": "application/json"})
-                assert as_json.headers["etag"] != (await ask(one, name, "GET", KEY)).headers["etag"]
+                as_json = await ask(cluster, name, "GET", KEY, {"Accept": "application/json"})
+                assert as_json.headers["etag"] != (await ask(cluster, name, "GET", KEY)).headers["etag"]
                 assert await status("DELETE", "If-Match", as_json.headers["etag"]) == 204
-                assert (await ask(one, name, "GET", KEY)).status == 404
+                assert (await ask(cluster, name, "GET", KEY)).status == 404
 
-    run(story())
+    run(scenario())
 
 
 def test_of_writers_with_one_tag_one_wins():
-    async def story():
-        async with exact_cluster(3) as one:
-            tag = (await ask(one, "n1", "PUT", KEY, None, b"0")).headers["etag"]
-            names = one.names * 3
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            tag = (await ask(cluster, "n1", "PUT", KEY, None, b"0")).headers["etag"]
+            names = cluster.names * 3
             writes = (
-                ask(one, name, "PUT", KEY, {"If-Match": tag}, b"%d" % number)
+                ask(cluster, name, "PUT", KEY, {"If-Match": tag}, b"%d" % number)
                 for number, name in enumerate(names)
             )
             statuses = [answer.status for answer in await asyncio.gather(*writes)]
             assert sorted(statuses) == [204] + [412] * 8
-            assert (await ask(one, "n2", "GET", KEY)).body == b"%d" % statuses.index(204)
+            assert (await ask(cluster, "n2", "GET", KEY)).body == b"%d" % statuses.index(204)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -86,66 +86,68 @@ def test_of_writers_with_one_tag_one_wins():
 def test_each_write_changes_the_tag(commands):
     """A value that has changed and come back is another version."""
 
-    async def story():
-        async with exact_cluster(1) as one:
-            tag = (await ask(one, "n1", "PUT", KEY, None, b"5")).headers["etag"]
+    async def scenario():
+        async with exact_cluster(1) as cluster:
+            tag = (await ask(cluster, "n1", "PUT", KEY, None, b"5")).headers["etag"]
             for words in commands:
-                assert not (await call(one, "n1", *words)).startswith(b"-")
-            assert (await ask(one, "n1", "PUT", KEY, {"If-Match": tag}, b"late")).status == 412
+                assert not (await call(cluster, "n1", *words)).startswith(b"-")
+            assert (await ask(cluster, "n1", "PUT", KEY, {"If-Match": tag}, b"late")).status == 412
 
-    run(story())
+    run(scenario())
 
 
 def test_increment_changes_the_tag_in_a_plain_bucket():
-    async def story():
-        async with exact_cluster(1) as one:
-            await ask(one, "n1", "PUT", "/v1/kv/plain/k", None, b"5")
-            tag = (await ask(one, "n1", "GET", "/v1/kv/plain/k")).headers["etag"]
-            await send(one, "n1", "POST", "/v1/counters/plain/k", {"add": 1})
-            answer = await ask(one, "n1", "GET", "/v1/kv/plain/k", {"If-None-Match": tag})
+    async def scenario():
+        async with exact_cluster(1) as cluster:
+            await ask(cluster, "n1", "PUT", "/v1/kv/plain/k", None, b"5")
+            tag = (await ask(cluster, "n1", "GET", "/v1/kv/plain/k")).headers["etag"]
+            await send(cluster, "n1", "POST", "/v1/counters/plain/k", {"add": 1})
+            answer = await ask(cluster, "n1", "GET", "/v1/kv/plain/k", {"If-None-Match": tag})
             assert (answer.status, answer.body) == (200, b"6")
 
-    run(story())
+    run(scenario())
 
 
 def test_tag_outlives_its_owner_and_not_its_expiry():
-    async def story():
-        async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            tag = (await ask(one, owner, "PUT", KEY, None, b"1")).headers["etag"]
-            one.crash(owner)
-            await at_rest(one)
-            answer = await ask(one, second, "PUT", f"{KEY}?ttl_ms=100", {"If-Match": tag}, b"2")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner, second, _ = replicas_of(cluster, b"k")
+            tag = (await ask(cluster, owner, "PUT", KEY, None, b"1")).headers["etag"]
+            cluster.crash(owner)
+            await at_rest(cluster)
+            answer = await ask(cluster, second, "PUT", f"{KEY}?ttl_ms=100", {"If-Match": tag}, b"2")
             assert answer.status == 204
-            await one.pass_s(0.2)
-            assert (await ask(one, second, "DELETE", KEY, {"If-Match": answer.headers["etag"]})).status == 412
-            assert (await ask(one, second, "PUT", KEY, {"If-None-Match": "*"}, b"3")).status == 204
+            await cluster.pass_s(0.2)
+            assert (
+                await ask(cluster, second, "DELETE", KEY, {"If-Match": answer.headers["etag"]})
+            ).status == 412
+            assert (await ask(cluster, second, "PUT", KEY, {"If-None-Match": "*"}, b"3")).status == 204
 
-    run(story())
+    run(scenario())
 
 
 def test_owner_without_a_majority_does_not_say_that_a_condition_fails():
     """Another owner may have deleted the key."""
 
-    async def story():
-        async with exact_cluster(3) as one:
-            owner = replicas_of(one, b"k")[0]
-            await ask(one, owner, "PUT", KEY, None, b"1")
-            one.cut(owner)
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            owner = replicas_of(cluster, b"k")[0]
+            await ask(cluster, owner, "PUT", KEY, None, b"1")
+            cluster.cut(owner)
             failing, holding = await asyncio.gather(
-                ask(one, owner, "PUT", KEY, {"If-None-Match": "*"}, b"2"),
-                ask(one, owner, "PUT", KEY, {"If-Match": "*"}, b"2"),
+                ask(cluster, owner, "PUT", KEY, {"If-None-Match": "*"}, b"2"),
+                ask(cluster, owner, "PUT", KEY, {"If-Match": "*"}, b"2"),
             )
             assert (failing.status, failing.json()["outcome"]) == (503, "refused")
             assert (holding.status, holding.json()["outcome"]) == (503, "unknown")
 
-    run(story())
+    run(scenario())
 
 
 def test_conditions_that_cannot_be_kept_are_refused():
-    async def story():
-        async with exact_cluster(1) as one:
-            await call(one, "n1", "SADD", "set", "a")
+    async def scenario():
+        async with exact_cluster(1) as cluster:
+            await call(cluster, "n1", "SADD", "set", "a")
             for method, target, headers, status, words in (
                 ("PUT", KEY, {"If-None-Match": "abc"}, 400, "in double quotes"),
                 ("PUT", KEY, {"If-None-Match": '"a", *'}, 400, "in double quotes"),
@@ -156,8 +158,8 @@ def test_conditions_that_cannot_be_kept_are_refused():
                 ("DELETE", "/v1/sets/0/set", {"If-Match": "*"}, 400, "not supported for this write"),
                 ("DELETE", "/v1/kv/0/set", {"If-Match": "*"}, 409, "holds a set"),
             ):
-                answer = await ask(one, "n1", method, target, headers, b"")
+                answer = await ask(cluster, "n1", method, target, headers, b"")
                 assert (answer.status, words in answer.json()["detail"]) == (status, True), answer
-            assert await call(one, "n1", "EXISTS", "k", "set") == b":1\r\n"
+            assert await call(cluster, "n1", "EXISTS", "k", "set") == b":1\r\n"
 
-    run(story())
+    run(scenario())

@@ -25,15 +25,15 @@ def printed(document):
 
 
 def test_explanation_follows_the_owner():
-    async def story():
-        async with exact_cluster(4) as one:
-            first, second, third = replicas = replicas_of(one, b"k")
-            (other,) = {*one.names} - {*replicas}
-            await call(one, other, "SET", "k", "v")
-            await at_rest(one)
-            stand = term_of(one, b"k").cursor
+    async def scenario():
+        async with exact_cluster(4) as cluster:
+            first, second, third = replicas = replicas_of(cluster, b"k")
+            (other,) = {*cluster.names} - {*replicas}
+            await call(cluster, other, "SET", "k", "v")
+            await at_rest(cluster)
+            stand = term_of(cluster, b"k").cursor
             ballot = {"number": stand.ballot.number, "node": first}
-            found = await explained(one, other)
+            found = await explained(cluster, other)
             assert found["exact"] == {"owner": first, "ballot": ballot, "voters": [sorted(replicas)]}
             assert (found["n"], found["r"], found["w"]) == (3, 2, 2)
             state = {"promised": ballot, "condition": "sound", "is_voter": True}
@@ -48,29 +48,29 @@ def test_explanation_follows_the_owner():
             )
             assert f"{second} follower sound yes {at} {at} at {stand.stamp:016x}" in printed(found)
 
-            one.crash(first)
-            await at_rest(one)
-            found = await explained(one, other)
+            cluster.crash(first)
+            await at_rest(cluster)
+            found = await explained(cluster, other)
             assert found["exact"]["owner"] == second
             assert found["exact"]["ballot"]["number"] > ballot["number"]
             assert "exact" not in found["replicas"][0]
             assert f"{first} unknown" in printed(found)
 
-            await one.kill(second)
-            found = await explained(one, third)
+            await cluster.kill(second)
+            found = await explained(cluster, third)
             assert (found["exact"]["owner"], found["exact"]["ballot"]["node"]) == (None, second)
             assert "strongly consistent: no leader" in printed(found)
 
-            plain = await explained(one, third, "plain")
+            plain = await explained(cluster, third, "plain")
             assert not any("exact" in it for it in (plain, *plain["replicas"]))
 
-    run(story())
+    run(scenario())
 
 
 def test_resp_shows_the_same():
-    async def story():
-        async with exact_cluster(3) as one:
-            found, client = await explained(one, "n1"), one.connect("n1")
+    async def scenario():
+        async with exact_cluster(3) as cluster:
+            found, client = await explained(cluster, "n1"), cluster.connect("n1")
             await client.call(b"HELLO", b"3")
             (reply,) = Parser(1 << 20).feed(await client.call(b"SADIK.EXPLAIN", b"k"))
             owner = found["exact"]["owner"].encode()
@@ -85,4 +85,4 @@ def test_resp_shows_the_same():
                 b"is_voter": 1,
             }
 
-    run(story())
+    run(scenario())

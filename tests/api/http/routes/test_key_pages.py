@@ -41,7 +41,7 @@ async def pages(client: Client, query: str) -> list[dict[str, object]]:
 
 
 def test_prefix_finds_all_its_keys_and_no_others() -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         for number in range(1500):
             await client.request(
                 "PUT", f"/v1/kv/b/{'cart' if number % 100 else 'rare%2F'}%3A{number}", {}, b"v"
@@ -53,11 +53,11 @@ def test_prefix_finds_all_its_keys_and_no_others() -> None:
             # A rare one needs no page for each hundred keys that are looked at.
             assert len(found) <= 1 + count // 90
 
-    run(story)
+    run(scenario)
 
 
 def test_details_tell_what_each_key_holds() -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         for target, body in (
             ("counters/b/hits?ttl_ms=60000", b'{"add": 1234}'),
             ("sets/b/tags", b'{"add": ["a", "b"]}'),
@@ -79,12 +79,12 @@ def test_details_tell_what_each_key_holds() -> None:
         (page,) = await pages(client, "details=1&prefix=%C3%A4")
         assert page["keys"] == ["%C3%A4"]
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("query", ["details=2", "prefix=%ff", "prefix=a&prefix=b"])
 def test_bad_queries_are_refused(query: str) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         assert (await client.request("GET", f"/v1/kv/b?{query}")).status == 400
 
-    run(story)
+    run(scenario)

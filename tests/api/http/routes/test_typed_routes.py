@@ -74,7 +74,7 @@ def run(story: Callable[[Api], Awaitable[None]]) -> None:
 def test_counter():
     """Begins at 0, takes whole numbers and fractions, ends with DELETE."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         assert await api.refused("GET", "counters/0/hits") == (404, "NOTFOUND", None)
         assert await api.post("counters/0/hits", {}) == {"value": 1}
         assert await api.post("counters/0/hits", {"add": -5}) == {"value": -4}
@@ -88,13 +88,13 @@ def test_counter():
         assert (await api.get("counters/0/hits"))["expires_at_ms"] > 0
         assert await api.refused("POST", "counters/0/hits", {"add": 1}) == (400, "ERR", None)
 
-    run(story)
+    run(scenario)
 
 
 def test_a_refused_change_leaves_the_expiry():
     """It would end a key, and one of another type, too."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         await api.post("counters/0/hits", {"add": 1.5})
         assert await api.refused("POST", "sets/0/hits?ttl_ms=60000", {"add": ["a"]}) == (
             409,
@@ -104,13 +104,13 @@ def test_a_refused_change_leaves_the_expiry():
         assert (await api.refused("POST", "counters/0/hits?ttl_ms=60000", {}))[:2] == (400, "ERR")
         assert await api.get("counters/0/hits") == {"value": 1.5, "expires_at_ms": None}
 
-    run(story)
+    run(scenario)
 
 
 def test_counter_reads_plain_values_that_are_numbers():
     """Others are told where they are read; a number that JSON has no form for is one of these."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         for text, value in ((b"41", 41), (b"-1.5", -1.5), (b"9" * 30, 1e30)):
             await api.put("kv/0/plain", text)
             assert (await api.get("counters/0/plain"))["value"] == value
@@ -119,13 +119,13 @@ def test_counter_reads_plain_values_that_are_numbers():
             answer = await api.ask("GET", "counters/0/plain")
             assert (answer.status, answer.json()["path"]) == (409, "/v1/kv/0/plain")
 
-    run(story)
+    run(scenario)
 
 
 def test_set():
     """Members as text, some of them, and in pages."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         change = {"add": ["apple", "pear", "fig"], "remove": ["fig", "none"]}
         assert await api.post("sets/0/a/b", change) == {"added": 3, "removed": 1}
         whole = await api.get("sets/0/a%2Fb")
@@ -144,13 +144,13 @@ def test_set():
         assert set(found) == names
         assert page["size"] == 2500
 
-    run(story)
+    run(scenario)
 
 
 def test_hash():
     """Fields are set, added to and removed in one request; others stay."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         assert await api.post("hashes/0/ann", {"set": {"name": "Änn", "age": "41", "town": ""}}) == {
             "added": 3,
             "removed": 0,
@@ -172,13 +172,13 @@ def test_hash():
         assert await api.refused("POST", "hashes/0/ann", half) == (400, "ERR", "unknown")
         assert (await api.get("hashes/0/ann?field=town"))["fields"] == {"town": "Ulm"}
 
-    run(story)
+    run(scenario)
 
 
 def test_sorted_set():
     """By rank, by score, from either end, and single members."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         scores = {"ann": 3, "bob": 1.5, "cid": "inf", "dan": "-inf"}
         assert (await api.post("sorted-sets/0/board", {"add": scores}))["added"] == 4
 
@@ -205,7 +205,7 @@ def test_sorted_set():
         assert (len(page["members"]), page["cursor"]) == (1, None)
         assert await api.refused("GET", "sorted-sets/0/board?min=low") == (400, "ERR", None)
 
-    run(story)
+    run(scenario)
 
 
 def test_bytes_that_are_no_text():
@@ -214,7 +214,7 @@ def test_bytes_that_are_no_text():
     def code(raw: bytes) -> str:
         return base64.b64encode(raw).decode()
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         await api.post("sets/0/s?encoding=base64", {"add": [code(BINARY), code(b"text")]})
         await api.post("hashes/0/h?encoding=base64", {"set": {code(BINARY): code(BINARY)}})
         await api.post("sorted-sets/0/z?encoding=base64", {"add": {code(BINARY): 1}})
@@ -228,13 +228,13 @@ def test_bytes_that_are_no_text():
         assert await api.refused("POST", "sets/0/s?encoding=base64", {"add": ["!"]}) == (400, "ERR", None)
         assert await api.refused("GET", "sets/0/s?encoding=latin-1") == (400, "ERR", None)
 
-    run(story)
+    run(scenario)
 
 
 def test_another_type_is_refused():
     """With the path that the key has; DELETE of a route does not take the keys of another one."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         await api.post("hashes/0/typed", {"set": {"a": "b"}})
         for method, path, body in (
             ("GET", "sets/0/typed", None),
@@ -248,13 +248,13 @@ def test_another_type_is_refused():
             assert document["path"] == "/v1/hashes/0/typed"
         assert (await api.get("hashes/0/typed"))["fields"] == {"a": "b"}
 
-    run(story)
+    run(scenario)
 
 
 def test_routes_of_values_know_collections():
     """GET names the path that reads one, PUT does not end it, DELETE does, and ``explain`` finds it."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         hash_of_one = {"added": 1, "removed": 0, "values": {}}
         assert await api.post("hashes/0/h", {"set": {"a": "1"}}) == hash_of_one
         assert (await api.ask("GET", "kv/0/h")).json()["path"] == "/v1/hashes/0/h"
@@ -273,13 +273,13 @@ def test_routes_of_values_know_collections():
         assert (await api.ask("DELETE", "kv/0/h")).status == 204
         assert await api.refused("GET", "hashes/0/h") == (404, "NOTFOUND", None)
 
-    run(story)
+    run(scenario)
 
 
 def test_plain_writes_without_a_context_end_a_counter():
     """Beside plain values they would add one; a counter has no siblings."""
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         await api.put("kv/0/n", b"5")
         await api.post("counters/0/n", {"add": 1})
         assert (await api.ask("DELETE", "kv/0/n")).status == 204
@@ -288,7 +288,7 @@ def test_plain_writes_without_a_context_end_a_counter():
         await api.put("kv/0/n", b"7")
         assert (await api.get("counters/0/n"))["value"] == 7
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -313,15 +313,15 @@ def test_plain_writes_without_a_context_end_a_counter():
     ],
 )
 def test_bad_requests_change_nothing(method, path, body):
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         assert await api.refused(method, path, body) == (400, "ERR", None)
         assert await api.refused("GET", "counters/0/k") == (404, "NOTFOUND", None)
 
-    run(story)
+    run(scenario)
 
 
 def test_list():
-    async def story(api):
+    async def scenario(api):
         pushed = {"push_right": ["b", "c", "b"], "push_left": ["a"], "remove": ["b", "x"]}
         assert await api.post("lists/0/jobs?ttl_ms=9000", pushed) == {"removed": 1, "popped": []}
         page = await api.get("lists/0/jobs?count=2")
@@ -337,11 +337,11 @@ def test_list():
         assert (await api.post("lists/0/jobs?wait_ms=5", {"pop": 1}))["popped"] == []
         assert (await api.refused("GET", "lists/0/jobs"))[0] == 404
 
-    run(story)
+    run(scenario)
 
 
 def test_a_pop_waits_for_a_push_unless_its_client_has_gone():
-    async def story():
+    async def scenario():
         async with serving_node() as port:
             clients = [Client(*await asyncio.open_connection("127.0.0.1", port)) for _ in range(3)]
             gone, waiting, pusher = map(Api, clients)
@@ -360,4 +360,4 @@ def test_a_pop_waits_for_a_push_unless_its_client_has_gone():
             for client in clients[1:]:
                 await client.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

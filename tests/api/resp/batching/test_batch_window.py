@@ -22,7 +22,7 @@ def test_those_who_are_answered_meet_in_one_batch_with_those_who_waited(
 ) -> None:
     """A turn costs every node of a cluster much more than an operation does."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.node.batches.has_others = world.holds = True
             clients = [world.connect() for _ in range(3)]
@@ -41,13 +41,13 @@ def test_those_who_are_answered_meet_in_one_batch_with_those_who_waited(
             await turns(5)
             assert world.submitted == [2, 3]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_nobody_is_waited_for_after_a_pause() -> None:
     """A client that is silent for longer does not delay the next batch."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.node.batches.has_others = world.holds = True
             first, second = world.connect(), world.connect()
@@ -59,14 +59,14 @@ def test_nobody_is_waited_for_after_a_pause() -> None:
             await turns(5)
             assert world.submitted == [1, 1]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_clients_that_take_their_time_are_not_waited_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """They cost the others a millisecond, and ever fewer of them."""
     monkeypatch.setattr(gathering, "_GATHER_S", 0.05)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.node.batches.has_others = True
             slow, quick = world.connect(), world.connect()
@@ -87,13 +87,13 @@ def test_clients_that_take_their_time_are_not_waited_for_again(monkeypatch: pyte
             assert waited[0]
             assert 2 <= sum(waited) <= 8
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_turn_does_not_wait_for_a_batch_that_is_answered() -> None:
     """The wait that was set for a slow batch in flight ends with it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             gathering = world.server.batcher.window
             world.node.batches.has_others = world.holds = True
@@ -108,7 +108,7 @@ def test_a_turn_does_not_wait_for_a_batch_that_is_answered() -> None:
             assert gathering._timer.when() < late_s - 0.005
             world.holds = False
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Pauses.
@@ -151,7 +151,7 @@ class Crowd:
 def test_a_node_pauses_for_many_clients_once_it_knows_their_pace(monkeypatch):
     monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
 
-    async def story():
+    async def scenario():
         crowd = Crowd(50)
         await crowd.round()
         assert not crowd.pauses
@@ -162,25 +162,25 @@ def test_a_node_pauses_for_many_clients_once_it_knows_their_pace(monkeypatch):
         assert max(crowd.pauses) <= 0.0003
         assert crowd.turns == [50] * 11
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_node_does_not_pause_for_a_few_clients(monkeypatch):
     monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
 
-    async def story():
+    async def scenario():
         crowd = Crowd(8)
         for _ in range(10):
             await crowd.round()
         assert (crowd.pauses, crowd.turns) == ([], [8] * 10)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_pause_that_brings_no_client_is_the_last_one(monkeypatch):
     monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
 
-    async def story():
+    async def scenario():
         crowd = Crowd(50)
         for _ in range(10):
             await crowd.round()
@@ -189,7 +189,7 @@ def test_a_pause_that_brings_no_client_is_the_last_one(monkeypatch):
         await turns(20)
         assert len(crowd.pauses) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Between sites.
@@ -207,7 +207,7 @@ def test_a_request_that_waits_for_another_site_holds_no_other_back(nodes: int, r
     requests reach a node without the key, which sends them to its neighbour.
     """
 
-    async def story(bed: Testbed) -> Load:
+    async def scenario(bed: Testbed) -> Load:
         await bed.set_properties(b"read", r=r)
         await bed.set_properties(b"written", w=3)
         await bed.client(bucket=b"read").fill([b"key %d" % number for number in range(100)])
@@ -218,5 +218,5 @@ def test_a_request_that_waits_for_another_site_holds_no_other_back(nodes: int, r
         )
         return found
 
-    reads = measure(story, steady(nodes=nodes, zones=3, sync="never"), link=SITES).reads
+    reads = measure(scenario, steady(nodes=nodes, zones=3, sync="never"), link=SITES).reads
     assert reads.quantile_ms(0.9) <= 4 * NEAR_MS + hops * 2 * FAR_MS + 0.01

@@ -52,7 +52,7 @@ def test_every_client_is_answered_in_order_whatever_is_decided_when(
         }
     )
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held(config, seed=seed) as world:
             world.holds = world.by_run = True
             clients: list[tuple[Client, list[bytes], list[bytes]]] = []
@@ -77,13 +77,13 @@ def test_every_client_is_answered_in_order_whatever_is_decided_when(
             for client, expected, _ in clients:
                 assert client.replies() == expected
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_nothing_of_a_client_runs_while_its_last_run_is_in_flight() -> None:
     """Its next command may reach another coordinator: it would not see what this one has not finished."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.holds = True
             client, other = world.connect(), world.connect()
@@ -101,13 +101,13 @@ def test_nothing_of_a_client_runs_while_its_last_run_is_in_flight() -> None:
             assert client.replies() == [OK, bulk(b"1"), b":2\r\n", bulk(b"12")]
             assert other.replies() == [bulk(b"x"), bulk(b"1")]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_batches_and_runs_may_be_decided_in_any_order() -> None:
     """A slow replica of one client's keys is not the others' delay."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.holds = world.by_run = True
             clients = [world.connect() for _ in range(6)]
@@ -128,13 +128,13 @@ def test_batches_and_runs_may_be_decided_in_any_order() -> None:
                 done = {n for n, client in enumerate(clients) if client.replies() == [OK, bulk(b"x")]}
                 assert done == expected
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_input_beyond_what_is_in_flight_is_bounded_and_stays_unread() -> None:
     """A client may send for ever while a peer does not answer: it fills its socket, not this node."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held(configuration(resp={"pipeline_operations_max": 8})) as world:
             world.holds = True
             client = world.connect()
@@ -155,14 +155,14 @@ def test_input_beyond_what_is_in_flight_is_bounded_and_stays_unread() -> None:
             assert client.transport.reading
             assert max(world.submitted) == 8
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("end", ["eof", "error", "quit", "kill", "lost"])
 def test_what_ends_a_connection_waits_for_what_is_in_flight(end: str) -> None:
     """The answer that is owed comes first, then the end; who is gone is not waited for."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.holds = True
             client, other = world.connect(), world.connect()
@@ -193,13 +193,13 @@ def test_what_ends_a_connection_waits_for_what_is_in_flight(end: str) -> None:
             world.holds = False
             assert await other.call(b"GET", b"k") == bulk(b"v")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_error_and_commands_in_one_piece_with_a_run_in_flight_come_in_order() -> None:
     """All of it arrives in the turn in which the run is sent out."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.holds = True
             client, other = world.connect(), world.connect()
@@ -221,13 +221,13 @@ def test_error_and_commands_in_one_piece_with_a_run_in_flight_come_in_order() ->
                 assert each.replies()[-1].startswith(b"-ERR Protocol error")
                 assert each.closed
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_stop_answers_what_is_in_flight_within_its_grace() -> None:
     """A drain is not a reason for "unknown"; who is not answered in time is cut off."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.holds = True
             clients = [world.connect() for _ in range(3)]
@@ -259,14 +259,14 @@ def test_stop_answers_what_is_in_flight_within_its_grace() -> None:
             await world.settle()
             assert client.replies() == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     asyncio.run(late())
 
 
 def test_client_that_does_not_read_and_waits_goes_on_once_both_are_over() -> None:
     """Two reasons to stand still; the one that ends first must not let it go."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             client, other = world.connect(), world.connect()
             big = bytes(MIB)
@@ -287,7 +287,7 @@ def test_client_that_does_not_read_and_waits_goes_on_once_both_are_over() -> Non
             client.transport.take()
             assert await client.wait(4) == [bulk(big)] * 3 + [bulk(b"x")]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -298,7 +298,7 @@ def test_answers_of_later_turns_reach_real_sockets(
 ) -> None:
     """The direct way to the socket is the same as within a turn."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.holds = True
             loop = asyncio.get_running_loop()
@@ -317,7 +317,7 @@ def test_answers_of_later_turns_reach_real_sockets(
             ticking[0].cancel()
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(story())
+        runner.run(scenario())
 
 
 @pytest.mark.parametrize("later", [False, True], ids=["at once", "in a later turn"])
@@ -326,7 +326,7 @@ def test_batch_that_was_cut_leaves_nothing_in_flight(later: bool) -> None:
     turn wait for them.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             clients, value = [world.connect() for _ in range(3)], bytes(MIB)
             assert await clients[0].call(b"SET", b"big", value) == OK
@@ -343,7 +343,7 @@ def test_batch_that_was_cut_leaves_nothing_in_flight(later: bool) -> None:
             assert world.commits, "some are run by themselves"
             assert not world.server.batcher.window.awaited
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Errors.
@@ -370,7 +370,7 @@ class Scripted:
 def test_missed_quorums_are_told_operation_by_operation() -> None:
     """Refused and unknown are different answers, and each operation has its own."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             scripted, client = Scripted(world), world.connect()
             client.send(
@@ -393,13 +393,13 @@ def test_missed_quorums_are_told_operation_by_operation() -> None:
                 b"-UNAVAILABLE 0 of 2 replicas can be reached; nothing was done\r\n",
             ]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_what_a_batch_could_not_do_is_tried_again_with_what_was_sent() -> None:
     """By then the batch's memory holds what others have sent in later turns."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             plain = world.server.batcher._submit
             scripted, client, other = Scripted(world), world.connect(), world.connect()
@@ -419,7 +419,7 @@ def test_what_a_batch_could_not_do_is_tried_again_with_what_was_sent() -> None:
             assert await client.wait(5) == [OK, OK, bulk(b"value"), OK, bulk(b"x")]
             assert await client.call(b"TTL", b"timed") == b":100\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Cost.
@@ -469,7 +469,7 @@ def test_no_task_future_timer_or_exception_is_made_per_operation(later: bool) ->
 
     with asyncio.Runner(loop_factory=CountingLoop) as runner:
 
-        async def story() -> None:
+        async def scenario() -> None:
             loop = asyncio.get_running_loop()
             assert isinstance(loop, CountingLoop)
             async with running_held() as world:
@@ -494,13 +494,13 @@ def test_no_task_future_timer_or_exception_is_made_per_operation(later: bool) ->
                 for client in clients:
                     assert client.replies() == [OK, bulk(b"v")] * 32
 
-        runner.run(story())
+        runner.run(scenario())
 
 
 def test_small_batches_in_flight_keep_little_memory() -> None:
     """Each has the room that the last ones needed, which a great one among them raises only for a while."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             rng = random.Random(3)
             clients = [world.connect() for _ in range(50)]
@@ -520,7 +520,7 @@ def test_small_batches_in_flight_keep_little_memory() -> None:
             world.release_all()
             assert all(client.replies()[-1] == OK for client in clients)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Before the first quorum.
@@ -529,7 +529,7 @@ def test_small_batches_in_flight_keep_little_memory() -> None:
 def test_loading_node_refuses_ping_and_data_until_it_was_ready_once() -> None:
     """Clients wait and ask again; later a missed quorum is each request's own outcome."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.node.readiness.was_ready = lambda: False
             client = world.connect()
@@ -553,7 +553,7 @@ def test_loading_node_refuses_ping_and_data_until_it_was_ready_once() -> None:
             assert (await client.wait(13))[11:] == [bulk(b"v"), b"+PONG\r\n"]
             assert b"loading:0\r\n" in await client.call(b"INFO", b"persistence")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Commands that wait.
@@ -562,7 +562,7 @@ def test_loading_node_refuses_ping_and_data_until_it_was_ready_once() -> None:
 def test_commands_wait_each_for_itself() -> None:
     """A command in flight is its connection's matter; EXEC's commands run in order behind each other."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.holds = True
             first, second = world.connect(), world.connect()
@@ -587,13 +587,13 @@ def test_commands_wait_each_for_itself() -> None:
             inner = array([OK, b":2\r\n", b":1\r\n", bulk(b"12")])
             assert first.replies()[5:] == [inner, bulk(b"12")]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_two_appends_on_one_coordinator_are_serial() -> None:
     """Nothing comes between the read that a write is made from and its storing."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.holds = True
             clients = [world.connect() for _ in range(10)]
@@ -611,4 +611,4 @@ def test_two_appends_on_one_coordinator_are_serial() -> None:
             world.holds = False
             assert len(await clients[0].call(b"GET", b"k")) == len(bulk(bytes(10)))
 
-    asyncio.run(story())
+    asyncio.run(scenario())

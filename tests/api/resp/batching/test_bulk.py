@@ -22,18 +22,18 @@ def run(story: Callable[[World, Session], Awaitable[None]], **limits: int) -> No
 def test_writes_of_all_kinds_are_done_in_order() -> None:
     """Plain ones and others, more than one batch takes."""
 
-    async def story(world: World, session: Session) -> None:
+    async def scenario(world: World, session: Session) -> None:
         commands = [[b"SET", b"k%d" % number, b"1"] for number in range(20)]
         commands += [[b"APPEND", b"k0", b"2"], [b"SET", b"k1", b"3"], [b"INCR", b"k0"], [b"SADD", b"s", b"m"]]
         assert await find_refused(world.server, session, commands) is None
         found = await world.server.run(b"imports", [[b"MGET", b"k0", b"k1", b"k19"], [b"SCARD", b"s"]])
         assert found == [[b"13", b"3", b"1"], 1]
 
-    run(story, batch_operations_max=7)
+    run(scenario, batch_operations_max=7)
 
 
 def test_first_failure_is_named_by_its_number() -> None:
-    async def story(world: World, session: Session) -> None:
+    async def scenario(world: World, session: Session) -> None:
         before = [[b"SET", b"k%d" % number, b"x"] for number in range(10)]
         for wrong in (
             [b"INCR", b"k3"],
@@ -45,11 +45,11 @@ def test_first_failure_is_named_by_its_number() -> None:
             assert found is not None
             assert (found[0], type(found[1])) == (10, Failure), wrong
 
-    run(story)
+    run(scenario)
 
 
 def test_no_writes_are_no_failure() -> None:
-    async def story(world: World, session: Session) -> None:
+    async def scenario(world: World, session: Session) -> None:
         assert await find_refused(world.server, session, []) is None
 
-    run(story)
+    run(scenario)

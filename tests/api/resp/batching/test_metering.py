@@ -12,7 +12,7 @@ from sadik.features.access.users import Account
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 from sadik.node.buckets.registry import BucketProperties
-from tests.node.cluster import Cluster, NodeClient, cluster, run
+from tests.node.cluster import Cluster, NodeClient, run
 
 OK, QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
 
@@ -63,12 +63,12 @@ def test_deletes_do_not_add_to_what_is_stored() -> None:
     assert all(table.COMMANDS[name.encode()].grows for name in ("set", "hset", "sadik.put", "eval", "copy"))
 
 
-async def limited(one: Cluster, bucket: bytes = b"shop", **limits: Any) -> NodeClient:
+async def limited(cluster: Cluster, bucket: bytes = b"shop", **limits: Any) -> NodeClient:
     """A client in a bucket with limits."""
-    one.node("n1").buckets.set_properties(bucket, BucketProperties(**limits))
-    client = one.connect("n1")
+    cluster.node("n1").buckets.set_properties(bucket, BucketProperties(**limits))
+    client = cluster.connect("n1")
     assert await client.call(b"SADIK.USE", bucket) == OK
-    await one.pass_s(2.1)
+    await cluster.pass_s(2.1)
     return client
 
 
@@ -80,70 +80,70 @@ async def pipeline(client: NodeClient, *texts: bytes) -> list[bytes]:
 
 
 def test_a_pipeline_gets_its_replies_in_order_up_to_the_limit_and_refusals_behind() -> None:
-    async def story() -> None:
-        async with cluster(3, has_limits=True) as one:
-            client = await limited(one, requests_per_second=10)
+    async def scenario() -> None:
+        async with Cluster(3, has_limits=True) as cluster:
+            client = await limited(cluster, requests_per_second=10)
             replies = await pipeline(client, *(b"SET k%d v" % number for number in range(40)))
             assert replies[:10] == [OK] * 10
             assert all(reply.startswith(b"-THROTTLED bucket 'shop' may make 10 ") for reply in replies[10:])
             assert await client.call(b"PING") == b"+PONG\r\n"
-            await one.pass_s(1.1)
+            await cluster.pass_s(1.1)
             assert await client.call(b"GET", b"k9") == b"$1\r\nv\r\n"
             assert await client.call(b"GET", b"k10") == b"$-1\r\n"
             # Others are not concerned.
-            other = one.connect("n1")
+            other = cluster.connect("n1")
             assert await pipeline(other, *[b"SET k v"] * 40) == [OK] * 40
 
-    run(story())
+    run(scenario())
 
 
 def test_commands_that_no_batch_takes_count_as_well() -> None:
-    async def story() -> None:
-        async with cluster(3, has_limits=True) as one:
-            client = await limited(one, requests_per_second=10)
+    async def scenario() -> None:
+        async with Cluster(3, has_limits=True) as cluster:
+            client = await limited(cluster, requests_per_second=10)
             replies = await pipeline(client, *[b"APPEND k v", b"SCAN 0", b"HGETALL h"] * 5)
             assert [reply.startswith(b"-THROTTLED") for reply in replies] == [False] * 10 + [True] * 5
-            await one.pass_s(1.1)
+            await cluster.pass_s(1.1)
             assert await client.call(b"STRLEN", b"k") == b":4\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("text", [b"GET k", b"HGETALL h"])
 def test_whoever_asks_again_at_once_is_heard_ten_times_a_second(text: bytes) -> None:
-    async def story() -> None:
-        async with cluster(1, has_limits=True) as one:
-            client = await limited(one, requests_per_second=1)
+    async def scenario() -> None:
+        async with Cluster(1, has_limits=True) as cluster:
+            client = await limited(cluster, requests_per_second=1)
             await pipeline(client, text)
-            began_s = one.loop.time()
+            began_s = cluster.loop.time()
             for _ in range(10):
                 (reply,) = await pipeline(client, text)
             assert reply.startswith(b"-THROTTLED")
-            assert 0.8 < one.loop.time() - began_s < 1.2
+            assert 0.8 < cluster.loop.time() - began_s < 1.2
             # What comes meanwhile waits, and is answered in order; the end of the client, too.
             client.send(b"PING\r\n" * 3 + text + b"\r\n")
             client.shut_writing()
             replies = (await client.wait(15))[-4:]
             assert replies[:3] == [b"+PONG\r\n"] * 3
-            await one.wait_until(lambda: client.closed)
+            await cluster.wait_until(lambda: client.closed)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_transaction_passes_as_a_whole_or_not_at_all() -> None:
-    async def story() -> None:
-        async with cluster(1, has_limits=True) as one:
-            client = await limited(one, requests_per_second=10)
+    async def scenario() -> None:
+        async with Cluster(1, has_limits=True) as cluster:
+            client = await limited(cluster, requests_per_second=10)
             assert (await pipeline(client, b"MULTI", b"SET a 1", b"MSET b 2 c 3", b"EXEC"))[-1][:1] == b"*"
             replies = await pipeline(client, *[b"GET a"] * 7)
             assert replies == [b"$1\r\n1\r\n"] * 7
             replies = await pipeline(client, b"MULTI", b"SET a 2", b"SET b 3", b"EXEC", b"GET a")
             assert replies[:3] == [OK, QUEUED, QUEUED]
             assert all(reply.startswith(b"-THROTTLED") for reply in replies[3:])
-            await one.pass_s(1.1)
+            await cluster.pass_s(1.1)
             assert await pipeline(client, b"MGET a b") == [b"*2\r\n$1\r\n1\r\n$1\r\n2\r\n"]
             # From another bucket, too.
-            other = one.connect("n1")
+            other = cluster.connect("n1")
             await pipeline(client, *[b"GET a"] * 20)
             replies = await pipeline(
                 other, b"MULTI", b"SET x 1", b"SADIK.USE shop", b"SET a 9", b"EXEC", b"GET x"
@@ -151,15 +151,15 @@ def test_a_transaction_passes_as_a_whole_or_not_at_all() -> None:
             assert replies[4].startswith(b"-THROTTLED")
             assert replies[5] == b"$-1\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_full_bucket_takes_reads_and_deletes_only() -> None:
-    async def story() -> None:
-        async with cluster(3, has_limits=True) as one:
-            client = await limited(one, bytes_max=10_000)
+    async def scenario() -> None:
+        async with Cluster(3, has_limits=True) as cluster:
+            client = await limited(cluster, bytes_max=10_000)
             assert await client.call(b"SET", b"big", bytes(20_000)) == OK
-            await one.pass_s(2.1)
+            await cluster.pass_s(2.1)
             for text in (b"SET a 1", b"MSET a 1 b 2", b"INCR n", b"HSET h f 1", b"APPEND big x", b"SADD s a"):
                 (reply,) = await pipeline(client, text)
                 assert reply.startswith(b"-QUOTA bucket 'shop' holds "), text
@@ -172,27 +172,27 @@ def test_a_full_bucket_takes_reads_and_deletes_only() -> None:
                 b"$-1\r\n",
                 b":1\r\n",
             ]
-            await one.pass_s(2.1)
+            await cluster.pass_s(2.1)
             assert await pipeline(client, b"SET a 1") == [OK]
 
-    run(story())
+    run(scenario())
 
 
 def test_limits_of_a_user_follow_the_user_to_each_bucket_and_end_when_they_are_taken_away() -> None:
-    async def story() -> None:
-        async with cluster(1, has_limits=True, secret=b"0123456789abcdef") as one:
-            users = one.node("n1").users
-            first = one.connect("n1")
-            server = one.lives["n1"].server
+    async def scenario() -> None:
+        async with Cluster(1, has_limits=True, secret=b"0123456789abcdef") as cluster:
+            users = cluster.node("n1").users
+            first = cluster.connect("n1")
+            server = cluster.lives["n1"].server
             assert server is not None
             password = await server.logins.hash_password(b"long enough")
             users.put(Account("ann", 1, password, write=(b"*",), requests_per_second=5))
             assert await first.call(b"AUTH", b"ann", b"long enough") == OK
-            await one.pass_s(1.1)
+            await cluster.pass_s(1.1)
             replies = await pipeline(first, *[b"GET a"] * 3, b"SELECT 1", *[b"GET a"] * 3)
             assert [reply[:10] for reply in replies[-2:]] == [b"$-1\r\n", b"-THROTTLED"]
             users.put(Account("ann", 2, password, write=(b"*",)))
-            await one.pass_s(1.1)
+            await cluster.pass_s(1.1)
             assert await pipeline(first, *[b"GET a"] * 50) == [b"$-1\r\n"] * 50
 
-    run(story())
+    run(scenario())

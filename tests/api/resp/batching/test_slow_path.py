@@ -13,7 +13,7 @@ from tests.commands.messages import full_disk
 
 
 def test_clients_meet_in_one_batch_and_each_has_its_answer() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held(configuration(limits={"value_bytes_max": 1000})) as world:
             world.node.batches.has_others = world.holds = True
             clients = [world.connect() for _ in range(3)]
@@ -34,13 +34,13 @@ def test_clients_meet_in_one_batch_and_each_has_its_answer() -> None:
             assert reply.startswith(b"-LIMIT a value of 1001 bytes")
             assert await clients[1].call(b"EXISTS", b"n") == b":0\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_bytes_behind_the_last_operation_are_no_part_of_its_command() -> None:
     """The spare room of a column holds old bytes. A LOOK with a DELETE behind it would be a DEL."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
 
             def soiled(batch: columns.Batch, stops: list[int], done: Any) -> None:
@@ -52,7 +52,7 @@ def test_bytes_behind_the_last_operation_are_no_part_of_its_command() -> None:
             world.server.batcher._submit = soiled
             assert await world.connect().call(b"EXISTS", b"k") == b"-UNAVAILABLE nothing was read\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 async def fill(world: HeldWorld, *keys: bytes) -> None:
@@ -68,7 +68,7 @@ async def fill(world: HeldWorld, *keys: bytes) -> None:
 def test_second_try_writes_only_what_is_not_done() -> None:
     """A value that another client has replaced meanwhile would come back as a sibling."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             await fill(world, b"full", b"filled")
             world.node.batches.has_others = world.holds = True
@@ -90,13 +90,13 @@ def test_second_try_writes_only_what_is_not_done() -> None:
                 [bulk(b"replaced"), bulk(b"5"), bulk(b"3"), bulk(b"4")]
             )
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_error_of_a_second_try_says_that_other_keys_were_done() -> None:
     """The error is true only of the keys that were tried again."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             client = world.connect()
             await fill(world, b"full", b"filled")
@@ -107,11 +107,11 @@ def test_error_of_a_second_try_says_that_other_keys_were_done() -> None:
             )
             assert await client.call(b"MGET", b"a", b"b") == array([bulk(b"1"), bulk(b"3")])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_second_try_counts_as_the_same_command() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running_held() as world:
             world.node.batches.has_others = True
             client = world.connect()
@@ -123,4 +123,4 @@ def test_second_try_counts_as_the_same_command() -> None:
             # The third command is CONFIG RESETSTAT.
             assert b"total_commands_processed:3\r\n" in information
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -41,34 +41,34 @@ def test_first_key(data: bytes, key: bytes | None) -> None:
 
 
 def test_client_with_the_right_map_is_never_redirected_and_nothing_is_passed_on() -> None:
-    async def story() -> None:
-        async with slot_cluster(6) as one:
-            owners = await one.client("n1").owners()
-            for name in one.names:
-                client = one.client(name)
+    async def scenario() -> None:
+        async with slot_cluster(6) as cluster:
+            owners = await cluster.client("n1").owners()
+            for name in cluster.names:
+                client = cluster.client(name)
                 for key in islice(keys_at(owners, name), 10):
-                    assert one.node(name).routing.route(b"0", key) is None
+                    assert cluster.node(name).routing.route(b"0", key) is None
                     assert await client.call(b"SET", key, b"1") == OK
                     assert await client.call(b"INCR", key) == b":2\r\n"
                     assert client.connection.uses_batch
 
-    run(story())
+    run(scenario())
 
 
 def test_client_with_another_map_gets_two_hints_a_second_and_is_served_otherwise() -> None:
-    async def story() -> None:
-        async with slot_cluster(5) as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(5) as cluster:
+            client = cluster.client("n1")
             keys = keys_at(await client.owners(), "n4")
             for _ in range(3):
                 assert await client.call(b"SET", key := next(keys), b"v") == moved(key, "n4")
-                assert await one.client("n4").call(b"EXISTS", key) == b":0\r\n"
+                assert await cluster.client("n4").call(b"EXISTS", key) == b":0\r\n"
                 assert [await client.call(b"SET", next(keys), b"v") for _ in range(5)] == [OK] * 5
                 assert client.connection.uses_batch
                 await asyncio.sleep(0.5)
-            assert await one.connect("n1").call(b"SET", key, b"v") == OK
+            assert await cluster.connect("n1").call(b"SET", key, b"v") == OK
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 50, 10_000])
@@ -76,9 +76,9 @@ def test_client_with_another_map_gets_two_hints_a_second_and_is_served_otherwise
 def test_no_command_overtakes_one_that_was_redirected(piece_bytes: int, tagged: bool) -> None:
     """The client sends the first SET again. Had the second one been served, the first one would win."""
 
-    async def story() -> None:
-        async with slot_cluster(5) as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(5) as cluster:
+            client = cluster.client("n1")
             key, other = islice(keys_at(await client.owners(), "n4"), 2)
             first, second = (b"{%b}:a" % key, b"b:{%b}" % key) if tagged else (key, key)
             client.send(command(b"SET", first, b"1"))
@@ -105,13 +105,13 @@ def test_no_command_overtakes_one_that_was_redirected(piece_bytes: int, tagged: 
             ]
             assert client.connection.uses_batch
 
-    run(story())
+    run(scenario())
 
 
 def test_transaction_gets_no_hint_unless_its_key_had_one() -> None:
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            client = cluster.client("n1")
             key = next(keys_at(await client.owners(), "n2"))
             transaction = [(b"MULTI",), (b"SET", key, b"v"), (b"EXEC",)]
             assert [await client.call(*words) for words in transaction] == [
@@ -123,35 +123,35 @@ def test_transaction_gets_no_hint_unless_its_key_had_one() -> None:
             replies = [await client.call(*words) for words in transaction]
             assert (replies[1], replies[2][:10]) == (moved(key, "n2"), b"-EXECABORT")
 
-    run(story())
+    run(scenario())
 
 
 def test_hint_never_leads_to_a_node_that_is_down() -> None:
     """And no hint is given while other nodes may have another map."""
 
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            client = cluster.client("n1")
             owners = await client.owners()
             key, other = next(keys_at(owners, "n2")), next(keys_at(owners, "n3"))
             assert await client.call(b"SET", key, b"v") == moved(key, "n2")
-            await one.isolate("n2")
+            await cluster.isolate("n2")
             for _ in range(5):
                 assert await client.call(b"SET", other, b"v") == OK
                 await asyncio.sleep(0.15)
             assert await client.call(b"SET", key, b"v") == OK
-            await one.calm()
+            await cluster.calm()
             assert await client.call(b"SET", other, b"v") == moved(other, "n3")
 
-    run(story())
+    run(scenario())
 
 
 def test_marks_are_few_and_end() -> None:
     """Also on a connection that always has a request in flight."""
 
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            client = cluster.client("n1")
             keys = list(islice(keys_at(await client.owners(), "n2"), 12))
             replies = []
             for key in keys:
@@ -161,12 +161,12 @@ def test_marks_are_few_and_end() -> None:
             client.send(command(b"EXISTS", keys[-1]))
             await asyncio.sleep(0)
             assert client.connection.buffer.waiting
-            client.connection.on_tick(one.lives["n1"].clock.monotonic_ns() + 30 * 10**9)
+            client.connection.on_tick(cluster.lives["n1"].clock.monotonic_ns() + 30 * 10**9)
             await client.wait(14)
             assert await client.call(b"EXISTS", keys[-1]) == moved(keys[-1], "n2")
             assert await client.call(b"EXISTS", keys[0]) == b":0\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -183,24 +183,24 @@ def test_marks_are_few_and_end() -> None:
 def test_pipeline_gets_a_hint_only_if_its_library_repeats_single_commands(
     library: bytes, takes_moved: bool, size: int
 ) -> None:
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            client = cluster.client("n1")
             key, other = islice(keys_at(await client.owners(), "n2"), 2)
             assert await client.call(b"CLIENT", b"SETINFO", b"LIB-NAME", library) == OK
             client.send(command(b"SET", key, bytes(size)) + command(b"SET", other, b"v"))
             assert (await client.wait(4))[2:] == [moved(key, "n2") if takes_moved else OK, OK]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("change", ["time passes", "requests overlap"])
 def test_command_between_pipelines_gets_no_hint(change: str) -> None:
     """The client may have formed its next pipeline by the old map, and would fail it by the new one."""
 
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            client = cluster.client("n1")
             owners = await client.owners()
             key, own = next(keys_at(owners, "n2")), command(b"SET", next(keys_at(owners, "n1")), b"v")
             client.send(own * 2)
@@ -208,7 +208,7 @@ def test_command_between_pipelines_gets_no_hint(change: str) -> None:
             assert await client.call(b"SET", key, b"v") == OK
             if change == "time passes":
                 for _ in range(30):
-                    client.connection.on_tick(one.lives["n1"].clock.monotonic_ns())
+                    client.connection.on_tick(cluster.lives["n1"].clock.monotonic_ns())
             else:
                 for overlaps in range(1, 5):
                     assert await client.call(b"SET", key, b"v") == OK
@@ -218,14 +218,14 @@ def test_command_between_pipelines_gets_no_hint(change: str) -> None:
                     await client.wait(4 + 3 * overlaps)
             assert await client.call(b"SET", key, b"v") == moved(key, "n2")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("others", [1, 40])
 def test_no_command_overtakes_on_a_further_key_of_a_redirected_one(others: int) -> None:
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            client = cluster.client("n1")
             key = next(keys_at(await client.owners(), "n2"))
             keys = [b"{%b}" % key, *(b"other %d" % number for number in range(others - 1))]
             hint = moved(key, "n2")
@@ -234,4 +234,4 @@ def test_no_command_overtakes_on_a_further_key_of_a_redirected_one(others: int) 
             )
             assert await client.call(b"SET", keys[0], b"2") == hint
 
-    run(story())
+    run(scenario())

@@ -13,92 +13,94 @@ from tests.node.cluster import run
 
 
 def test_slots_of_a_node_that_dies_go_to_others_and_come_back() -> None:
-    async def story() -> None:
-        async with slot_cluster(5, engine="log") as one:
-            before = await one.client("n1").owners()
-            assert [await one.client(name).owners() for name in one.names] == [before] * 5
-            assert set(before) == set(one.names)
-            await one.kill("n3")
-            after = await one.client("n1").owners()
+    async def scenario() -> None:
+        async with slot_cluster(5, engine="log") as cluster:
+            before = await cluster.client("n1").owners()
+            assert [await cluster.client(name).owners() for name in cluster.names] == [before] * 5
+            assert set(before) == set(cluster.names)
+            await cluster.kill("n3")
+            after = await cluster.client("n1").owners()
             assert {old for old, new in zip(before, after, strict=True) if old != new} == {"n3"}
             assert "n3" not in after
-            assert await one.client("n5").owners() == after
-            await one.restart("n3")
-            await one.calm()
-            assert [await one.client(name).owners() for name in one.names] == [before] * 5
+            assert await cluster.client("n5").owners() == after
+            await cluster.restart("n3")
+            await cluster.calm()
+            assert [await cluster.client(name).owners() for name in cluster.names] == [before] * 5
 
-    run(story())
+    run(scenario())
 
 
 def test_node_that_joins_gets_its_share() -> None:
-    async def story() -> None:
-        async with slot_cluster(4, spares=1) as one:
-            assert set(await one.client("n4").owners()) == {"n1", "n2", "n3"}
-            operator = one.node("n1").administration
+    async def scenario() -> None:
+        async with slot_cluster(4, spares=1) as cluster:
+            assert set(await cluster.client("n4").owners()) == {"n1", "n2", "n3"}
+            operator = cluster.node("n1").administration
             document = await operator.stage({"action": "join", "node": "n4"})
             await operator.commit(document["version"], force=False)
-            await one.wait_until(lambda: one.is_settled() and len(one.node("n2").members.view.nodes) == 4)
-            assert Counter(await one.client("n2").owners()) == dict.fromkeys(one.names, 4096)
+            await cluster.wait_until(
+                lambda: cluster.is_settled() and len(cluster.node("n2").members.view.nodes) == 4
+            )
+            assert Counter(await cluster.client("n2").owners()) == dict.fromkeys(cluster.names, 4096)
 
-    run(story())
+    run(scenario())
 
 
 def test_node_without_the_port_is_in_no_map() -> None:
     """A node of an earlier version has no such port, either."""
 
-    async def story() -> None:
-        async with slot_cluster(4, portless=["n2"]) as one:
-            owners = await one.client("n1").owners()
+    async def scenario() -> None:
+        async with slot_cluster(4, portless=["n2"]) as cluster:
+            owners = await cluster.client("n1").owners()
             assert set(owners) == {"n1", "n3", "n4"}
-            assert await one.client("n4").owners() == owners
+            assert await cluster.client("n4").owners() == owners
 
-    run(story())
+    run(scenario())
 
 
 def test_map_is_made_once_for_each_change() -> None:
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            server = one.lives["n1"].server
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            server = cluster.lives["n1"].server
             assert server is not None
             first = server.cluster.map_of(b"0", "127.0.0.1")
             assert server.cluster.map_of(b"1", "127.0.0.1") is first
-            await one.isolate("n3")
+            await cluster.isolate("n3")
             assert server.cluster.map_of(b"0", "127.0.0.1") is not first
             assert not server.cluster.is_map_settled()
 
-    run(story())
+    run(scenario())
 
 
 def test_address_for_all_hosts_becomes_the_host_that_the_client_has_reached() -> None:
-    async def story() -> None:
-        async with slot_cluster(1) as one:
-            server = one.lives["n1"].server
+    async def scenario() -> None:
+        async with slot_cluster(1) as cluster:
+            server = cluster.lives["n1"].server
             assert server is not None
             assert server.cluster.address is not None
             server.cluster.address = server.cluster.address._replace(host="0.0.0.0")
             assert server.cluster.map_of(b"0", "::1").master_of(0).endpoint == "::1:6001"
-            assert (await one.client("n1").ask(b"CLUSTER", b"SLOTS"))[0][2][0] == b"127.0.0.1"
+            assert (await cluster.client("n1").ask(b"CLUSTER", b"SLOTS"))[0][2][0] == b"127.0.0.1"
 
-    run(story())
+    run(scenario())
 
 
 def test_node_that_stops_leaves_the_maps_while_it_waits_for_a_subscriber() -> None:
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            subscriber = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            subscriber = cluster.client("n1")
             await subscriber.call(b"SUBSCRIBE", b"news")
             subscriber.transport.taking = False
-            assert await one.client("n1").ask(b"PUBLISH", b"news", bytes(100_000)) == 1
-            stopping = asyncio.ensure_future(one.terminate("n1", 10))
-            await one.wait_until(lambda: subscriber.connection.closing)
+            assert await cluster.client("n1").ask(b"PUBLISH", b"news", bytes(100_000)) == 1
+            stopping = asyncio.ensure_future(cluster.terminate("n1", 10))
+            await cluster.wait_until(lambda: subscriber.connection.closing)
             for name in ("n2", "n3"):
-                client = one.client(name)
+                client = cluster.client(name)
                 assert set(await client.owners()) == {"n2", "n3"}
                 assert len(await client.ask(b"CLUSTER", b"SHARDS")) == 2
             assert not stopping.done()
             await stopping
 
-    run(story())
+    run(scenario())
 
 
 LOCAL = "127.0.0.1"
@@ -145,21 +147,23 @@ LOCAL = "127.0.0.1"
 def test_map_has_the_addresses_that_lead_a_client_to_their_nodes(
     places: list[tuple[str, ...]], host: str, addresses: list[str]
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         named = {f"n{number}": place for number, place in enumerate(places, 1)}
-        async with slot_cluster(len(places), places=named) as one:
-            assert [it.endpoint for it in one.server("n1").cluster.map_of(b"0", host).masters] == addresses
+        async with slot_cluster(len(places), places=named) as cluster:
+            assert [
+                it.endpoint for it in cluster.server("n1").cluster.map_of(b"0", host).masters
+            ] == addresses
 
-    run(story())
+    run(scenario())
 
 
 def test_machines_with_default_addresses_serve_all_keys() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         places = {name: (f"{LOCAL}:7382", f"{name}.example:7381") for name in ("n1", "n2")}
-        async with slot_cluster(2, places=places) as one:
-            for name in one.names:
-                client = one.client(name)
+        async with slot_cluster(2, places=places) as cluster:
+            for name in cluster.names:
+                client = cluster.client(name)
                 assert [await client.call(b"SET", b"%d" % number, b"v") for number in range(20)] == [OK] * 20
                 assert len(await client.ask(b"KEYS", b"*")) == 20
 
-    run(story())
+    run(scenario())

@@ -7,15 +7,15 @@ import logging
 
 from sadik.api.audit import LOGGER
 from tests.features.consistent.stories import call
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_properties_change_one_by_one(caplog):
-    async def story():
-        async with cluster(3, has_limits=True) as one:
+    async def scenario():
+        async with Cluster(3, has_limits=True) as cluster:
 
             async def bucket(*words, name="n1"):
-                reply = await call(one, name, "SADIK.BUCKET", *words)
+                reply = await call(cluster, name, "SADIK.BUCKET", *words)
                 return json.loads(reply.split(b"\r\n")[1]) if reply.startswith(b"$") else reply
 
             before = await bucket("GET")
@@ -31,8 +31,8 @@ def test_properties_change_one_by_one(caplog):
                 assert (await bucket("SET", changes)).startswith(start)
             exact = changed | {"consistent": True, "slots": True}
             assert await bucket("SET", '{"consistent": true}') == await bucket("GET", name="n3") == exact
-            assert b'"consistent":true' in await call(one, "n2", "SADIK.LAYOUT")
+            assert b'"consistent":true' in await call(cluster, "n2", "SADIK.LAYOUT")
 
     with caplog.at_level(logging.INFO, LOGGER):
-        run(story())
+        run(scenario())
     assert [it.facts["change"] for it in caplog.records if it.name == LOGGER] == ["SADIK.BUCKET SET"] * 3

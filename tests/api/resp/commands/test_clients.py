@@ -62,7 +62,7 @@ async def listed(client: Caller, *filters: str | int) -> list[dict[str, str]]:
 
 
 def test_any_process_lists_and_closes_the_connections_of_all() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(2, "plain") as nodes:
             await arrange(nodes, n1=2)
             names = ["n1~2", "n2", "n1"] * 2
@@ -74,7 +74,7 @@ def test_any_process_lists_and_closes_the_connections_of_all() -> None:
             await workers[1]("SUBSCRIBE", "news")
             asker = nodes.caller("n1")
             *lines, last = await listed(asker)
-            assert [(int(one["id"]), one["node"]) for one in lines] == sorted(zip(ids, names, strict=True))
+            assert [(int(line["id"]), line["node"]) for line in lines] == sorted(zip(ids, names, strict=True))
             assert int(last["id"]) == await asker("CLIENT", "ID")
             assert [one["name"] for one in await listed(asker, "TYPE", "pubsub")] == ["worker1"]
             (first,) = await listed(asker, "ID", ids[0])
@@ -84,11 +84,11 @@ def test_any_process_lists_and_closes_the_connections_of_all() -> None:
             assert await asker("CLIENT", "KILL", "TYPE", "normal") == 3
             assert [one["name"] for one in await listed(asker)] == ["worker1", ""]
 
-    run(story())
+    run(scenario())
 
 
 def test_kill_tells_of_a_node_that_hangs_and_list_leaves_it_out() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             asker, *_ = [nodes.caller(name) for name in nodes.names]
             nodes.node("n3").peers._served_kinds[Kind.CALLS] = lambda *arguments: None
@@ -98,14 +98,14 @@ def test_kill_tells_of_a_node_that_hangs_and_list_leaves_it_out() -> None:
             await nodes.kill("n3")
             assert await asker("CLIENT", "KILL", "TYPE", "normal") == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_client_of_redis_cluster_sees_the_connections_of_one_master() -> None:
-    async def story() -> None:
-        async with slot_cluster(2) as one:
-            asker, other = one.client("n1"), one.client("n2")
+    async def scenario() -> None:
+        async with slot_cluster(2) as cluster:
+            asker, other = cluster.client("n1"), cluster.client("n2")
             assert (await asker.ask(b"CLIENT", b"LIST")).count(b"\n") == 1
             assert await asker.ask(b"CLIENT", b"KILL", b"ID", b"%d" % other.connection.session.id) == 0
 
-    run(story())
+    run(scenario())

@@ -31,14 +31,14 @@ async def scanned(client: ClusterClient, count: int) -> list[bytes]:
 def test_parts_of_all_masters_make_the_whole(bucket: bytes, portless: list[str]) -> None:
     """Where no primary has the port, a master lists keys that other nodes hold."""
 
-    async def story() -> None:
-        async with slot_cluster(5, portless=portless, partitions=64) as one:
-            plain = one.connect("n1")
-            clients = {name: one.client(name) for name in one.names if name not in portless}
+    async def scenario() -> None:
+        async with slot_cluster(5, portless=portless, partitions=64) as cluster:
+            plain = cluster.connect("n1")
+            clients = {name: cluster.client(name) for name in cluster.names if name not in portless}
             for client in (plain, *clients.values()):
                 assert await client.call(b"SADIK.USE", bucket) == OK
             assert await plain.call(b"MSET", *PAIRS) == OK
-            await one.settle()
+            await cluster.settle()
             owners = await clients["n1"].owners()
             found: list[bytes] = []
             for name, client in clients.items():
@@ -52,18 +52,20 @@ def test_parts_of_all_masters_make_the_whole(bucket: bytes, portless: list[str])
             assert [await client.call(b"FLUSHDB") for client in clients.values()] == [OK] * len(clients)
             assert await plain.call(b"KEYS", b"*") == b"*0\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_any_node_counts_and_lists_the_keys_of_a_slot() -> None:
-    async def story() -> None:
-        async with slot_cluster(5) as one:
+    async def scenario() -> None:
+        async with slot_cluster(5) as cluster:
             tagged = [b"{foo}%d" % number for number in range(2500)]
-            await one.connect("n1").call(b"MSET", *PAIRS, *(word for key in tagged for word in (key, b"v")))
-            await one.connect("n1").call(b"SADD", b"foo", b"a", b"b")
-            await one.settle()
-            for name in one.names:
-                client = one.client(name)
+            await cluster.connect("n1").call(
+                b"MSET", *PAIRS, *(word for key in tagged for word in (key, b"v"))
+            )
+            await cluster.connect("n1").call(b"SADD", b"foo", b"a", b"b")
+            await cluster.settle()
+            for name in cluster.names:
+                client = cluster.client(name)
                 assert await client.ask(b"CLUSTER", b"KEYSLOT", b"foo") == 12182
                 assert await client.ask(b"CLUSTER", b"COUNTKEYSINSLOT", b"12182") == 2501
                 assert await client.ask(b"CLUSTER", b"COUNTKEYSINSLOT", b"12183") == 0
@@ -72,11 +74,11 @@ def test_any_node_counts_and_lists_the_keys_of_a_slot() -> None:
             await client.call(b"SADIK.USE", b"named")
             assert b"does not have slots=true" in await client.call(b"CLUSTER", b"COUNTKEYSINSLOT", b"0")
 
-    run(story())
+    run(scenario())
 
 
 def test_node_describes_itself_as_a_master_of_a_cluster() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with slot_cluster(3) as one:
             client, plain = one.client("n2"), one.connect("n2")
             ids = [await one.client(name).ask(b"CLUSTER", b"MYID") for name in one.names]
@@ -97,7 +99,7 @@ def test_node_describes_itself_as_a_master_of_a_cluster() -> None:
             for words in ([b"READONLY"], [b"CLUSTER", b"SLOTS"], [b"CLUSTER", b"MEET"], [b"CLUSTER"]):
                 assert await plain.call(*words) == b"-ERR This instance has cluster support disabled\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -114,30 +116,32 @@ def test_node_describes_itself_as_a_master_of_a_cluster() -> None:
     ],
 )
 def test_errors_name_the_cause(words: str, error: str) -> None:
-    async def story() -> Any:
-        async with slot_cluster(1) as one:
-            return await one.client("n1").call(b"CLUSTER", *words.encode().split())
+    async def scenario() -> Any:
+        async with slot_cluster(1) as cluster:
+            return await cluster.client("n1").call(b"CLUSTER", *words.encode().split())
 
-    assert run(story()).startswith(f"-ERR {error}".encode())
+    assert run(scenario()).startswith(f"-ERR {error}".encode())
 
 
 def test_each_node_counts_its_own_subscribers() -> None:
     """A client of Redis Cluster adds up the replies of all nodes."""
 
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            await one.client("n1").call(b"SUBSCRIBE", b"news")
-            counts = [(await one.client(name).ask(b"PUBSUB", b"NUMSUB", b"news"))[1] for name in one.names]
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            await cluster.client("n1").call(b"SUBSCRIBE", b"news")
+            counts = [
+                (await cluster.client(name).ask(b"PUBSUB", b"NUMSUB", b"news"))[1] for name in cluster.names
+            ]
             assert counts == [1, 0, 0]
-            assert (await one.connect("n2").call(b"PUBSUB", b"NUMSUB", b"news")).endswith(b":1\r\n")
+            assert (await cluster.connect("n2").call(b"PUBSUB", b"NUMSUB", b"news")).endswith(b":1\r\n")
 
-    run(story())
+    run(scenario())
 
 
 def test_map_needs_a_log_in_and_keys_need_a_right() -> None:
-    async def story() -> None:
-        async with slot_cluster(1, secret=b"sixteen bytes or more") as one:
-            client = one.client("n1")
+    async def scenario() -> None:
+        async with slot_cluster(1, secret=b"sixteen bytes or more") as cluster:
+            client = cluster.client("n1")
             assert (await client.call(b"CLUSTER", b"SLOTS")).startswith(b"-NOAUTH")
             client.connection.session.authenticated = True
             client.connection.session.user = User("nobody", [])
@@ -145,4 +149,4 @@ def test_map_needs_a_log_in_and_keys_need_a_right() -> None:
             for words in ([b"COUNTKEYSINSLOT", b"1"], [b"GETKEYSINSLOT", b"1", b"1"]):
                 assert (await client.call(b"CLUSTER", *words)).startswith(b"-NOPERM")
 
-    run(story())
+    run(scenario())

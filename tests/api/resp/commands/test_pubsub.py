@@ -9,13 +9,13 @@ import pytest
 from tests.api.cluster_port import slot_cluster
 from tests.api.resp_harness import Harness, Redis, decode
 from tests.api.resp_node import NIL, OK, bulk, command, pubsub_reply, running
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_subscriber_with_resp2_only_listens() -> None:
     """RESP2 cannot tell other replies from messages; RESET makes the connection an ordinary one."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             refusal = (
@@ -44,13 +44,13 @@ def test_subscriber_with_resp2_only_listens() -> None:
                 client.send(line + b"\r\n")
                 assert (await client.wait(before + len(replies)))[before:] == replies, line
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_subscriber_with_resp3_goes_on_with_commands() -> None:
     """Messages are of a type of their own and come between replies, also in a pipeline."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             client = world.connect()
             await client.call(b"HELLO", b"3")
@@ -70,34 +70,34 @@ def test_subscriber_with_resp3_goes_on_with_commands() -> None:
                 b":0\r\n",
             ]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-async def listening(one: Cluster) -> None:
+async def listening(cluster: Cluster) -> None:
     """Let three nodes exchange messages to subscribers, as node processes do from their start on."""
-    for name in one.names:
-        one.connect(name)
-        life = one.lives[name]
+    for name in cluster.names:
+        cluster.connect(name)
+        life = cluster.lives[name]
         assert life.server is not None
         life.server.pubsub.connect(life.node.peers)
-    for name in one.names[1:]:
-        await one.isolate(name)
-        await one.heal()
+    for name in cluster.names[1:]:
+        await cluster.isolate(name)
+        await cluster.heal()
 
 
 def test_subscriptions_of_all_nodes_are_told_by_each() -> None:
     """Programs on several nodes count each other by them."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await listening(one)
-            clients = [one.connect(name) for name in one.names]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await listening(cluster)
+            clients = [cluster.connect(name) for name in cluster.names]
             await clients[1].call(b"SUBSCRIBE", b"news")
             await clients[2].call(b"SUBSCRIBE", b"news")
-            await one.connect("n3").call(b"SUBSCRIBE", b"new")
-            await one.connect("n2").call(b"PSUBSCRIBE", b"n*")
-            await one.connect("n3").call(b"PSUBSCRIBE", b"n*")
-            await one.connect("n3").call(b"PSUBSCRIBE", b"m*")
+            await cluster.connect("n3").call(b"SUBSCRIBE", b"new")
+            await cluster.connect("n2").call(b"PSUBSCRIBE", b"n*")
+            await cluster.connect("n3").call(b"PSUBSCRIBE", b"n*")
+            await cluster.connect("n3").call(b"PSUBSCRIBE", b"m*")
             here = clients[0]
             assert await here.call(b"PUBSUB", b"NUMSUB", b"news", b"none", b"new") == pubsub_reply(
                 *(b"news", 2, b"none", 0, b"new", 1)
@@ -110,13 +110,13 @@ def test_subscriptions_of_all_nodes_are_told_by_each() -> None:
             in_batch = [await here.call(*line.split()) for line in (b"MULTI", b"PUBSUB NUMPAT", b"EXEC")]
             assert in_batch[2] == b"*1\r\n:2\r\n"
 
-            await one.isolate("n3")
+            await cluster.isolate("n3")
             assert await here.call(b"PUBSUB", b"NUMSUB", b"news", b"new") == pubsub_reply(
                 b"news", 1, b"new", 0
             )
             assert await here.call(b"PUBSUB", b"NUMPAT") == b":1\r\n"
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -124,10 +124,10 @@ def test_subscriptions_of_all_nodes_are_told_by_each() -> None:
 def test_no_later_command_overtakes_subscriptions(nodes: int, word: bytes) -> None:
     """Celery sends many subscriptions, does not wait for them, and reads the result on another connection."""
 
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            await listening(one)
-            subscriber, worker = one.connect("n1"), one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            await listening(cluster)
+            subscriber, worker = cluster.connect("n1"), cluster.connect("n1")
             names = [b"task%d" % number for number in range(200)]
             subscriber.send(*[command(word, name) + command(b"UNSUBSCRIBE", b"none") for name in names])
             assert await worker.call(b"PUBLISH", names[-1], b"done") == b":1\r\n"
@@ -135,59 +135,59 @@ def test_no_later_command_overtakes_subscriptions(nodes: int, word: bytes) -> No
             assert confirmations[::2] == [[word.lower(), name, at + 1] for at, name in enumerate(names)]
             assert message[-2:] == [names[-1], b"done"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("keeps_one", [True, False], ids=["beside another", "after a gap"])
 @pytest.mark.parametrize("publisher", ["n1", "n2"])
 def test_no_message_overtakes_a_subscription_that_waits_for_its_turn(publisher: str, keeps_one: bool) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await listening(one)
-            subscriber, worker = one.connect("n1"), one.connect(publisher)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await listening(cluster)
+            subscriber, worker = cluster.connect("n1"), cluster.connect(publisher)
             await subscriber.call(b"SUBSCRIBE", b"first")
             await subscriber.call(b"UNSUBSCRIBE", b"none" if keeps_one else b"first")
             await worker.call(b"PUBLISH", b"other", b"unheard")
-            await one.pass_s(0.1)
-            one.lives["n1"].server.batcher.window.on_sent("requests that the next turn waits for")
+            await cluster.pass_s(0.1)
+            cluster.lives["n1"].server.batcher.window.on_sent("requests that the next turn waits for")
             # The worker's connection is the first in the turn, but its command is complete last.
             request = command(b"PUBLISH", b"task", b"done")
             worker.send(request[:1])
             subscriber.send(command(b"SUBSCRIBE", b"task"))
             worker.send(request[1:])
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             assert subscriber.replies()[2:] == [
                 pubsub_reply(b"subscribe", b"task", 1 + keeps_one),
                 pubsub_reply(b"message", b"task", b"done"),
             ]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_subscription_gets_no_message_whose_publish_was_answered_before() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await listening(one)
-            await one.connect("n1").call(b"SUBSCRIBE", b"other")
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await listening(cluster)
+            await cluster.connect("n1").call(b"SUBSCRIBE", b"other")
+            client = cluster.connect("n1")
             client.send(command(b"PUBLISH", b"task", b"early"), command(b"SUBSCRIBE", b"task"))
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             assert client.replies() == [b":0\r\n", pubsub_reply(b"subscribe", b"task", 1)]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_subscription_counts_while_an_earlier_one_waits_for_a_silent_node() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await listening(one)
-            subscriber, worker = one.connect("n1"), one.connect("n1")
-            one.cut("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await listening(cluster)
+            subscriber, worker = cluster.connect("n1"), cluster.connect("n1")
+            cluster.cut("n3")
             subscriber.send(command(b"SUBSCRIBE", b"a"))
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             subscriber.send(command(b"SUBSCRIBE", b"b"), command(b"PING"))
             await worker.call(b"PUBLISH", b"b", b"done")
-            await one.pass_s(3)
+            await cluster.pass_s(3)
             assert subscriber.replies() == [
                 pubsub_reply(b"subscribe", b"a", 1),
                 pubsub_reply(b"subscribe", b"b", 2),
@@ -195,15 +195,15 @@ def test_a_subscription_counts_while_an_earlier_one_waits_for_a_silent_node() ->
                 pubsub_reply(b"pong", b""),
             ]
 
-    run(story())
+    run(scenario())
 
 
 def test_messages_wait_for_the_confirmation_while_a_node_is_silent() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await listening(one)
-            subscriber, worker = one.connect("n1"), one.connect("n1")
-            one.cut("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await listening(cluster)
+            subscriber, worker = cluster.connect("n1"), cluster.connect("n1")
+            cluster.cut("n3")
             subscriber.send(command(b"SUBSCRIBE", b"a"), command(b"PING"))
             for text in (b"1", b"2"):
                 assert await worker.call(b"PUBLISH", b"a", text) == b":1\r\n"
@@ -215,7 +215,7 @@ def test_messages_wait_for_the_confirmation_while_a_node_is_silent() -> None:
                 pubsub_reply(b"pong", b""),
             ]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
@@ -232,12 +232,14 @@ def test_sharded_channels_answer_as_in_redis(sadik: Harness, redis_7_2: Redis, p
 
 
 def test_sharded_messages_reach_both_ports_of_all_nodes() -> None:
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            subscribers = [connect(name) for name in one.names for connect in (one.connect, one.client)]
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            subscribers = [
+                connect(name) for name in cluster.names for connect in (cluster.connect, cluster.client)
+            ]
             for client in subscribers:
                 assert await client.call(b"SSUBSCRIBE", b"a") == pubsub_reply(b"ssubscribe", b"a", 1)
-            ordinary, here = one.connect("n2"), one.connect("n1")
+            ordinary, here = cluster.connect("n2"), cluster.connect("n1")
             await ordinary.call(b"SUBSCRIBE", b"a")
             assert await here.call(b"SPUBLISH", b"a", b"1") == b":2\r\n"
             for line in (b"MULTI", b"INCR n", b"SPUBLISH a 2", b"EXEC"):
@@ -246,11 +248,11 @@ def test_sharded_messages_reach_both_ports_of_all_nodes() -> None:
             await here.call(b"EVAL", script + b" error('undone')", b"1", b"n")
             await here.call(b"EVAL", script, b"1", b"n")
             await here.call(b"PUBLISH", b"a", b"4")
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             for client in subscribers:
                 assert client.replies()[1:] == [pubsub_reply(b"smessage", b"a", b"%d" % n) for n in (1, 2, 3)]
             assert ordinary.replies()[1:] == [pubsub_reply(b"message", b"a", b"4")]
             assert await here.call(b"PUBSUB", b"SHARDNUMSUB", b"a") == pubsub_reply(b"a", 6)
-            assert await one.client("n1").call(b"PUBSUB", b"SHARDNUMSUB", b"a") == pubsub_reply(b"a", 2)
+            assert await cluster.client("n1").call(b"PUBSUB", b"SHARDNUMSUB", b"a") == pubsub_reply(b"a", 2)
 
-    run(story())
+    run(scenario())

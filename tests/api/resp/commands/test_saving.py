@@ -8,7 +8,7 @@ import pytest
 
 from tests.api.resp_harness import decode
 from tests.api.resp_node import NIL, OK, bulk
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 @pytest.mark.parametrize(
@@ -18,42 +18,42 @@ from tests.node.cluster import cluster, run
 def test_all_nodes_keep_a_write_through_a_power_cut(name: bytes, reply: bytes) -> None:
     """PING shows that the write is lost otherwise."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log", storage={"sync": "never"}) as one:
-            client, other = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", storage={"sync": "never"}) as cluster:
+            client, other = cluster.connect("n1"), cluster.connect("n2")
             await client.call(b"SET", b"k", b"v")
             before = decode(await other.call(b"LASTSAVE"))
-            await one.pass_s(1)
+            await cluster.pass_s(1)
             assert await client.call(name) == reply
             assert (decode(await other.call(b"LASTSAVE")) > before) == (name != b"PING")
-            for node in one.names:
-                one.crash(node).power_cut(random.Random(1), "none")
-            for node in one.names[1:]:
-                await one.restart(node, agreed=False)
-            await one.pass_s(3)
-            assert await one.connect("n2").call(b"GET", b"k") == (NIL if name == b"PING" else bulk(b"v"))
+            for node in cluster.names:
+                cluster.crash(node).power_cut(random.Random(1), "none")
+            for node in cluster.names[1:]:
+                await cluster.restart(node, agreed=False)
+            await cluster.pass_s(3)
+            assert await cluster.connect("n2").call(b"GET", b"k") == (NIL if name == b"PING" else bulk(b"v"))
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_without_a_disk_does_not_claim_to_save() -> None:
-    async def story() -> None:
-        async with cluster(1, engine="memory") as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(1, engine="memory") as cluster:
+            client = cluster.connect("n1")
             assert (
                 await client.call(b"SAVE")
                 == b"-ERR cannot save: the 'memory' engine stores nothing on disk\r\n"
             )
             assert await client.call(b"BGSAVE", b"NOW") == b"-ERR syntax error\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_dies_meanwhile_is_named() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log") as one:
-            client, _ = one.connect("n1"), one.connect("n3")
-            one.call_service("n3").run_calls = lambda *_: one.loop.call_soon(one.crash, "n3")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log") as cluster:
+            client, _ = cluster.connect("n1"), cluster.connect("n3")
+            cluster.call_service("n3").run_calls = lambda *_: cluster.loop.call_soon(cluster.crash, "n3")
             assert (await client.call(b"SAVE")).startswith(b"-ERR node n3 did not confirm its fsync")
 
-    run(story())
+    run(scenario())

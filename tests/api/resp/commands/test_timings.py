@@ -12,7 +12,7 @@ from tests.api.resp_node import OK, Client, World, command, run_with_client
 def test_slow_commands_are_logged() -> None:
     """One entry for a batch that was slow, whatever its size; no passwords; ids go on after a reset."""
 
-    async def story(world: World, client: Client) -> None:
+    async def scenario(world: World, client: Client) -> None:
         slow = world.server.instruments.slow_log
         await client.call(b"SET", b"k", b"v")
         assert await client.call(b"SLOWLOG", b"LEN") == b":0\r\n"
@@ -39,11 +39,11 @@ def test_slow_commands_are_logged() -> None:
         assert left[3] == [b"SLOWLOG", b"RESET"]
         assert left[0] > everything[0][0]
 
-    run_with_client(story)
+    run_with_client(scenario)
 
 
 def test_a_slow_http_read_is_answered_and_logged() -> None:
-    async def story(world: World, client: Client) -> None:
+    async def scenario(world: World, client: Client) -> None:
         def read(call):
             world.clock.pass_ms(20)
             return call.record.exists
@@ -51,4 +51,4 @@ def test_a_slow_http_read_is_answered_and_logged() -> None:
         assert await asyncio.wait_for(world.server.values.look(b"0", [b"k"], DEFAULT, read), 5) is False
         assert decode(await client.call(b"SLOWLOG", b"GET"))[0][3] == [b"SADIK.LOOK", b"k"]
 
-    run_with_client(story)
+    run_with_client(scenario)

@@ -7,7 +7,7 @@ from tests.api.resp_node import SECRET, World, add_user, run_with_secret
 
 
 def test_users_are_listed_with_their_buckets() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         await add_user(world, "ann", read=(b"a*",), write=(b"b",))
         await add_user(world, "bob")
         client = world.connect()
@@ -17,13 +17,13 @@ def test_users_are_listed_with_their_buckets() -> None:
         rows = [b"user default on ~* &* +@all", b"user ann on (read a*) (write b)", b"user bob on"]
         assert decode(await client.call(b"ACL", b"LIST")) == rows
 
-    run_with_secret(story)
+    run_with_secret(scenario)
 
 
 def test_categories_are_those_of_the_commands() -> None:
     """As clients ask for them before they give rights."""
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         client = world.connect()
         await client.call(b"AUTH", SECRET)
         names = decode(await client.call(b"ACL", b"CAT"))
@@ -34,4 +34,4 @@ def test_categories_are_those_of_the_commands() -> None:
         assert b"geoadd" in decode(await client.call(b"ACL", b"CAT", b"geo"))
         assert await client.call(b"ACL", b"CAT", b"x") == b"-ERR Unknown category 'x'\r\n"
 
-    run_with_secret(story)
+    run_with_secret(scenario)

@@ -33,7 +33,7 @@ SCRIPT = b"return redis.call('incr', KEYS[1])"
 def shown(lines: list[bytes]) -> list[str]:
     """Lines without their time and their client's address."""
     parts = [LINE.fullmatch(line).groups() for line in lines]
-    return [re.sub(r"127\.0\.0\.1:\d+", "client", b" ".join(one).decode()) for one in parts]
+    return [re.sub(r"127\.0\.0\.1:\d+", "client", b" ".join(part).decode()) for part in parts]
 
 
 async def monitoring(client: Client) -> Client:
@@ -58,7 +58,7 @@ def test_lines_are_those_of_redis(redis_7_2: Redis, port_of_redis_7_2: int, prot
         while b'"end"' not in theirs[-1]:
             theirs.append(monitor.reply())
 
-    async def story() -> list[str]:
+    async def scenario() -> list[str]:
         async with running() as world:
             client, monitor = world.connect(), world.connect()
             await monitor.call(b"HELLO", protocol)
@@ -68,11 +68,11 @@ def test_lines_are_those_of_redis(redis_7_2: Redis, port_of_redis_7_2: int, prot
             await world.settle()
             return seen(monitor)
 
-    assert asyncio.run(story()) == shown(theirs)
+    assert asyncio.run(scenario()) == shown(theirs)
 
 
 def test_a_monitor_and_a_trace_end_independently_and_leave_nothing_behind() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with running() as world:
             server, client, traced = world.server, world.connect(), list[TracedRequest]()
             monitor = await monitoring(world.connect())
@@ -90,11 +90,11 @@ def test_a_monitor_and_a_trace_end_independently_and_leave_nothing_behind() -> N
             assert not server.executor.taps
             assert client.connection.buffer.is_fast
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_tenant_sees_only_its_own_bucket() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         secret = b"the secret of the nodes"
         async with running(configuration(secret=secret)) as world:
             password = await world.server.logins.hash_password(b"a good password")
@@ -127,11 +127,11 @@ def test_a_tenant_sees_only_its_own_bucket() -> None:
             assert ann.closed
             assert len(seen(ann)) == 2
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_long_commands_are_cut_and_a_slow_monitor_is_disconnected() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         limits = {"output_bytes_max": 1 << 20, "output_soft_bytes_max": 1 << 20, "idle_timeout_ms": 1000}
         async with running(configuration(resp=limits)) as world:
             slow, quick = await monitoring(world.connect()), await monitoring(world.connect())
@@ -151,51 +151,55 @@ def test_long_commands_are_cut_and_a_slow_monitor_is_disconnected() -> None:
             assert lines[19].endswith('x... (34474 more bytes)" "... (2 more arguments)"')
             assert lines[26:] == ['0 lua "... (further calls are not shown)"']
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("properties", [b"{}", b'{"consistent": true}'])
 def test_each_command_of_each_node_comes_once(properties: bytes) -> None:
     """A script runs at its key's coordinator, perhaps several times. The cluster port shows only its node."""
 
-    async def story() -> None:
-        async with slot_cluster(3, engine="log") as one:
-            await one.connect("n1").call(b"SADIK.BUCKET", b"SET", properties)
-            await one.pass_s(2)
-            whole, local = await monitoring(one.connect("n1")), await monitoring(one.client("n1"))
-            for name in one.names:
-                client = one.connect(name)
+    async def scenario() -> None:
+        async with slot_cluster(3, engine="log") as cluster:
+            await cluster.connect("n1").call(b"SADIK.BUCKET", b"SET", properties)
+            await cluster.pass_s(2)
+            whole, local = await monitoring(cluster.connect("n1")), await monitoring(cluster.client("n1"))
+            for name in cluster.names:
+                client = cluster.connect(name)
                 script = command(b"EVAL", SCRIPT, b"1", b"n")
                 client.send(script, b"MULTI\r\n", script, b"EXEC\r\nGET n\r\nBLPOP q 0\r\n")
                 assert (await client.wait(5))[0].startswith(b":")
-                await one.pass_s(0.1)
+                await cluster.pass_s(0.1)
             called = [f'0 client "EVAL" "{SCRIPT.decode()}" "1" "n"', '0 lua "incr" "n"']
             each = [*called, '0 client "MULTI"', *called, '0 client "EXEC"']
             each += ['0 client "GET" "n"', '0 client "BLPOP" "q" "0"']
             assert (seen(whole), seen(local)) == (each * 3, each)
             whole.transport.abort()
-            await one.pass_s(0.1)
-            assert [bool(life.server.executor.taps) for life in one.lives.values()] == [True, False, False]
+            await cluster.pass_s(0.1)
+            assert [bool(life.server.executor.taps) for life in cluster.lives.values()] == [
+                True,
+                False,
+                False,
+            ]
 
-    run(story())
+    run(scenario())
 
 
 def test_lines_come_again_after_a_split_and_dropped_ones_are_counted() -> None:
-    async def story() -> None:
-        async with slot_cluster(3) as one:
-            monitor, client = await monitoring(one.connect("n1")), one.connect("n2")
-            await one.isolate("n2")
+    async def scenario() -> None:
+        async with slot_cluster(3) as cluster:
+            monitor, client = await monitoring(cluster.connect("n1")), cluster.connect("n2")
+            await cluster.isolate("n2")
             assert client.connection.uses_batch
-            await one.heal()
-            await one.pass_s(1)
-            peers = one.node("n2").peers
+            await cluster.heal()
+            await cluster.pass_s(1)
+            peers = cluster.node("n2").peers
             send = peers.send
             peers.send = lambda node, kind, *rest: kind != Kind.MONITORED and send(node, kind, *rest)
             for _ in range(2):
                 await client.call(b"PING")
             peers.send = send
             await client.call(b"TIME")
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             assert seen(monitor) == ['0 sadik:0 "... (2 commands are not shown)"', '0 client "TIME"']
 
-    run(story())
+    run(scenario())

@@ -14,7 +14,7 @@ from tests.network import run
 
 
 def test_subscriber_that_does_not_read_is_cut_off_and_a_silent_one_stays() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         limits = {
             "output_bytes_max": 1 << 20,
             "output_soft_bytes_max": 1 << 20,
@@ -40,7 +40,7 @@ def test_subscriber_that_does_not_read_is_cut_off_and_a_silent_one_stays() -> No
             ]
             assert await publisher.call(b"PUBSUB", b"NUMSUB", b"a", b"b") == pubsub_reply(b"a", 1, b"b", 0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 class Side:
@@ -55,7 +55,7 @@ class Side:
 def test_nodes_send_messages_only_where_somebody_listens() -> None:
     """A node says so before it confirms the first subscription, and answers the first message too many."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         two = PeerPair()
         here, there = Side(), Side()
         here.pubsub.connect(two.a)
@@ -85,11 +85,11 @@ def test_nodes_send_messages_only_where_somebody_listens() -> None:
         assert there.got == []
         await end(two)
 
-    run(story())
+    run(scenario())
 
 
 def test_the_first_subscription_of_a_process_gets_the_messages_of_its_siblings_at_once() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         two = PeerPair()
         here, there = Side(), Side(f"{A}~2")
         here.pubsub.connect(two.a)
@@ -105,13 +105,13 @@ def test_the_first_subscription_of_a_process_gets_the_messages_of_its_siblings_a
         assert there.got == [pubsub_reply(b"message", b"c", b"x")]
         await end(two)
 
-    run(story())
+    run(scenario())
 
 
 def test_node_of_a_version_without_publish_is_left_alone() -> None:
     """Its answer confirms the subscription at once, and it is sent no message."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         two = PeerPair()
         here = Side()
         here.pubsub.connect(two.a)
@@ -129,7 +129,7 @@ def test_node_of_a_version_without_publish_is_left_alone() -> None:
         assert Kind.PUBLISH not in two.b._delivery.handlers
         await end(two)
 
-    run(story())
+    run(scenario())
 
 
 async def end(two: PeerPair) -> None:
@@ -140,7 +140,7 @@ async def end(two: PeerPair) -> None:
 
 
 def test_the_largest_buffer_goes_first_when_all_together_exceed_the_budget():
-    async def story():
+    async def scenario():
         async with running(configuration()) as world:
             publisher, *clients = (world.connect() for _ in range(4))
             await publisher.call(b"CONFIG", b"SET", b"maxmemory-clients", b"3mb")
@@ -152,4 +152,4 @@ def test_the_largest_buffer_goes_first_when_all_together_exceed_the_budget():
                     await publisher.call(b"PUBLISH", b"%d" % count, bytes(100_000))
             assert [client.transport.aborted for client in clients] == [False, True, False]
 
-    asyncio.run(story())
+    asyncio.run(scenario())

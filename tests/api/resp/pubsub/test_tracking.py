@@ -57,7 +57,7 @@ def test_replies_are_those_of_redis(protocol: int, tmp_path: Path) -> None:
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("count", [1, 3, pytest.param(5, marks=pytest.mark.deep)])
 def test_each_kind_of_change_invalidates_once(count: int, bucket: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             cache, writer = await tracking(nodes, nodes.names[-1]), nodes.caller("n1")
             pairs = [("GET", "INCR @"), ("HLEN", "HSET @ a 1 b 2"), ("LLEN", "RPUSH @ a")]
@@ -78,7 +78,7 @@ def test_each_kind_of_change_invalidates_once(count: int, bucket: str) -> None:
             await nodes.pass_s(0.02)
             assert not any(nodes.node(name).store.changes.has_listeners for name in nodes.names)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.sampled
@@ -86,7 +86,7 @@ def test_each_kind_of_change_invalidates_once(count: int, bucket: str) -> None:
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("options", [(), ("BCAST",), ("NOLOOP",)])
 def test_no_race_leaves_an_old_value(bucket: str, options: tuple[str, ...]) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(5, bucket) as nodes:
             rng, cache = random.Random(1), await tracking(nodes, "n5", *options)
             writers, raced = [nodes.caller(name) for name in nodes.names], 0
@@ -101,11 +101,11 @@ def test_no_race_leaves_an_old_value(bucket: str, options: tuple[str, ...]) -> N
                 assert came[-1] in ("new", *gone(key)), came
             assert 10 < raced < 140
 
-    run(story())
+    run(scenario())
 
 
 def test_caching_counts_for_the_next_command_or_transaction() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             for mode, word, keys in (("OPTIN", "YES", "bde"), ("OPTOUT", "NO", "acf")):
                 cache, mark = await tracking(nodes, "n1", mode), f"CLIENT CACHING {word}"
@@ -115,13 +115,13 @@ def test_caching_counts_for_the_next_command_or_transaction() -> None:
                     await nodes.caller("n1").pipeline([["SET", key, 1] for key in "abcdef"])
                     assert await cache.drain() == gone(*keys)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.deep
 def test_broadcasts_have_each_write_once_and_noloop_spares_the_writer(bucket: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(4, bucket) as nodes:
             other = await tracking(nodes, "n2", "BCAST", "PREFIX", "a", "PREFIX", "c")
             for options in (["BCAST"], []):
@@ -133,12 +133,12 @@ def test_broadcasts_have_each_write_once_and_noloop_spares_the_writer(bucket: st
                     assert await own.drain() == gone(key)
                     assert await other.drain() == gone(key) * (0 if key[0] == "b" else 3)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_a_node_that_may_have_missed_a_notice_invalidates_all(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             cache, peers = await tracking(nodes, "n1"), nodes.node("n2").peers
             for fault in (lambda: nodes.kill("n3"), nodes.rest):
@@ -152,11 +152,11 @@ def test_a_node_that_may_have_missed_a_notice_invalidates_all(monkeypatch: pytes
                 await nodes.caller("n2")("SET", "another", 1)
             assert await cache.drain(0.2) == [ALL]
 
-    run(story())
+    run(scenario())
 
 
 def test_repair_invalidates() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             await nodes.cut_off("n3")
             await nodes.caller("n1")("SET", "k", "new")
@@ -166,26 +166,26 @@ def test_repair_invalidates() -> None:
             await nodes.repair("n3")
             assert await cache.drain(0.2) == gone("k")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_a_key_without_a_live_primary_is_not_cached() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(5, "plain") as nodes:
             *primaries, name, _ = nodes.preference(b"k")
             cache = await tracking(nodes, name)
-            for one in primaries:
-                await nodes.kill(one)
+            for primary in primaries:
+                await nodes.kill(primary)
             await cache("GET", "k")
             assert await cache.drain() == gone("k")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_redirect_reaches_a_subscriber_at_any_node(name: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener, writer = nodes.caller(name), nodes.caller("n3")
             number = await listener("CLIENT", "ID")
@@ -200,11 +200,11 @@ def test_redirect_reaches_a_subscriber_at_any_node(name: str) -> None:
             assert await cache.drain() == [["tracking-redir-broken", number]]
             assert "flags=tR " in await writer("CLIENT", "LIST")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_redirect_ends_with_its_link() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             listener = await tracking(nodes, "n2")
             await tracking(nodes, "n1", "REDIRECT", await listener("CLIENT", "ID"))
@@ -212,11 +212,11 @@ def test_a_redirect_ends_with_its_link() -> None:
             assert await listener.drain() == [ALL]
             assert not nodes.server("n1").sessions()
 
-    run(story())
+    run(scenario())
 
 
 def test_no_user_learns_the_keys_of_other_buckets() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             writer, cache = nodes.caller("n1"), nodes.caller("n1")
             nodes.server("n1").sessions()[-1].user = Account("ann", 1, read=(b"1",)).user()
@@ -229,14 +229,14 @@ def test_no_user_learns_the_keys_of_other_buckets() -> None:
             await writer.run("alone", [["SET", "secret", 1]] * 2)
             assert await cache.drain() == [ALL]
 
-    run(story())
+    run(scenario())
 
 
 def test_tables_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sadik.api.resp.pubsub.tracking.TABLE_BYTES_MAX", 10_000)
     monkeypatch.setattr("sadik.api.resp.pubsub.tracking._BUSY_MAX", 4)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             cache, other = await tracking(nodes, "n1"), nodes.caller("n1")
             await other("CONFIG", "SET", "tracking-table-max-keys", 2)
@@ -250,12 +250,12 @@ def test_tables_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             refusal = await other("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "p" * 70_000)
             assert refusal.text.startswith("LIMIT")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_no_invalidation_comes_between_the_parts_of_a_reply() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             writer, keys = nodes.caller("n1"), [f"{number:060}" for number in range(4500)]
             await writer.pipeline([["SET", key, 1] for key in keys])
@@ -266,12 +266,12 @@ def test_no_invalidation_comes_between_the_parts_of_a_reply() -> None:
                 await asyncio.sleep(0)
             assert [sorted(one) for one in await cache.drain(0.2) if [one] != gone("k")] == [keys]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_a_waiting_client_gets_invalidations_and_is_unblocked_from_any_node() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             waiter, error = (
                 await tracking(nodes, "n1"),
@@ -292,4 +292,4 @@ def test_a_waiting_client_gets_invalidations_and_is_unblocked_from_any_node() ->
                     assert await other.pipeline([["CLIENT", "UNBLOCK", number, *reason]] * 2) == [1, 0]
                     assert await waiter.drain() == [reply]
 
-    run(story())
+    run(scenario())

@@ -99,12 +99,12 @@ async def sentinels(
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_first_answers_have_all_that_clients_read(protocol: int) -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            client = one.caller("n2")
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            client = cluster.caller("n2")
             await client("HELLO", protocol)
             others = list(map(fields_of, await client("SENTINEL", "SENTINELS", NAME)))
-            ids = [await one.caller(name)("SENTINEL", "MYID") for name in one.names]
+            ids = [await cluster.caller(name)("SENTINEL", "MYID") for name in cluster.names]
             assert [(it["ip"], it["port"], it["flags"], it["runid"]) for it in others] == [
                 ("127.0.0.1", "6001", "sentinel", ids[0]),
                 ("127.0.0.1", "6003", "sentinel", ids[2]),
@@ -131,26 +131,26 @@ def test_first_answers_have_all_that_clients_read(protocol: int) -> None:
             assert await client("ROLE") == ["master", 0, []]
             assert (await client("SENTINEL", "CKQUORUM", NAME)).text.startswith("OK 3 usable Sentinels")
 
-    run(story())
+    run(scenario())
 
 
 def test_forms_of_the_two_protocols() -> None:
-    async def story() -> None:
-        async with sentinels(1) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with sentinels(1) as cluster:
+            client = cluster.connect("n1")
             assert (await client.call(b"SENTINEL", b"MASTERS")).startswith(b"*1\r\n*22\r\n$4\r\nname\r\n")
             assert await client.call(b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"other") == b"*-1\r\n"
             await client.call(b"HELLO", b"3")
             assert (await client.call(b"SENTINEL", b"MASTERS")).startswith(b"*1\r\n%11\r\n$4\r\nname\r\n")
             assert await client.call(b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"other") == b"_\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_errors_name_their_causes() -> None:
-    async def story() -> None:
-        async with sentinels(1) as one:
-            client = one.caller("n1")
+    async def scenario() -> None:
+        async with sentinels(1) as cluster:
+            client = cluster.caller("n1")
             for word in ("MASTER", "REPLICAS", "SLAVES", "SENTINELS", "CKQUORUM"):
                 assert await client("SENTINEL", word, b"\xffother") == Error(
                     "ERR No such master with that name: --resp-sentinel-names of this node is mymaster"
@@ -160,220 +160,226 @@ def test_errors_name_their_causes() -> None:
             assert (await client("SENTINEL", "CKQUORUM", NAME)).text.startswith("NOQUORUM 1 usable")
             assert Status("MASTERS") in await client("SENTINEL", "HELP")
 
-    run(story())
+    run(scenario())
 
 
 def test_strangers_learn_no_address() -> None:
-    async def story() -> None:
-        async with sentinels(1, secret=b"sixteen bytes or more") as one:
-            client = one.caller("n1")
+    async def scenario() -> None:
+        async with sentinels(1, secret=b"sixteen bytes or more") as cluster:
+            client = cluster.caller("n1")
             for words in (["SENTINEL", "MASTERS"], ["SUBSCRIBE", "+switch-master"]):
                 assert (await client(*words)).text.startswith("NOAUTH")
             assert await client("AUTH", "sixteen bytes or more") == OK
             assert len(await client("SENTINEL", "MASTERS")) == 1
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("way", ["alone", "multi", "eval"])
 def test_no_client_can_announce_a_master(way: str) -> None:
     """The subscribers would send their passwords to the address in the message."""
 
-    async def story() -> None:
-        async with sentinels(2) as one:
-            assert await one.caller("n1")("PUBLISH", "+switch-master", "before any client has asked") == 0
-            await one.masters("n2")
-            listeners = [await one.subscriber(name) for name in one.names]
+    async def scenario() -> None:
+        async with sentinels(2) as cluster:
+            assert await cluster.caller("n1")("PUBLISH", "+switch-master", "before any client has asked") == 0
+            await cluster.masters("n2")
+            listeners = [await cluster.subscriber(name) for name in cluster.names]
             commands = [["SET", "k", "v"], ["publish", "+switch-master", f"{NAME} a 1 b 2"]]
-            _, reply = await one.caller("n1").run(way, commands, ["k"])
+            _, reply = await cluster.caller("n1").run(way, commands, ["k"])
             assert "clients cannot publish on +switch-master" in reply.text
             assert [await client.drain(SETTLE_S) for client in listeners] == [[], []]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("fault", ["killed", "silent", "stopped", "degraded"])
 def test_master_changes_once_and_stays_after_the_return(fault: str) -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            assert await one.masters() == ["n1"] * 3
-            listeners = [await one.subscriber(name) for name in ("n2", "n3")]
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            assert await cluster.masters() == ["n1"] * 3
+            listeners = [await cluster.subscriber(name) for name in ("n2", "n3")]
             match fault:
                 case "killed":
-                    one.crash("n1")
+                    cluster.crash("n1")
                 case "silent":
-                    one.cut("n1")
+                    cluster.cut("n1")
                 case "stopped":
-                    await one.terminate("n1")
+                    await cluster.terminate("n1")
                 case "degraded":
-                    one.lives["n1"].clock.offset_ms = HOUR_MS
+                    cluster.lives["n1"].clock.offset_ms = HOUR_MS
             assert [await client.take(within_s=1) for client in listeners] == [[switch("n1", "n2")]] * 2
-            assert await one.masters("n2", "n3") == ["n2"] * 2
-            if "n1" in one.lives:
-                one.lives["n1"].clock.offset_ms = 0
-                await one.heal()
+            assert await cluster.masters("n2", "n3") == ["n2"] * 2
+            if "n1" in cluster.lives:
+                cluster.lives["n1"].clock.offset_ms = 0
+                await cluster.heal()
             else:
-                await one.restart("n1")
-            assert await one.masters() == ["n2"] * 3
-            await one.pass_s(HOLD_S)
+                await cluster.restart("n1")
+            assert await cluster.masters() == ["n2"] * 3
+            await cluster.pass_s(HOLD_S)
             assert [await client.drain(SETTLE_S) for client in listeners] == [[], []]
 
-    run(story())
+    run(scenario())
 
 
 def test_node_that_stops_tells_its_own_subscribers() -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            await one.masters()
-            client = one.caller("n1")
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            await cluster.masters()
+            client = cluster.caller("n1")
             await client("HELLO", 3)
             await client("PSUBSCRIBE", "*")
-            await one.terminate("n1")
+            await cluster.terminate("n1")
             assert await client.drain() == [
                 ["pmessage", "*", "+sdown", f"master {NAME} 127.0.0.1 6001"],
                 ["pmessage", "*", *switch("n1", "n2")[1:]],
             ]
 
-    run(story())
+    run(scenario())
 
 
 def test_cluster_without_such_clients_announces_nothing() -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            client = one.caller("n2")
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            client = cluster.caller("n2")
             await client("PSUBSCRIBE", "*")
-            one.crash("n1")
+            cluster.crash("n1")
             assert await client.drain(SETTLE_S) == []
-            assert await one.masters() == ["n2"] * 2
+            assert await cluster.masters() == ["n2"] * 2
 
-    run(story())
+    run(scenario())
 
 
 def test_faults_of_other_nodes_leave_the_master() -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            await one.masters()
-            client = await one.subscriber("n1")
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            await cluster.masters()
+            client = await cluster.subscriber("n1")
             for name in ("n2", "n3"):
-                one.crash(name)
-                await one.restart(name)
-                await one.isolate(name)
-                await one.heal()
+                cluster.crash(name)
+                await cluster.restart(name)
+                await cluster.isolate(name)
+                await cluster.heal()
             assert await client.drain(SETTLE_S) == []
-            assert await one.masters() == ["n1"] * 3
+            assert await cluster.masters() == ["n1"] * 3
 
-    run(story())
+    run(scenario())
 
 
 def test_nodes_agree_although_one_link_is_broken() -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            await one.masters()
-            client = await one.subscriber("n3")
-            await one.isolate("n1", "n2")
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            await cluster.masters()
+            client = await cluster.subscriber("n3")
+            await cluster.isolate("n1", "n2")
             await client.drain(SETTLE_S)
-            assert len({*await one.masters()}) == 1
+            assert len({*await cluster.masters()}) == 1
             # Both ends of the link are passed over, so the third node stays the master.
             await client.drain(HOLD_S)
-            assert await one.masters() == ["n3"] * 3
+            assert await cluster.masters() == ["n3"] * 3
             assert await client.drain(HOLD_S + SETTLE_S) == []
 
-    run(story())
+    run(scenario())
 
 
 def test_new_master_is_held_while_degraded_but_not_when_dead() -> None:
-    async def story() -> None:
-        async with sentinels(5) as one:
-            await one.masters()
-            client = await one.subscriber("n5")
-            one.crash("n1")
+    async def scenario() -> None:
+        async with sentinels(5) as cluster:
+            await cluster.masters()
+            client = await cluster.subscriber("n5")
+            cluster.crash("n1")
             assert await client.take() == [switch("n1", "n2")]
-            one.lives["n2"].clock.offset_ms = HOUR_MS
+            cluster.lives["n2"].clock.offset_ms = HOUR_MS
             assert await client.drain(HOLD_S - 0.5) == []
             assert await client.take(within_s=2) == [switch("n2", "n3")]
-            one.crash("n3")
+            cluster.crash("n3")
             assert await client.take(within_s=1) == [switch("n3", "n4")]
 
-    run(story())
+    run(scenario())
 
 
 def test_master_that_is_cut_off_sends_its_clients_away() -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            await one.masters()
-            client = one.connect("n1")
-            await one.isolate("n1")
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            await cluster.masters()
+            client = cluster.connect("n1")
+            await cluster.isolate("n1")
             assert not client.transport.is_closing()
-            await one.wait_until(client.transport.is_closing, "the connection is closed")
-            assert await one.masters() == [None, "n2", "n2"]
-            operator = one.caller("n1")
+            await cluster.wait_until(client.transport.is_closing, "the connection is closed")
+            assert await cluster.masters() == [None, "n2", "n2"]
+            operator = cluster.caller("n1")
             assert await operator("SENTINEL", "MASTERS") == []
-            await one.pass_s(SETTLE_S)
+            await cluster.pass_s(SETTLE_S)
             assert (await operator("SENTINEL", "MASTER", NAME)).text.startswith("NOQUORUM")
-            assert (await one.caller("n2")("SENTINEL", "CKQUORUM", NAME)).text.startswith("NOQUORUM 2 usable")
+            assert (await cluster.caller("n2")("SENTINEL", "CKQUORUM", NAME)).text.startswith(
+                "NOQUORUM 2 usable"
+            )
 
-    run(story())
+    run(scenario())
 
 
 def test_last_node_is_the_master_if_its_quorums_are_one() -> None:
-    async def story() -> None:
-        async with sentinels(2) as one:
-            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(r=1, w=1))
-            assert await one.masters() == ["n1"] * 2
-            await one.pass_s(SETTLE_S)
-            one.crash("n1")
-            await one.pass_s(SETTLE_S)
-            assert await one.masters() == ["n2"]
+    async def scenario() -> None:
+        async with sentinels(2) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(r=1, w=1))
+            assert await cluster.masters() == ["n1"] * 2
+            await cluster.pass_s(SETTLE_S)
+            cluster.crash("n1")
+            await cluster.pass_s(SETTLE_S)
+            assert await cluster.masters() == ["n2"]
 
-    run(story())
+    run(scenario())
 
 
 def test_both_sides_of_a_split_have_a_master_and_agree_afterwards() -> None:
-    async def story() -> None:
-        async with sentinels(5) as one:
-            await one.masters()
+    async def scenario() -> None:
+        async with sentinels(5) as cluster:
+            await cluster.masters()
             for name in ("n1", "n2"):
-                one.cut(name, "n3", "n4", "n5")
-            await one.pass_s(SETTLE_S)
-            assert await one.masters() == ["n1", "n1", "n3", "n3", "n3"]
-            await one.heal()
-            await one.pass_s(SETTLE_S)
-            assert await one.masters() == ["n3"] * 5
+                cluster.cut(name, "n3", "n4", "n5")
+            await cluster.pass_s(SETTLE_S)
+            assert await cluster.masters() == ["n1", "n1", "n3", "n3", "n3"]
+            await cluster.heal()
+            await cluster.pass_s(SETTLE_S)
+            assert await cluster.masters() == ["n3"] * 5
 
-    run(story())
+    run(scenario())
 
 
 def test_each_name_has_a_master_among_its_nodes() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         east, west = RespConfig(sentinel_names="all,east"), RespConfig(sentinel_names="west,all")
-        async with sentinels(4, resp={"n1": east, "n2": east, "n3": west, "n4": west}) as one:
-            assert await one.masters(name="all") == ["n1"] * 4
-            assert await one.masters(name="west") == [None, None, "n3", "n3"]
-            assert await one.masters() == [None] * 4
-            client = await one.subscriber("n4")
-            one.crash("n3")
+        async with sentinels(4, resp={"n1": east, "n2": east, "n3": west, "n4": west}) as cluster:
+            assert await cluster.masters(name="all") == ["n1"] * 4
+            assert await cluster.masters(name="west") == [None, None, "n3", "n3"]
+            assert await cluster.masters() == [None] * 4
+            client = await cluster.subscriber("n4")
+            cluster.crash("n3")
             assert await client.drain(SETTLE_S) == [switch("n3", "n4", "west")]
 
-    run(story())
+    run(scenario())
 
 
 def test_nodes_of_an_earlier_version_and_spare_nodes_are_never_named() -> None:
-    async def story() -> None:
-        async with sentinels(4, earlier=["n1"], spares=1) as one:
-            assert await one.masters("n4", "n3", "n2") == ["n2"] * 3
-            others = await one.caller("n2")("SENTINEL", "SENTINELS", NAME)
+    async def scenario() -> None:
+        async with sentinels(4, earlier=["n1"], spares=1) as cluster:
+            assert await cluster.masters("n4", "n3", "n2") == ["n2"] * 3
+            others = await cluster.caller("n2")("SENTINEL", "SENTINELS", NAME)
             assert [fields_of(other)["sadik-node"] for other in others] == ["n3"]
 
-    run(story())
+    run(scenario())
 
 
 def test_first_answer_waits_for_slow_links() -> None:
-    async def story() -> None:
-        async with sentinels(3, peers={"peer_timeout_ms": 5000}, limits={"request_timeout_ms": 5000}) as one:
-            one.delay = lambda: 0.75
-            assert await asyncio.gather(*map(one.address_at, one.names)) == [["127.0.0.1", "6001"]] * 3
+    async def scenario() -> None:
+        async with sentinels(
+            3, peers={"peer_timeout_ms": 5000}, limits={"request_timeout_ms": 5000}
+        ) as cluster:
+            cluster.delay = lambda: 0.75
+            assert (
+                await asyncio.gather(*map(cluster.address_at, cluster.names)) == [["127.0.0.1", "6001"]] * 3
+            )
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -389,24 +395,24 @@ def test_first_answer_waits_for_slow_links() -> None:
 def test_address_leads_the_client_to_the_node(
     resp: RespConfig, peer: Address | None, expected: list[str]
 ) -> None:
-    async def story() -> None:
-        async with sentinels(1, resp={"n1": resp}, advertised={"n1": peer} if peer else {}) as one:
-            assert await one.address_at("n1") == expected
+    async def scenario() -> None:
+        async with sentinels(1, resp={"n1": resp}, advertised={"n1": peer} if peer else {}) as cluster:
+            assert await cluster.address_at("n1") == expected
 
-    run(story())
+    run(scenario())
 
 
 def test_loopback_address_is_not_told_to_clients_of_other_machines() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         public = {name: RespConfig(listen=Address(name, 0)) for name in ("n2", "n3")}
-        async with sentinels(3, resp=public) as one:
-            assert await one.masters() == ["n1", "n2", "n2"]
+        async with sentinels(3, resp=public) as cluster:
+            assert await cluster.masters() == ["n1", "n2", "n2"]
 
-    run(story())
+    run(scenario())
 
 
 def test_short_stall_demotes_the_master_without_a_switch() -> None:
-    async def story(sites) -> None:
+    async def scenario(sites) -> None:
         client, listener = await sites.connect("n2"), await sites.connect("n3")
         before = await client("SENTINEL", "MASTER", NAME)
         master = sites.cluster.nodes[fields_of(before)["sadik-node"]]
@@ -419,35 +425,35 @@ def test_short_stall_demotes_the_master_without_a_switch() -> None:
         assert master.node.load.demotions.value >= 2
         assert await client("SENTINEL", "MASTER", NAME) == before
 
-    at_distance(1, story)
+    at_distance(1, scenario)
 
 
 def test_former_master_closes_its_data_connections() -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            await one.masters()
-            client, listener = one.connect("n1"), await one.subscriber("n1")
-            one.lives["n1"].clock.offset_ms = HOUR_MS
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            await cluster.masters()
+            client, listener = cluster.connect("n1"), await cluster.subscriber("n1")
+            cluster.lives["n1"].clock.offset_ms = HOUR_MS
             assert await listener.take(within_s=1) == [switch("n1", "n2")]
             assert client.transport.is_closing()
             assert await listener("PING") == ["pong", ""]
 
-    run(story())
+    run(scenario())
 
 
 def test_node_without_a_quorum_keeps_turning_away_hosts_that_ask_for_the_master() -> None:
-    async def story() -> None:
-        async with sentinels(3) as one:
-            await one.masters()
-            first = one.connect("n1")
-            await one.isolate("n1")
-            await one.wait_until(first.transport.is_closing)
-            assert not isinstance(await one.caller("n1")("HELLO", 3), Error)
-            assert await one.address_at("n1") is None
-            await one.wait_until(one.connect("n1").transport.is_closing)
-            assert (await one.caller("n1")("HELLO", 3)).text.startswith("NOQUORUM")
-            await one.heal()
-            await one.pass_s(SETTLE_S)
-            assert not isinstance(await one.caller("n1")("HELLO", 3), Error)
+    async def scenario() -> None:
+        async with sentinels(3) as cluster:
+            await cluster.masters()
+            first = cluster.connect("n1")
+            await cluster.isolate("n1")
+            await cluster.wait_until(first.transport.is_closing)
+            assert not isinstance(await cluster.caller("n1")("HELLO", 3), Error)
+            assert await cluster.address_at("n1") is None
+            await cluster.wait_until(cluster.connect("n1").transport.is_closing)
+            assert (await cluster.caller("n1")("HELLO", 3)).text.startswith("NOQUORUM")
+            await cluster.heal()
+            await cluster.pass_s(SETTLE_S)
+            assert not isinstance(await cluster.caller("n1")("HELLO", 3), Error)
 
-    run(story())
+    run(scenario())

@@ -8,7 +8,7 @@ from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import blocked_client, compare, lines_of, needs_redis, replies, words
 from tests.commands.messages import served
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 LINES = """
 rpush l a b c d e f g h|set s text|blpop none l 0|brpop l none 1.5|blpop none 0.01|blpop s 0|blpop l s 0
@@ -40,48 +40,48 @@ def test_a_script_never_waits():
 def test_an_element_comes_once_whenever_a_node_dies(victim, after_ms):
     """The client waits at n1, and n2 coordinates the list. A message takes 10 ms."""
 
-    async def story():
-        async with cluster(3) as one:
-            clients, (key,) = {name: one.connect(name) for name in one.names}, one.keys_of(["n2"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            clients, (key,) = {name: cluster.connect(name) for name in cluster.names}, cluster.keys_of(["n2"])
             await clients["n3"].call(b"RPUSH", key, b"job")
             await clients["n3"].call(b"LLEN", key)
-            one.delay = lambda: 0.01
+            cluster.delay = lambda: 0.01
             clients["n1"].send(b"BLPOP %b 0\r\n" % key)
-            await one.pass_s(after_ms / 1000 + 0.001)
-            one.crash(victim)
+            await cluster.pass_s(after_ms / 1000 + 0.001)
+            cluster.crash(victim)
             got = clients["n1"].replies() if victim == "n1" else await clients["n1"].wait(1)
             is_unknown = not got or b"may have been applied" in got[0]
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             again = decode(await clients["n3"].call(b"BLPOP", key, b"3"))
             if is_unknown:
                 assert again in (None, [key, b"job"])
             else:
                 assert (decode(got[0]), again) == ([key, b"job"], None)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 def test_an_element_that_a_client_has_got_is_removed(victim):
     """Only the first message of the client's node n1 reaches the coordinator n2. Then one of them dies."""
 
-    async def story():
-        async with cluster(3) as one:
-            clients, (key,) = await served(one), one.keys_of(["n2"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            clients, (key,) = await served(cluster), cluster.keys_of(["n2"])
             await clients["n3"].call(b"RPUSH", key, b"job", b"next")
-            one.delay = lambda: 0.01
+            cluster.delay = lambda: 0.01
             clients["n1"].send(command(b"BLPOP", key, b"0"))
-            await one.pass_s(0.015)
-            one.network.cut_one_way("n1", "n2")
+            await cluster.pass_s(0.015)
+            cluster.network.cut_one_way("n1", "n2")
             assert decode((await clients["n1"].wait(1))[0]) == [key, b"job"]
-            one.cut("n1", "n3")
-            one.crash(victim)
-            await one.pass_s(3)
+            cluster.cut("n1", "n3")
+            cluster.crash(victim)
+            await cluster.pass_s(3)
             if victim == "n2":
-                await one.heal()
+                await cluster.heal()
             assert decode(await clients["n3"].call(b"LRANGE", key, b"0", b"-1")) == [b"next"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -93,18 +93,18 @@ def test_an_element_that_a_client_has_got_is_removed(victim):
     ],
 )
 def test_a_client_that_goes_during_its_pop_costs_no_element(line, write, read, left):
-    async def story():
-        async with cluster(3) as one:
-            clients, (coordinator, near, _) = await served(one), one.preference(b"q")
-            client = await blocked_client(one, near, line)
-            one.delay = lambda: 0.01
+    async def scenario():
+        async with Cluster(3) as cluster:
+            clients, (coordinator, near, _) = await served(cluster), cluster.preference(b"q")
+            client = await blocked_client(cluster, near, line)
+            cluster.delay = lambda: 0.01
             clients[coordinator].send(command(*words(write)))
-            watches = one.node(coordinator).watches
-            await one.wait_until(lambda: not len(watches), "the client is woken")
-            await one.pass_s(0.015)
+            watches = cluster.node(coordinator).watches
+            await cluster.wait_until(lambda: not len(watches), "the client is woken")
+            await cluster.pass_s(0.015)
             client.shut_writing()
-            await one.pass_s(0.5)
+            await cluster.pass_s(0.5)
             assert not any(b"q" in reply for reply in client.replies())
-            assert decode(await one.connect(near).call(*words(read))) == left
+            assert decode(await cluster.connect(near).call(*words(read))) == left
 
-    run(story())
+    run(scenario())

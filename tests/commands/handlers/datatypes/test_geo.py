@@ -116,7 +116,7 @@ def test_a_search_in_parts_finds_each_lasting_place_once(
 ) -> None:
     """Five nodes, so that a destination may be on a node without the source."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(5, bucket) as nodes:
             client, other = nodes.caller("n1"), nodes.caller("n1")
             twins = [word for at in range(30) for word in (1, 0, f"twin{at}")]
@@ -135,4 +135,4 @@ def test_a_search_in_parts_finds_each_lasting_place_once(
             (found,) = await client.take()
             assert sorted(found) == sorted(whole[0])
 
-    run(story())
+    run(scenario())

@@ -17,7 +17,7 @@ from sadik.sim.nodes.cluster import entries_of
 from tests.api.resp_harness import SERVERS, Harness, Redis, decode, running_redis
 from tests.commands.nodes import BUCKETS, WAYS, Caller, Nodes, parse, serving
 from tests.commands.walk import FAR_S, Walk, comparable
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 TIMED = ["hexpire", "hpexpire", "hexpireat", "hpexpireat"]
 OTHERS = ["httl", "hpttl", "hexpiretime", "hpexpiretime", "hpersist", "hgetex", "hsetex", "hgetdel"]
@@ -82,10 +82,11 @@ def test_walk_in_which_time_passes(redis: Redis, bucket: str, count: int) -> Non
         if words[0] in ("EXPIRE", "PEXPIRE", "EXPIREAT") and words[2] != "-1":
             return ["EXPIREAT", words[1], str(FAR_S + 9000)]
         return [
-            str(now_s + 1 + int(one) % 3) if one.isdecimal() and int(one) >= FAR_S else one for one in words
+            str(now_s + 1 + int(word) % 3) if word.isdecimal() and int(word) >= FAR_S else word
+            for word in words
         ]
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             callers = [nodes.caller(name) for name in nodes.names]
             first_s = nodes.lives["n1"].clock.wall_ms() // 1000 + 1
@@ -103,7 +104,7 @@ def test_walk_in_which_time_passes(redis: Redis, bucket: str, count: int) -> Non
                     assert comparable(words, reply) == comparable(words, ask(*words)), (words, block)
 
     with patch("sadik.sim.runtime.outside.EPOCH_MS", 1000 * FAR_S):
-        run(story())
+        run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -117,7 +118,7 @@ def test_walk_in_which_time_passes(redis: Redis, bucket: str, count: int) -> Non
 )
 @pytest.mark.parametrize("write", ["HSET", "HINCRBY", "HSETNX"])
 def test_the_expiry_of_a_key_goes_with_its_last_field(lines: str, write: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "plain") as nodes:
             call = nodes.caller("n1")
             await call.run("alone", [line.split() for line in lines.split("|")])
@@ -126,7 +127,7 @@ def test_the_expiry_of_a_key_goes_with_its_last_field(lines: str, write: str) ->
             assert await call("SCAN", 0) == ["0", []]
             assert await call.pipeline([[write, "h", "c", 1], ["TTL", "h"], ["HKEYS", "h"]]) == [1, -1, ["c"]]
 
-    run(story())
+    run(scenario())
 
 
 def test_long_commands_run_in_parts(sadik: Harness) -> None:
@@ -151,7 +152,7 @@ def test_limits_count_each_field() -> None:
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, bucket) as nodes:
             lines = (
                 "HSET h a 1 kept 1|HINCRBY h b 1|HEXPIRE h 9 FIELDS 2 a b|HSETEX h EX 9 FIELDS 1 c 1|HLEN h"
@@ -173,13 +174,13 @@ def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> 
                 assert nodes.node(name).collector.expired == 0, "no key has expired"
             assert sorted(name[-1] for _, name, _ in noted) == sorted(b"abc" * 3)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_a_proof_removes_the_remains_of_expired_fields() -> None:
-    async def story() -> None:
-        async with cluster(3, engine="log", exchange_interval_ms=400) as nodes:
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", exchange_interval_ms=400) as nodes:
             lines = "HSET h a 1|HINCRBY h b 1|HEXPIRE h 1 FIELDS 2 a b"
             assert await Caller(nodes, "n1").pipeline([one.split() for one in lines.split("|")]) == [
                 1,
@@ -193,13 +194,13 @@ def test_a_proof_removes_the_remains_of_expired_fields() -> None:
             pytest.fail("the fields stay")
 
     with patch.object(leader, "PAUSE_S", 0.3):
-        run(story())
+        run(scenario())
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("behind", ["n1", "n2", "n3"])
 def test_a_replica_that_misses_new_expiries_changes_no_reply(behind: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             call = nodes.caller("n2" if behind == "n1" else "n1")
             lines = "HSET h a 1 b 1 c 1|HINCRBY h d 5|HINCRBY h e 5|HEXPIRE h 5 FIELDS 2 c e|HLEN h"
@@ -216,11 +217,11 @@ def test_a_replica_that_misses_new_expiries_changes_no_reply(behind: str) -> Non
             await nodes.repair()
             assert await call("HMGET", "h", *"abcde") == [None, None, "1", "1", "6"]
 
-    run(story())
+    run(scenario())
 
 
 def test_clocks_that_are_apart_cost_no_comparison_by_parts() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             ahead, call = nodes.caller("n1"), nodes.caller("n2")
             await call.pipeline([["HSET", "h", "a", 1, "b", 1], ["HPEXPIRE", "h", 300, "FIELDS", 1, "a"]])
@@ -232,12 +233,12 @@ def test_clocks_that_are_apart_cost_no_comparison_by_parts() -> None:
             nodes.lives["n1"].clock.offset_ms -= 400
             assert await ahead("HLEN", "h") == 2
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("read", ["HEXISTS h a", "HLEN h", "EXISTS h", "HSETEX h FXX FIELDS 1 a 2"])
 def test_an_exact_bucket_removes_a_field_before_it_shows_it_as_expired(read: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, "exact") as nodes:
             call = nodes.caller("n1")
             assert await call("HSETEX", "h", "PX", 300, "FIELDS", 1, "a", 1) == 1
@@ -245,12 +246,12 @@ def test_an_exact_bucket_removes_a_field_before_it_shows_it_as_expired(read: str
             assert await call(*read.split()) == 0
             assert fields_at(nodes, "n1") == []
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_stamps_that_are_ahead_keep_the_expiry_of_a_counter(bucket: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(1, bucket) as nodes:
             call = nodes.caller("n1")
             nodes.lives["n1"].clock.offset_ms += 400
@@ -261,4 +262,4 @@ def test_stamps_that_are_ahead_keep_the_expiry_of_a_counter(bucket: str) -> None
             await nodes.pass_s(0.1)
             assert await call("EXISTS", "h") == 0
 
-    run(story())
+    run(scenario())

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.api.resp_harness import Redis, decode
 from tests.api.typed_replies import beside_redis, expected, flat, needs_redis, replies, words
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 LINES = """
 hincrbyfloat p f -inf|hincrbyfloat p f nan|exists p
@@ -94,21 +94,21 @@ def test_commands_that_later_versions_of_redis_have() -> None:
 def test_increments_of_one_field_on_both_sides_of_a_split_add_up() -> None:
     """And of two values written to another one the newer is shown everywhere."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            clients = [one.connect(name) for name in one.names]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            clients = [cluster.connect(name) for name in cluster.names]
             await clients[0].call(b"HSET", b"h", b"n", b"10", b"text", b"old")
-            await one.wait_until(one.equal)
-            await one.isolate("n3")
+            await cluster.wait_until(cluster.equal)
+            await cluster.isolate("n3")
             assert await clients[0].call(b"HINCRBY", b"h", b"n", b"5") == b":15\r\n"
             # The smaller side takes writes that ask for one replica.
             await clients[2].call(b"SADIK.QUORUM", b"R", b"1", b"W", b"1")
             assert await clients[2].call(b"HINCRBY", b"h", b"n", b"7") == b":17\r\n"
             await clients[0].call(b"HSET", b"h", b"text", b"new")
-            await one.heal()
-            await one.wait_until(one.equal)
+            await cluster.heal()
+            await cluster.wait_until(cluster.equal)
             for client in clients:
                 assert decode(await client.call(b"HMGET", b"h", b"n", b"text")) == [b"22", b"new"]
                 assert decode(await client.call(b"HLEN", b"h")) == 2
 
-    run(story())
+    run(scenario())

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import REDIS_SERVER, Harness, Redis, decode
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d"])
 NO_HYPERLOGLOG = b"-WRONGTYPE Key is not a valid HyperLogLog string value.\r\n"
@@ -94,17 +94,17 @@ def test_a_value_is_no_longer_than_allowed():
 
 
 def test_both_sides_of_a_split_are_counted() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=3, r=1, w=1))
-            here, there = one.connect("n1"), one.connect("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=3, r=1, w=1))
+            here, there = cluster.connect("n1"), cluster.connect("n3")
             assert await here.call(b"PFADD", b"k", b"a") == b":1\r\n"
-            await one.settle()
-            await one.isolate("n3")
+            await cluster.settle()
+            await cluster.isolate("n3")
             assert await here.call(b"PFADD", b"k", b"b", b"c") == b":1\r\n"
             assert await there.call(b"PFADD", b"k", b"c", b"d") == b":1\r\n"
-            await one.settle()
+            await cluster.settle()
             for client in (here, there):
                 assert await client.call(b"PFCOUNT", b"k") == b":4\r\n"
 
-    run(story())
+    run(scenario())

@@ -14,7 +14,7 @@ from tests.api.resp_harness import decode
 from tests.api.resp_node import OK, bulk, command
 from tests.api.typed_replies import compare, lines_of, needs_redis, replies, words
 from tests.commands.messages import counted
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 LINES = """
 rpush l a b c|lpush l y z|lrange l 0 -1|type l|lpushx none a|rpushx none a|exists none|lpushx l ''|rpushx l d
@@ -97,10 +97,10 @@ def test_long_commands_run_in_parts(nodes):
 
 
 def test_clients_at_all_nodes_get_each_element_once_and_in_the_order_of_its_pusher():
-    async def story():
-        async with cluster(5) as one:
-            rng, clients = random.Random(1), [one.connect(name) for name in one.names * 2]
-            one.delay = lambda: rng.uniform(0.0001, 0.002)
+    async def scenario():
+        async with Cluster(5) as cluster:
+            rng, clients = random.Random(1), [cluster.connect(name) for name in cluster.names * 2]
+            cluster.delay = lambda: rng.uniform(0.0001, 0.002)
 
             async def push(number):
                 clients[number].send(
@@ -125,43 +125,43 @@ def test_clients_at_all_nodes_get_each_element_once_and_in_the_order_of_its_push
             for some in popped:
                 assert sorted(some, key=lambda pair: pair[0]) == sorted(some)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_pipeline_of_pops_is_one_message_and_one_commit():
-    async def story():
-        async with cluster(3) as one:
-            clients, (key,) = [one.connect(name) for name in one.names], one.keys_of(["n2"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            clients, (key,) = [cluster.connect(name) for name in cluster.names], cluster.keys_of(["n2"])
             await clients[0].call(b"RPUSH", key, *[b"v"] * 30)
             await clients[0].call(b"RPOP", key)
-            found = counted(one)
+            found = counted(cluster)
             clients[2].send(command(b"RPOP", key) * 16)
             assert await clients[2].wait(16) == [bulk(b"v")] * 16
             assert (found[Kind.CALLS], found[Kind.NEWS], found[Kind.SETS]) == (1, 0, 2)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_coordinator_that_has_missed_pushes_and_pops_learns_of_them_first():
-    async def story():
-        async with cluster(3) as one:
-            clients, (key,) = {name: one.connect(name) for name in one.names}, one.keys_of(["n1"])
+    async def scenario():
+        async with Cluster(3) as cluster:
+            clients, (key,) = {name: cluster.connect(name) for name in cluster.names}, cluster.keys_of(["n1"])
             await clients["n1"].call(b"RPUSH", key, b"a", b"b")
             await clients["n1"].call(b"LLEN", key)
-            hear = one.deafen("n1")
-            async with one.aside("n1"):
+            hear = cluster.deafen("n1")
+            async with cluster.aside("n1"):
                 assert await clients["n2"].call(b"LPOP", key) == bulk(b"a")
                 assert await clients["n2"].call(b"RPUSH", key, b"c") == b":2\r\n"
             hear()
             assert decode(await clients["n1"].call(b"LPOP", key, b"9")) == [b"b", b"c"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_refused_commit_leaves_the_list_as_it_was():
-    async def story():
-        async with cluster(1) as one:
-            client, engine = one.connect("n1"), one.engines["n1"]
+    async def scenario():
+        async with Cluster(1) as cluster:
+            client, engine = cluster.connect("n1"), cluster.engines["n1"]
             await client.call(b"RPUSH", b"l", b"a", b"b")
 
             def refuse(*arguments):
@@ -175,29 +175,33 @@ def test_a_refused_commit_leaves_the_list_as_it_was():
             del engine.write_batch
             assert decode(await client.call(b"LRANGE", b"l", b"0", b"-1")) == [b"a", b"b"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_move_needs_both_lists_on_the_same_nodes():
-    async def story():
-        async with cluster(5) as one:
-            client, (source,), (other,) = one.connect("n1"), one.keys_of(["n1"]), one.keys_of(["n2"])
+    async def scenario():
+        async with Cluster(5) as cluster:
+            client, (source,), (other,) = (
+                cluster.connect("n1"),
+                cluster.keys_of(["n1"]),
+                cluster.keys_of(["n2"]),
+            )
             await client.call(b"RPUSH", source, b"a")
             assert (await client.call(b"RPOPLPUSH", source, other)).startswith(b"-CROSSSLOT")
             assert await client.call(b"RPOPLPUSH", source, source) == bulk(b"a")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_list_grows_beyond_the_cache_of_collections():
-    async def story():
-        async with cluster(1) as one:
-            client = one.connect("n1")
-            one.node("n1").collections.cache._bytes_max = 100_000
+    async def scenario():
+        async with Cluster(1) as cluster:
+            client = cluster.connect("n1")
+            cluster.node("n1").collections.cache._bytes_max = 100_000
             pushed = [await client.call(b"RPUSH", b"l", b"v" * 10_000) for _ in range(19)]
             assert pushed[5] == b":6\r\n"
             assert pushed[-1] == b":19\r\n"
             assert await client.call(b"LTRIM", b"l", b"1", b"0") == OK
             assert await client.call(b"RPUSH", b"l", b"v") == b":1\r\n"
 
-    run(story())
+    run(scenario())

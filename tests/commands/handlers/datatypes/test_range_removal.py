@@ -35,7 +35,7 @@ def has_floor(nodes: Nodes, key: str) -> bool:
 def test_trims_take_a_floor_whichever_elements_stay(count: int, bucket: str) -> None:
     ranges = {"oldest": (0, 2), "newest": (37, 39), "middle": (20, 22), "none": (1, 0)}
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             call = nodes.caller("n1")
             for key in ranges:
@@ -53,19 +53,22 @@ def test_trims_take_a_floor_whichever_elements_stay(count: int, bucket: str) -> 
             assert await call.pipeline([["RPUSH", "none", "a"], ["TTL", "none"]]) == [1, -1]
             assert await call.pipeline([["XADD", "x", "40-*", "f", "v"], ["XLEN", "x"]]) == ["40-1", 1]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("count", "bucket"), [(1, "plain"), (3, "plain"), (3, "exact")])
 def test_what_is_left_is_what_a_model_has(count: int, bucket: str) -> None:
     draw = random.Random(count)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(count, bucket) as nodes:
             call, items, scores, ids = nodes.caller("n1"), list[str](), dict[str, int](), list[str]()
             for turn in range(16):
                 way = draw.choice(["alone", "pipeline", "multi", "eval"])
-                new, is_left = [f"{turn + 1}-{one}" for one in VALUES[: draw.randrange(1, 30)]], turn % 3 == 0
+                new, is_left = (
+                    [f"{turn + 1}-{value}" for value in VALUES[: draw.randrange(1, 30)]],
+                    turn % 3 == 0,
+                )
                 items, ids = [*new[::-1], *items] if is_left else [*items, *new], ids + new
                 scores |= {one: draw.randrange(100) for one in new}
                 commands = [
@@ -91,11 +94,11 @@ def test_what_is_left_is_what_a_model_has(count: int, bucket: str) -> None:
                 assert (await call.run(way, commands + reads, ["{a}l"]))[-3:] == expected
                 assert await call.pipeline(reads) == expected
 
-    run(story())
+    run(scenario())
 
 
 def test_push_of_the_other_side_of_a_split_stays() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             call, other = nodes.caller("n1"), nodes.caller("n3")
             await call("RPUSH", "l", *VALUES)
@@ -108,12 +111,12 @@ def test_push_of_the_other_side_of_a_split_stays() -> None:
             await nodes.rest()
             assert await call("LRANGE", "l", 0, -1) == ["unseen"]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("at", [2, 4], ids=["at one replica", "in a hint"])
 def test_push_that_has_not_reached_the_coordinator_stays(at: int) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(5, "plain") as nodes:
             order = nodes.preference(b"l")
             call, other = nodes.caller(order[0]), nodes.caller(order[at])
@@ -137,4 +140,4 @@ def test_push_that_has_not_reached_the_coordinator_stays(at: int) -> None:
             await nodes.rest()
             assert await call("LRANGE", "l", 0, -1) == ["first", "unseen"]
 
-    run(story())
+    run(scenario())

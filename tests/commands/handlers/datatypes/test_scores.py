@@ -70,7 +70,7 @@ def test_increments_of_large_scores_are_rounded_as_floats_are(way: str) -> None:
     starts = (0, 2**51 - 3, 2**52, 2**53 - 2, -(2**53), 1700000000123456768, 2**63 - 1024, 1e22)
     amounts = (1, 1, 1, -1.5, 3, 999999999999999, 1700000000123456789, 2**53, -(2**62))
 
-    async def story() -> None:
+    async def scenario() -> None:
         rng = random.Random(1)
         async with serving(3, "plain") as nodes:
             client = nodes.caller("n1")
@@ -85,11 +85,11 @@ def test_increments_of_large_scores_are_rounded_as_floats_are(way: str) -> None:
                     )
                     assert [*map(float, replies)] == [score, score], (start, step, amount)
 
-    run(story())
+    run(scenario())
 
 
 def test_large_increments_at_two_nodes_add_up() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             clients = [nodes.caller(name) for name in ("n1", "n3")]
             assert await clients[0]("ZADD", "k", 1700000000000000000, "a") == 1
@@ -100,7 +100,7 @@ def test_large_increments_at_two_nodes_add_up() -> None:
             await nodes.rest()
             assert await nodes.caller("n2")("ZSCORE", "k", "a") == "1700000000000002048"
 
-    run(story())
+    run(scenario())
 
 
 def test_score_is_a_number_in_the_newer_protocol() -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.api.resp_harness import Redis, decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import beside_redis, expected, flat, needs_redis, replies
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 LINES = """
 sadd s a b a ''|sadd s a c|sismember s a|sismember s x|sismember s ''|sismember none a|smismember s a x b
@@ -79,63 +79,63 @@ def test_generated_sequences_get_the_replies_of_redis(
 def test_no_member_is_popped_twice_and_none_is_left():
     """By many clients at all nodes, one at a time and several."""
 
-    async def story():
-        async with cluster(5) as one:
+    async def scenario():
+        async with Cluster(5) as cluster:
             names = {b"%d" % number for number in range(400)}
-            await one.connect("n1").call(b"SADD", b"s", *names)
+            await cluster.connect("n1").call(b"SADD", b"s", *names)
             delays = random.Random(5)
-            one.delay = lambda: delays.choice([0.0001, 0.001, 0.005])
-            clients = [one.connect(name) for name in one.names * 4]
+            cluster.delay = lambda: delays.choice([0.0001, 0.001, 0.005])
+            clients = [cluster.connect(name) for name in cluster.names * 4]
             for client in clients:
                 client.send(command(b"SPOP", b"s") * 11 + command(b"SPOP", b"s", b"11"))
-            await one.wait_until(lambda: all(len(client.replies()) == 12 for client in clients))
+            await cluster.wait_until(lambda: all(len(client.replies()) == 12 for client in clients))
             popped = []
             for client in clients:
                 *single, several = map(decode, client.replies())
                 popped += [name for name in single if name is not None] + several
             assert len(popped) == len(set(popped)) == 400
             assert set(popped) == names
-            assert await one.connect("n5").call(b"EXISTS", b"s") == b":0\r\n"
+            assert await cluster.connect("n5").call(b"EXISTS", b"s") == b":0\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_of_two_moves_of_one_member_one_is_done():
-    async def story():
-        async with cluster(3) as one:
-            await one.connect("n1").call(b"SADD", b"waiting", *[b"%d" % number for number in range(50)])
-            clients = [one.connect(name) for name in one.names]
+    async def scenario():
+        async with Cluster(3) as cluster:
+            await cluster.connect("n1").call(b"SADD", b"waiting", *[b"%d" % number for number in range(50)])
+            clients = [cluster.connect(name) for name in cluster.names]
             for number in range(50):
                 for client, target in zip(clients, (b"a", b"b", b"c"), strict=True):
                     client.send(command(b"SMOVE", b"waiting", target, b"%d" % number))
-            await one.wait_until(lambda: all(len(client.replies()) == 50 for client in clients))
+            await cluster.wait_until(lambda: all(len(client.replies()) == 50 for client in clients))
             moved = [decode(await clients[0].call(b"SMEMBERS", target)) for target in (b"a", b"b", b"c")]
             assert sorted(name for names in moved for name in names) == sorted(
                 b"%d" % number for number in range(50)
             )
             assert sum(reply == b":1\r\n" for client in clients for reply in client.replies()) == 50
 
-    run(story())
+    run(scenario())
 
 
 def test_an_add_outlives_a_remove_that_has_not_seen_it():
     """Each side of a split is true to its own clients, and both agree afterwards."""
 
-    async def story():
-        async with cluster(3) as one:
-            left, right = one.connect("n1"), one.connect("n3")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            left, right = cluster.connect("n1"), cluster.connect("n3")
             await left.call(b"SADD", b"s", b"both", b"removed", b"kept")
-            await one.wait_until(one.equal)
-            await one.isolate("n3")
+            await cluster.wait_until(cluster.equal)
+            await cluster.isolate("n3")
             assert await left.call(b"SREM", b"s", b"both", b"removed") == b":2\r\n"
             await right.call(b"SADIK.QUORUM", b"R", b"1", b"W", b"1")
             assert await right.call(b"SADD", b"s", b"both") == b":0\r\n"
-            await one.heal()
-            await one.wait_until(one.equal)
+            await cluster.heal()
+            await cluster.wait_until(cluster.equal)
             for client in (left, right):
                 assert sorted(decode(await client.call(b"SMEMBERS", b"s"))) == [b"both", b"kept"]
 
-    run(story())
+    run(scenario())
 
 
 def test_members_have_up_to_65535_bytes():

@@ -17,7 +17,7 @@ from tests.api.typed_replies import (
     replies,
     sorted_set_commands,
 )
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 RANGE_LINES = """
 zrank none a withscore x
@@ -146,12 +146,12 @@ def test_generated_sequences_on_whole_sets(redis: Redis, sequence: list[list[byt
 def test_each_member_is_popped_once() -> None:
     """By clients of all nodes at a time, and each client gets them in order."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             names = [b"%03d" % number for number in range(70)]
             pairs = [word for name in names for word in (name, name)]
-            assert await one.connect("n1").call(b"ZADD", b"z", *pairs) == b":70\r\n"
-            clients = [one.connect(name) for name in one.names]
+            assert await cluster.connect("n1").call(b"ZADD", b"z", *pairs) == b":70\r\n"
+            clients = [cluster.connect(name) for name in cluster.names]
             for client in clients:
                 client.send(command(b"ZPOPMIN", b"z") * 25)
             popped = [
@@ -160,4 +160,4 @@ def test_each_member_is_popped_once() -> None:
             assert all(part == sorted(part) for part in popped)
             assert sorted(name for part in popped for name in part) == names
 
-    run(story())
+    run(scenario())

@@ -16,7 +16,7 @@ from tests.api.typed_replies import (
     replies,
     sorted_set_commands,
 )
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 LINES = """
 zadd p 0 b|zincrby p 0 a|zrem p b a|zadd z 1 a 2 b 3 a|zscore z a|zscore z x|zscore none a|zmscore z b x a
@@ -56,26 +56,26 @@ def test_generated_sequences_get_the_replies_of_redis(redis: Redis, sequence: li
 def test_both_sides_of_a_split_keep_what_they_add() -> None:
     """Increments add up, the newer of two scores wins, and an add survives a remove that has not seen it."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=3, r=1, w=1))
-            here, there = one.connect("n1"), one.connect("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=3, r=1, w=1))
+            here, there = cluster.connect("n1"), cluster.connect("n3")
             assert await here.call(b"ZADD", b"z", b"10", b"sum", b"1", b"newer", b"1", b"kept") == b":3\r\n"
-            await one.settle()
-            await one.isolate("n3")
+            await cluster.settle()
+            await cluster.isolate("n3")
             for client, amount in ((here, b"0.5"), (there, b"2"), (here, b"1"), (there, b"-4.25")):
                 assert not (await client.call(b"ZINCRBY", b"z", amount, b"sum")).startswith(b"-")
             assert await there.call(b"ZADD", b"z", b"2", b"newer") == b":0\r\n"
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             assert await here.call(b"ZADD", b"z", b"3", b"newer") == b":0\r\n"
             assert await there.call(b"ZADD", b"z", b"1", b"kept") == b":0\r\n"
             assert await here.call(b"ZREM", b"z", b"kept") == b":1\r\n"
-            await one.settle()
+            await cluster.settle()
             for client in (here, there):
                 reply = await client.call(b"ZMSCORE", b"z", b"sum", b"newer", b"kept")
                 assert decode(reply) == [b"9.25", b"3", b"1"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_long_zadd_is_cut_between_its_pairs() -> None:

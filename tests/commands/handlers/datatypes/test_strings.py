@@ -7,7 +7,7 @@ import pytest
 from tests.api.resp_harness import Harness, decode, values_of
 from tests.api.resp_node import OK
 from tests.commands.messages import spoil
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 
 def test_set_replaces_every_sibling(sadik: Harness) -> None:
@@ -22,16 +22,16 @@ def test_set_replaces_every_sibling(sadik: Harness) -> None:
 def test_an_unreadable_record_is_an_error_until_it_is_overwritten() -> None:
     """Not found would be a lie; a blind SET loses nothing that could still be read."""
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            client = cluster.connect("n1")
             assert await client.call(b"SET", b"k", b"old") == OK
-            spoil(one, "n1", one.digest(b"k"))
+            spoil(cluster, "n1", cluster.digest(b"k"))
             for line in (b"GET k", b"DEL k", b"SETNX k v", b"TTL k", b"MGET j k"):
                 assert (await client.call(*line.split())).startswith(b"-CORRUPT "), line
             assert await client.call(b"SET", b"k", b"v") == OK
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(

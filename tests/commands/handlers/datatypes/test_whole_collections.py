@@ -12,7 +12,7 @@ from sadik.commands.handlers.datatypes.whole_collections import Computation
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import replies, words
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 FILL = [b"SADD", b"s", *(b"m%02d" % number for number in range(50))]
 
@@ -94,9 +94,9 @@ def test_others_have_their_turn_while_many_elements_are_looked_at(
     for module in (whole_collections, sets, sorted_set_unions):
         monkeypatch.setattr(module, "STEP", 5)
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            busy, other = one.connect("n1"), one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            busy, other = cluster.connect("n1"), cluster.connect("n1")
             await busy.call(*FILL)
             pairs = [word for name in FILL[2:] for word in (b"1", name)]
             # An older member outside of the ranges keeps one stamp from removing a whole range.
@@ -112,7 +112,7 @@ def test_others_have_their_turn_while_many_elements_are_looked_at(
             assert len(busy.replies()) == before[0]
             assert not (await busy.wait(before[0] + 1))[-1].startswith(b"-")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_range_is_removed_whole_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:

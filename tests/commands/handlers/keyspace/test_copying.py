@@ -10,7 +10,7 @@ from tests.api.resp_harness import decode
 from tests.api.resp_node import NIL, OK, bulk, command, running
 from tests.api.typed_replies import expected, flat, needs_redis, replies
 from tests.api.typed_replies import words as words_of
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 NO_KEY = b"-ERR no such key\r\n"
 
@@ -19,7 +19,7 @@ NO_KEY = b"-ERR no such key\r\n"
 def test_all_siblings_go_along_with_expiry_and_metadata(name):
     """Also in a bucket of its own time to live, which is for new values."""
 
-    async def story():
+    async def scenario():
         async with running() as world:
             client = world.connect()
             await client.call(b"SADIK.PUT", b"old", b"", b"first", b"TTL_MS", b"500000")
@@ -35,11 +35,11 @@ def test_all_siblings_go_along_with_expiry_and_metadata(name):
             assert await client.call(b"EXISTS", b"old") == (b":1\r\n" if name == b"COPY" else b":0\r\n")
             assert bool(world.record(b"old").siblings()) == (name == b"COPY")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_names_that_are_taken_missing_or_the_same():
-    async def story():
+    async def scenario():
         async with running() as world:
             client = world.connect()
             await client.call(b"MSET", b"a", b"1", b"b", b"2")
@@ -64,11 +64,11 @@ def test_names_that_are_taken_missing_or_the_same():
             ]:
                 assert await client.call(*words.encode().split()) == reply, words
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_within_exec_a_rename_is_done_in_its_place():
-    async def story():
+    async def scenario():
         async with running() as world:
             client = world.connect()
             for words in ("MULTI", "SET a 1", "RENAME a b", "GET b", "GET a"):
@@ -76,13 +76,13 @@ def test_within_exec_a_rename_is_done_in_its_place():
             assert await client.call(b"EXEC") == b"*4\r\n" + OK + OK + bulk(b"1") + NIL
             assert await client.call(b"GET", b"b") == bulk(b"1")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_what_is_written_to_the_old_name_meanwhile_stays():
     """The delete covers what was copied, and nothing else."""
 
-    async def story():
+    async def scenario():
         async with running() as world:
             client = world.connect()
             await client.call(b"SET", b"old", b"v")
@@ -93,7 +93,7 @@ def test_what_is_written_to_the_old_name_meanwhile_stays():
             siblings = world.record(b"old").siblings()
             assert [value.payload for value in siblings] == [b"later"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 LINES = """
@@ -118,9 +118,9 @@ def test_all_types_are_copied_as_redis_copies_them(redis):
 def test_a_collection_that_changes_while_it_is_renamed_loses_nothing():
     """Each member is under the new name or the old one in the end, wherever the keys live."""
 
-    async def story():
-        async with cluster(5) as one:
-            adding, renaming = one.connect("n1"), one.connect("n4")
+    async def scenario():
+        async with Cluster(5) as cluster:
+            adding, renaming = cluster.connect("n1"), cluster.connect("n4")
             sent = 0
             for turn in range(20):
                 if turn == 5:
@@ -128,23 +128,23 @@ def test_a_collection_that_changes_while_it_is_renamed_loses_nothing():
                 for _ in range(3):
                     adding.send(command(b"SADD", b"old", b"%d" % sent))
                     sent += 1
-                await one.turns(7)
-            await one.wait_until(lambda: len(adding.replies()) == sent and len(renaming.replies()) == 1)
+                await cluster.turns(7)
+            await cluster.wait_until(lambda: len(adding.replies()) == sent and len(renaming.replies()) == 1)
             left, moved = [decode(await adding.call(b"SMEMBERS", key)) for key in (b"old", b"new")]
             assert {*left, *moved} == {b"%d" % number for number in range(sent)}
             assert len(moved) >= 15
 
-    run(story())
+    run(scenario())
 
 
 def test_a_large_collection_is_copied_in_parts():
-    async def story():
-        async with cluster(3) as one:
-            client = one.connect("n2")
+    async def scenario():
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n2")
             names = [b"%d" % number for number in range(3000)]
             await client.call(b"SADD", b"old", *names)
             assert await client.call(b"RENAME", b"old", b"new") == OK
             assert await client.call(b"EXISTS", b"old") == b":0\r\n"
-            assert set(decode(await one.connect("n1").call(b"SMEMBERS", b"new"))) == set(names)
+            assert set(decode(await cluster.connect("n1").call(b"SMEMBERS", b"new"))) == set(names)
 
-    run(story())
+    run(scenario())

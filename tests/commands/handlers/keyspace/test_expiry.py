@@ -83,7 +83,7 @@ def test_a_time_of_its_own_or_persist_wins_over_that_of_the_bucket(sadik: Harnes
 def test_a_replica_that_misses_a_later_expiry_does_not_remove_the_key(lines, read, change) -> None:
     """The replica removes the value at the old expiry. That must not count as a delete at the others."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with serving(3, "plain") as nodes:
             call = nodes.caller("n1")
             for line in lines.split("|"):
@@ -97,4 +97,4 @@ def test_a_replica_that_misses_a_later_expiry_does_not_remove_the_key(lines, rea
             await nodes.repair()
             assert [await nodes.caller(name)(*read.split()) for name in ("n1", "n3")] == ["15", "15"]
 
-    run(story())
+    run(scenario())

@@ -30,7 +30,7 @@ VALUES = [
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("count", [1, pytest.param(4, marks=pytest.mark.deep)])
 def test_each_type_replaces_another_and_keeps_all_of_its_state_in_copies(count, bucket):
-    async def story():
+    async def scenario():
         async with serving(count, bucket) as nodes:
             keys = a, b, c = "{k}a", "{k}b", "{k}c"
             for number, way in enumerate(WAYS):
@@ -42,7 +42,7 @@ def test_each_type_replaces_another_and_keeps_all_of_its_state_in_copies(count, 
                     assert replies == [OK, 1, OK, LATER_MS], (way, value)
                     assert decode_payload(payload.encode("latin-1")) == value, way
 
-    run(story())
+    run(scenario())
 
 
 @needs_redis
@@ -101,7 +101,7 @@ def test_a_dump_has_the_sum_of_a_counter_and_the_union_of_hyperloglogs(sadik):
 
 @pytest.mark.deep
 def test_other_clients_are_served_during_long_payloads():
-    async def story():
+    async def scenario():
         async with serving(1, "plain") as nodes:
             one, other = nodes.caller("n1"), nodes.caller("n1")
             value = rdb.RdbList([b"x"] * 29_999 + [b"last"])
@@ -114,14 +114,14 @@ def test_other_clients_are_served_during_long_payloads():
             assert await other("RPOP", "k") == "last"
             assert decode_payload((await one.take())[0].encode("latin-1")) == value
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 def test_a_forwarded_restore_outlasts_the_time_limit_but_not_its_link(monkeypatch):
     monkeypatch.setattr("sadik.commands.handlers.datatypes.whole_collections.WHOLE_ELEMENTS", 1024)
 
-    async def story():
+    async def scenario():
         async with serving(3, "plain") as nodes:
             coordinator, _, last = nodes.preference(b"k")
             client, begun = nodes.caller(last), nodes.loop.time()
@@ -134,4 +134,4 @@ def test_a_forwarded_restore_outlasts_the_time_limit_but_not_its_link(monkeypatc
             await nodes.cut_off(coordinator)
             assert "may have been applied" in (await client.take())[0].text
 
-    run(story())
+    run(scenario())

@@ -46,7 +46,10 @@ def test_steps_give_the_same_replies(redis, monkeypatch, nodes):
     """With four nodes, parts run twice for the keys that their node lacks."""
     monkeypatch.setattr(sorting, "STEP", 3)
     numbers = [number * 7 % 11 for number in range(11)]
-    lines = [f"rpush L {one} {one % 3}|zadd Z {-one} {one}|set W{one} {one * 5 % 11}" for one in numbers]
+    lines = [
+        f"rpush L {number} {number % 3}|zadd Z {-number} {number}|set W{number} {number * 5 % 11}"
+        for number in numbers
+    ]
     options = (
         ("L", "Z"),
         ("", "alpha", "by W*", "by W* alpha get W* get #", "by nosort"),
@@ -60,7 +63,7 @@ def test_steps_give_the_same_replies(redis, monkeypatch, nodes):
 def test_others_are_served_between_the_steps(monkeypatch):
     monkeypatch.setattr(sorting, "STEP", 3)
 
-    async def story():
+    async def scenario():
         async with serving(1, "plain") as nodes:
             busy, other = nodes.caller("n1"), nodes.caller("n1")
             await busy("RPUSH", "l", *range(100))
@@ -72,4 +75,4 @@ def test_others_are_served_between_the_steps(monkeypatch):
             assert not busy.arrived()
             assert await busy.take() == [["0"]]
 
-    run(story())
+    run(scenario())

@@ -29,7 +29,7 @@ def before(monkeypatch, step: str, events: list) -> None:
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_no_write_during_a_move_is_lost(bucket, monkeypatch):
-    async def story():
+    async def scenario():
         async with serving(3, bucket) as nodes:
             mover, writer, there = (nodes.caller(name) for name in nodes.names)
             await there("SELECT", 1)
@@ -55,14 +55,14 @@ def test_no_write_during_a_move_is_lost(bucket, monkeypatch):
             assert await there("XPENDING", "x", "g") == [1, "1-1", "1-1", [["ann", "1"]]]
             assert await writer("EXISTS", "x") == 0
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("step", ["write", "remove"])
 def test_a_move_that_fails_keeps_the_key(bucket, step, monkeypatch):
-    async def story():
+    async def scenario():
         async with serving(3, bucket) as nodes:
             client = nodes.caller("n1")
             await client("SADD", "k", "a", "b")
@@ -74,12 +74,12 @@ def test_a_move_that_fails_keeps_the_key(bucket, step, monkeypatch):
             counts = await client.pipeline([["SCARD", "k"], ["SELECT", 1], ["SCARD", "k"]])
             assert counts == [2, OK, 2 if step == "remove" else 0]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.usefixtures("quick_passwords")
 def test_the_user_needs_the_right_to_write_the_other_database():
-    async def story():
+    async def scenario():
         async with running(configuration(secret=b"the secret of the nodes")) as world:
             password = await world.server.logins.hash_password(b"a good password")
             world.node.users.put(Account("ann", 0, password=password, write=(b"0", b"2"), read=(b"1",)))
@@ -90,7 +90,7 @@ def test_the_user_needs_the_right_to_write_the_other_database():
                 assert (await client.call(*line.split())).startswith(b"-NOPERM")
             assert await client.call(b"MOVE", b"k", b"2") == b":1\r\n"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_full_node_moves_keys_but_copies_none(sadik: Harness):

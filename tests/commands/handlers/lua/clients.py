@@ -14,9 +14,9 @@ from tests.node.cluster import Cluster
 Send = Callable[..., Awaitable[Any]]
 
 
-def sender(one: Cluster, name: str) -> Callable[..., Awaitable[Any]]:
+def sender(cluster: Cluster, name: str) -> Callable[..., Awaitable[Any]]:
     """A function that sends one command to a node, and decodes the reply."""
-    client = one.connect(name)
+    client = cluster.connect(name)
 
     async def send(*words: bytes | str | int) -> Any:
         return decode(await client.call(*encode_words(words)))
@@ -24,9 +24,9 @@ def sender(one: Cluster, name: str) -> Callable[..., Awaitable[Any]]:
     return send
 
 
-def limit_time(one: Cluster, script_max_ms: int) -> None:
+def limit_time(cluster: Cluster, script_max_ms: int) -> None:
     """Give scripts less time. No client must have connected yet."""
-    for life in one.lives.values():
+    for life in cluster.lives.values():
         config = life.node.config
         life.node.config = replace(config, resp=replace(config.resp, script_max_ms=script_max_ms))
 

@@ -24,11 +24,11 @@ def answers(expression: str, arguments: list[bytes]) -> list[Any]:
         end
         return found"""
 
-    async def story() -> list[Any]:
+    async def scenario() -> list[Any]:
         async with serving(1, "plain") as nodes:
             return await nodes.caller("n1")("EVAL", script, 0, *arguments)
 
-    return run(story())
+    return run(scenario())
 
 
 def edges(size: int) -> list[bytes]:

@@ -45,7 +45,7 @@ def test_lines_keep_their_numbers() -> None:
 def test_script_without_writes_writes_nothing() -> None:
     pytest.importorskip("lupa.lua51")
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("SET", "k", "v")
         reading = "#!lua flags=no-writes\nreturn redis.call('get', KEYS[1])"
         writing = "#!lua flags=no-writes\nreturn redis.call('set', KEYS[1], 'new')"
@@ -61,4 +61,4 @@ def test_script_without_writes_writes_nothing() -> None:
         assert str(await send("EVAL_RO", "#!lua\nreturn 1", 0)) == refusal
         assert await send("GET", "k") == b"v!"
 
-    on_node(story)
+    on_node(scenario)

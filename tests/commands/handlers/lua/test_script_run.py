@@ -16,7 +16,7 @@ from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.commands.handlers.lua.clients import flat, limit_time, sender
-from tests.node.cluster import Cluster, cluster, run
+from tests.node.cluster import Cluster, run
 
 pytest.importorskip("lupa.lua51")
 
@@ -25,13 +25,13 @@ FRAMES_MAX = 100
 """A script that asks other nodes for each of ``COUNT`` records sends thousands of frames."""
 
 
-async def fall_behind(one: Cluster, name: str, *commands: list[Any]) -> None:
+async def fall_behind(cluster: Cluster, name: str, *commands: list[Any]) -> None:
     """Run commands that one node does not store."""
-    hear = one.deafen(name)
+    hear = cluster.deafen(name)
     for words in commands:
-        other = next(other for other in one.preference(words[1].encode()) if other != name)
-        assert not isinstance(await sender(one, other)(*words), Exception)
-    await one.pass_s(0.01)
+        other = next(other for other in cluster.preference(words[1].encode()) if other != name)
+        assert not isinstance(await sender(cluster, other)(*words), Exception)
+    await cluster.pass_s(0.01)
     hear()
 
 
@@ -55,9 +55,9 @@ LOOPS = {
 def test_loop_over_elements_takes_few_runs(loop: str, nodes: int, counts: Counter[str]) -> None:
     term, fill, (size, left) = LOOPS[loop]
 
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            send = sender(one, one.preference(b"k")[-1])
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            send = sender(cluster, cluster.preference(b"k")[-1])
             await send(fill, "k", *flat((i, i) for i in range(1, COUNT + 1)))
             await send(size, "k")
             counts.clear()
@@ -69,16 +69,16 @@ def test_loop_over_elements_takes_few_runs(loop: str, nodes: int, counts: Counte
             assert counts["frames"] <= FRAMES_MAX
             assert await send(size, "k") == left
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("nodes", "runs"), [(1, 1), (3, 2), (5, 5)])
 def test_loop_over_unnamed_keys_takes_few_runs(nodes: int, runs: int, counts: Counter[str]) -> None:
     """One of five nodes lacks many of the keys, and the script cannot add a value that is missing."""
 
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            send = sender(cluster, "n1")
             await send("MSET", *flat((f"k{i}", i) for i in range(1, COUNT + 1)))
             counts.clear()
             script = f"local sum = 0 for i = 1, {COUNT} do sum = sum + redis.call('get', 'k' .. i) end"
@@ -86,16 +86,16 @@ def test_loop_over_unnamed_keys_takes_few_runs(nodes: int, runs: int, counts: Co
             assert counts["runs"] <= runs
             assert counts["frames"] <= FRAMES_MAX
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("nodes", "runs"), [(1, 1), (3, 3), (5, 3)])
 def test_loop_that_writes_unnamed_keys_takes_few_runs(nodes: int, runs: int, counts: Counter[str]) -> None:
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(tags=True))
-            await one.pass_s(0.5)
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(tags=True))
+            await cluster.pass_s(0.5)
+            send = sender(cluster, "n1")
             script = f"for i = 1, {COUNT} do redis.call('incrby', '{{tag}}' .. i, i) end return 1"
             counts.clear()
             assert await send("EVAL", script, 0) == 1
@@ -104,21 +104,21 @@ def test_loop_that_writes_unnamed_keys_takes_few_runs(nodes: int, runs: int, cou
             found = await send("MGET", *(f"{{tag}}{i}" for i in range(1, COUNT + 1)))
             assert found == [b"%d" % i for i in range(1, COUNT + 1)]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("nodes", "runs"), [(1, 2), (3, 2), (5, 6)])
 def test_loop_over_unnamed_collections_takes_few_runs(nodes: int, runs: int, counts: Counter[str]) -> None:
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            send = sender(cluster, "n1")
             for i in range(1, 101):
                 await send("SADD", f"s{i}", "a", "b")
             script = "local n = 0 for i = 1, 100 do n = n + redis.call('scard', 's' .. i) end return n"
             assert await send("EVAL", script, 0) == 200
             assert counts["runs"] <= runs
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("nodes", "length"), [(1, COUNT), (3, COUNT), (5, 50)])
@@ -127,11 +127,11 @@ def test_chain_of_keys_takes_a_run_for_each_key_of_other_nodes(
 ) -> None:
     """Each key names the next one, so a node cannot see past a key that it does not hold."""
 
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            send = sender(cluster, "n1")
             await send("MSET", *flat((f"k{i}", f"k{i + 1}") for i in range(length)))
-            foreign = sum("n1" not in one.preference(b"k%d" % i)[:3] for i in range(length))
+            foreign = sum("n1" not in cluster.preference(b"k%d" % i)[:3] for i in range(length))
             script = """
                 local key, after = nil, 'k0'
                 while after do key, after = after, redis.call('get', after) end
@@ -139,16 +139,16 @@ def test_chain_of_keys_takes_a_run_for_each_key_of_other_nodes(
             assert await send("EVAL", script, 0) == b"k%d" % length
             assert counts["runs"] <= foreign + min(nodes, 2)
 
-    run(story())
+    run(scenario())
 
 
 def test_coordinator_that_is_behind_answers_as_the_replicas_do(counts: Counter[str]) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            first = one.preference(b"k")[0]
-            send = sender(one, first)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            first = cluster.preference(b"k")[0]
+            send = sender(cluster, first)
             await send("HSET", "k", *flat((i, 0) for i in range(1, 11)))
-            await fall_behind(one, first, ["HSET", "k", *flat((i, i) for i in range(1, COUNT + 1))])
+            await fall_behind(cluster, first, ["HSET", "k", *flat((i, i) for i in range(1, COUNT + 1))])
             script = f"""
                 local sum = 0
                 for i = 1, {COUNT} do sum = sum + redis.call('hget', KEYS[1], i) end
@@ -158,7 +158,7 @@ def test_coordinator_that_is_behind_answers_as_the_replicas_do(counts: Counter[s
             assert 3 <= counts["runs"] <= 5
             assert await send("HGET", "k", "sum") == b"%d" % (COUNT * (COUNT + 1) // 2)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -175,89 +175,89 @@ def test_coordinator_that_is_behind_answers_as_the_replicas_do(counts: Counter[s
     ],
 )
 def test_rehearsal_on_stale_data_leaves_no_trace(mischief: str, caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            limit_time(one, 100)
-            first = one.preference(b"k")[0]
-            send, listener = sender(one, first), one.connect(first)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            limit_time(cluster, 100)
+            first = cluster.preference(b"k")[0]
+            send, listener = sender(cluster, first), cluster.connect(first)
             await listener.call(b"SUBSCRIBE", b"c")
             await send("SET", "flag", "old")
             await send("SADD", "s", "a")
             assert await send("SMEMBERS", "s") == [b"a"]
-            await fall_behind(one, first, ["SET", "flag", "new"])
-            assert one.values(first, b"flag") == [b"old"]
+            await fall_behind(cluster, first, ["SET", "flag", "new"])
+            assert cluster.values(first, b"flag") == [b"old"]
             script = f"if redis.call('get', 'flag') == 'old' then {mischief} end return 'fresh'"
             assert await send("EVAL", script, 1, "k") == b"fresh"
             assert (await send("GET", "k"), await send("SMEMBERS", "s")) == (None, [b"a"])
             assert len(listener.replies()) == 1
 
     with caplog.at_level(logging.WARNING, "sadik.lua"):
-        run(story())
+        run(scenario())
     assert "stale" not in caplog.text
 
 
 def test_stale_data_does_not_decide_where_a_script_runs() -> None:
     """The stale value names a key of other nodes, and the fresh value names a key of this node."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            pointer, own = one.keys_of(["n1"], 2)
-            foreign = next(key for i in range(99) if "n1" not in one.preference(key := b"f%d" % i)[:3])
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            pointer, own = cluster.keys_of(["n1"], 2)
+            foreign = next(key for i in range(99) if "n1" not in cluster.preference(key := b"f%d" % i)[:3])
+            send = sender(cluster, "n1")
             script = "return redis.call('append', redis.call('get', ARGV[1]), 'x')"
             for length, keys in enumerate(([], [own]), 1):
                 await send("SET", pointer, foreign)
-                await fall_behind(one, "n1", ["SET", pointer.decode(), own])
+                await fall_behind(cluster, "n1", ["SET", pointer.decode(), own])
                 assert await send("EVAL", script, len(keys), *keys, pointer) == length
             assert await send("GET", foreign) is None
             await send("SET", pointer, foreign)
             assert str(await send("EVAL", script, 1, own, pointer)).startswith("CROSSSLOT")
 
-    run(story())
+    run(scenario())
 
 
 def test_key_that_only_a_rehearsal_wants_may_be_unavailable() -> None:
-    async def story() -> None:
-        async with cluster(5) as one:
-            (pointer,) = one.keys_of(["n1"])
-            down = [name for name in one.names if name not in one.preference(pointer)[:3]]
-            lost = next(key for i in range(99) if set(down) < set(one.preference(key := b"f%d" % i)[:3]))
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            (pointer,) = cluster.keys_of(["n1"])
+            down = [name for name in cluster.names if name not in cluster.preference(pointer)[:3]]
+            lost = next(key for i in range(99) if set(down) < set(cluster.preference(key := b"f%d" % i)[:3]))
+            send = sender(cluster, "n1")
             await send("SET", pointer, lost)
-            await fall_behind(one, "n1", ["SET", pointer.decode(), pointer])
+            await fall_behind(cluster, "n1", ["SET", pointer.decode(), pointer])
             for name in down:
-                one.cut(name)
-            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(pr=2))
-            await one.pass_s(1)
+                cluster.cut(name)
+            await cluster.node("n1").bucket_changes.set_properties(b"0", BucketProperties(pr=2))
+            await cluster.pass_s(1)
             assert await send("EVAL", "return redis.call('get', redis.call('get', ARGV[1]))", 0, pointer) == (
                 pointer
             )
             refusal = await send("EVAL", "return redis.call('get', ARGV[1])", 0, lost)
             assert str(refusal) == str(await send("GET", lost))
             assert isinstance(refusal, Exception)
-            await one.heal()
+            await cluster.heal()
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_script_reads_no_more_bytes_than_a_request_may(nodes: int) -> None:
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            send = sender(cluster, "n1")
             await send("MSET", *flat((f"k{i}", "x" * 1000) for i in range(100)))
-            one.node("n1").store.read_bytes_max = 50_000
+            cluster.node("n1").store.read_bytes_max = 50_000
             script = "for i = 0, ARGV[1] - 1 do redis.pcall('strlen', 'k' .. i) end return 1"
             assert await send("EVAL", script, 0, 40) == 1
             assert "hold more than 50000 bytes" in str(await send("EVAL", script, 0, 100))
 
-    run(story())
+    run(scenario())
 
 
 def test_script_keeps_few_earlier_states_of_a_value_that_it_changes_often() -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            send = sender(cluster, "n1")
             await send("SET", "k", "x" * 500_000)
             script = "for i = 1, 600 do redis.call('setrange', 'k', i, 'y') end "
             script += "return redis.call(ARGV[1], 'k')"
@@ -271,38 +271,38 @@ def test_script_keeps_few_earlier_states_of_a_value_that_it_changes_often() -> N
                 tracemalloc.stop()
             assert await send("GETRANGE", "k", 599, 601) == b"yyx"
 
-    run(story())
+    run(scenario())
 
 
 def test_consumers_of_one_queue_take_each_member_once(counts: Counter[str]) -> None:
     """Each script finds another first member than its first run did, and needs no further run for it."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await sender(one, "n1")("ZADD", "q", *flat((i, i) for i in range(100)))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await sender(cluster, "n1")("ZADD", "q", *flat((i, i) for i in range(100)))
             script = b"""
                 local first = redis.call('zrange', KEYS[1], 0, 0)[1]
                 redis.call('zrem', KEYS[1], first)
                 return first"""
-            clients = [one.connect(one.names[number % 3]) for number in range(30)]
+            clients = [cluster.connect(cluster.names[number % 3]) for number in range(30)]
             for client in clients:
                 client.send(command(b"EVAL", script, b"1", b"q"))
             taken = [int(decode((await client.wait(1))[0])) for client in clients]
             assert sorted(taken) == list(range(30))
             assert counts["runs"] <= 3 * 30
 
-    run(story())
+    run(scenario())
 
 
 def test_script_reads_keys_that_random_members_name(counts: Counter[str]) -> None:
     """A rehearsal changes the order in which a set keeps its members, and so the next run's choice."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            send = sender(cluster, "n1")
             await send("SADD", "s", *range(COUNT))
             await send("MSET", *flat((f"job{i}", i) for i in range(COUNT)))
-            await sender(one, one.preference(b"s")[0])("SCARD", "s")
+            await sender(cluster, cluster.preference(b"s")[0])("SCARD", "s")
             script = """
                 local jobs = {}
                 for i = 1, 20 do jobs[i] = redis.call('get', 'job' .. redis.call('spop', KEYS[1])) end
@@ -311,59 +311,59 @@ def test_script_reads_keys_that_random_members_name(counts: Counter[str]) -> Non
             assert (left, await send("SMISMEMBER", "s", *jobs)) == (COUNT - 20, [0] * 20)
             assert counts["runs"] <= 5
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_endless_loop_over_new_keys_says_that_nothing_was_done(nodes: int) -> None:
-    async def story() -> None:
-        async with cluster(nodes) as one:
-            limit_time(one, 10)
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(nodes) as cluster:
+            limit_time(cluster, 10)
+            send = sender(cluster, "n1")
             reply = await send("EVAL", "for i = 1, 1e9 do redis.call('set', 'k' .. i, i) end", 0)
             assert "ms (--resp-script-max-ms), and was stopped; nothing was done" in str(reply)
             assert await send("DBSIZE") == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_long_command_is_stopped() -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            limit_time(one, 1)
-            send = sender(one, "n1")
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            limit_time(cluster, 1)
+            send = sender(cluster, "n1")
             await send("SADD", "s", *range(10_000))
             reply = await send("EVAL", "return redis.pcall('sunionstore', 'copy', 's')", 0)
             assert "ms (--resp-script-max-ms), and was stopped; nothing was done" in str(reply)
             assert await send("EXISTS", "copy") == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_script_that_waits_too_long_for_its_data_says_that_nothing_was_done() -> None:
-    async def story() -> None:
-        async with cluster(5, limits={"request_timeout_ms": 200}) as one:
-            send = sender(one, one.preference(b"k")[0])
-            one.delay = lambda: 0.01
+    async def scenario() -> None:
+        async with Cluster(5, limits={"request_timeout_ms": 200}) as cluster:
+            send = sender(cluster, cluster.preference(b"k")[0])
+            cluster.delay = lambda: 0.01
             script = "redis.call('set', KEYS[1], 1) for i = 1, 99 do redis.call('keys', i) end return 1"
             assert str(await send("EVAL", script, 1, "k")).endswith("; nothing was done")
-            one.delay = None
+            cluster.delay = None
             assert await send("GET", "k") is None
 
-    run(story())
+    run(scenario())
 
 
 def test_script_logs_each_line_once(caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            send = sender(one, one.preference(b"k")[0])
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            send = sender(cluster, cluster.preference(b"k")[0])
             await send("SET", "k", "value")
             await send("EVAL", "redis.log(redis.LOG_WARNING, 'alone')", 0)
             script = "redis.log(3, 'first') redis.log(3, redis.call('get', 'k'))"
             await send("EVAL", script, 1, "k")
 
     with caplog.at_level(logging.WARNING, "sadik.lua"):
-        run(story())
+        run(scenario())
     lines = [record.getMessage() for record in caplog.records if record.name == "sadik.lua"]
     assert lines == ["script: alone", "script: first", "script: value"]
 
@@ -379,27 +379,29 @@ def test_words_of_all_kinds_reach_a_command_whatever_their_number(count: int) ->
         return { redis.pcall('RPUSH', KEYS[1], unpack(words)).err, redis.call('LPOP', KEYS[1], ARGV[1]) }"""
     texts = [b"7", b"-9007199254740992", b"1152921504606846976", b"1.5", b"text"]
 
-    async def story() -> None:
-        async with cluster(1) as one:
-            refusal, popped = await sender(one, "n1")(b"EVAL", script, b"1", b"q", b"%d" % count)
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            refusal, popped = await sender(cluster, "n1")(b"EVAL", script, b"1", b"q", b"%d" % count)
             assert refusal == b"ERR Lua redis lib command arguments must be strings or integers"
             assert popped == [texts[at % 5] for at in range(1, count + 1)]
 
-    run(story())
+    run(scenario())
 
 
 def test_declared_keys_of_several_partitions_are_refused_even_if_unused() -> None:
-    async def story() -> None:
-        async with cluster(5) as one:
-            keys = *one.keys_of(["n1"]), *one.keys_of(["n2"])
-            assert (await one.connect("n1").call(b"EVAL", b"return 1", b"2", *keys)).startswith(b"-CROSSSLOT")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            keys = *cluster.keys_of(["n1"]), *cluster.keys_of(["n2"])
+            assert (await cluster.connect("n1").call(b"EVAL", b"return 1", b"2", *keys)).startswith(
+                b"-CROSSSLOT"
+            )
 
-    run(story())
+    run(scenario())
 
 
 def test_a_script_gets_no_random_key_of_an_empty_bucket() -> None:
-    async def story() -> None:
-        async with cluster(1) as one:
-            assert await sender(one, "n1")("EVAL", "return {redis.call('randomkey'), 1}", 0) == [None, 1]
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
+            assert await sender(cluster, "n1")("EVAL", "return {redis.call('randomkey'), 1}", 0) == [None, 1]
 
-    run(story())
+    run(scenario())

@@ -7,7 +7,7 @@ import pytest
 from sadik.commands.handlers.lua import script_store
 from tests.api.resp_node import World, command
 from tests.commands.handlers.lua.clients import Send, on_node, sender
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 pytest.importorskip("lupa.lua51")
 
@@ -15,21 +15,21 @@ pytest.importorskip("lupa.lua51")
 def test_scripts_longest_unused_go_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(script_store, "SCRIPTS_MAX", 3)
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         names = [await send("SCRIPT", "LOAD", f"return {number}") for number in range(3)]
         await send("EVAL", "return 0", 0)
         names.append(await send("SCRIPT", "LOAD", "return 3"))
         assert await send("SCRIPT", "EXISTS", *names) == [1, 0, 1, 1]
         assert await send("EVALSHA", names[0], 0) == 0
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_scripts_have_room_for_a_number_of_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """And the latest one always."""
     monkeypatch.setattr(script_store, "SCRIPTS_BYTES_MAX", 1000)
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         names = [await send("SCRIPT", "LOAD", f"return {number} --{'-' * 300}") for number in range(5)]
         assert await send("SCRIPT", "EXISTS", *names) == [0, 0, 1, 1, 1]
         names.append(await send("SCRIPT", "LOAD", f"return 5 --{'-' * 2000}"))
@@ -38,17 +38,17 @@ def test_scripts_have_room_for_a_number_of_bytes(monkeypatch: pytest.MonkeyPatch
         names = [await send("SCRIPT", "LOAD", f"return {number} --{'-' * 300}") for number in range(3)]
         assert await send("SCRIPT", "EXISTS", *names) == [1, 1, 1]
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_script_that_waits_for_its_data_outlives_a_flush() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, send = one.connect("n1"), sender(one, "n1")
-            one.delay = lambda: 0.01
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, send = cluster.connect("n1"), sender(cluster, "n1")
+            cluster.delay = lambda: 0.01
             client.send(command(b"EVAL", b"return redis.call('exists', 'k')", b"0"))
-            await one.pass_s(0.005)
+            await cluster.pass_s(0.005)
             assert await send("SCRIPT", "FLUSH") == b"OK"
             assert await client.wait(1) == [b":0\r\n"]
 
-    run(story())
+    run(scenario())

@@ -25,18 +25,18 @@ RELEASE = 'if redis.call("get",KEYS[1]) == ARGV[1] then return redis.call("del",
 def test_script_compares_and_deletes() -> None:
     """The script that most programs send: it releases a lock."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("SET", "lock", "mine")
         assert await send("EVAL", RELEASE, 1, "lock", "theirs") == 0
         assert await send("GET", "lock") == b"mine"
         assert await send("EVAL", RELEASE, 1, "lock", "mine") == 1
         assert await send("GET", "lock") is None
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_script_sees_its_own_writes() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         script = """
             redis.call('set', KEYS[1], 'a')
             redis.call('append', KEYS[1], ARGV[1])
@@ -44,13 +44,13 @@ def test_script_sees_its_own_writes() -> None:
         assert await send("EVAL", script, 1, "k", "b") == b"ab"
         assert await send("GET", "k") == b"ab"
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_keys_that_were_not_declared_are_read_when_the_script_asks() -> None:
     """The writes of a run that is not the last one do not count."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("MSET", "a", "b", "b", "c", "c", "end")
         follow = "local k = KEYS[1] for i = 1, 3 do k = redis.call('get', k) end return k"
         assert await send("EVAL", follow, 1, "a") == b"end"
@@ -63,26 +63,26 @@ def test_keys_that_were_not_declared_are_read_when_the_script_asks() -> None:
         assert await send("EVAL", "return redis.call('set', 'undeclared', 'v')", 0) == b"OK"
         assert await send("GET", "undeclared") == b"v"
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_script_of_any_length_gets_what_it_did_not_declare() -> None:
     """A run that ends for want of it ends wherever its time is looked at."""
     script = b"for i = 1, tonumber(ARGV[1]) do end return redis.call('get', 'other')"
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("SET", "other", "v")
         client = world.connect()
         client.send(b"".join(command(b"EVAL", script, b"0", b"%d" % length) for length in range(800, 1000)))
         assert set(await client.wait(200)) == {b"$1\r\nv\r\n"}
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_key_changes_its_type_in_a_script() -> None:
     """What it held does not matter once it is deleted; until then it is an error that a script can catch."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         changes = (
             ("redis.call('sadd', k, 'a', 'b')", "scard", "smembers"),
             ("redis.call('hset', k, 'a', 1, 'b', 2)", "hlen", "hgetall"),
@@ -106,7 +106,7 @@ def test_key_changes_its_type_in_a_script() -> None:
                 assert (counted, length) == (2, 4 if whole == "hgetall" else 2)
                 assert await send(count, "k") == 2
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_numbers_for_commands_are_as_short_as_possible() -> None:
@@ -137,13 +137,13 @@ def test_numbers_for_commands_are_as_short_as_possible() -> None:
         "-1/0": "-inf",
     }
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for number, text in numbers.items():
             assert await send("EVAL", f"return redis.call('echo', {number})", 0) == text.encode(), number
             if "/0" not in number:
                 assert await send("EVAL", f"return {{double = {number}}}", 0) == text.encode(), number
 
-    on_node(story)
+    on_node(scenario)
 
 
 ANSWERS = {
@@ -177,7 +177,7 @@ ANSWERS = {
 def test_answers_are_those_of_redis() -> None:
     """A choice; ``tests/commands/test_scripts_against_redis.py`` compares hundreds where there is a Redis."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for script, answer in ANSWERS.items():
             found = await send("EVAL", script, 0)
             assert (str(found) if isinstance(found, Exception) else found) == answer, script
@@ -185,13 +185,13 @@ def test_answers_are_those_of_redis() -> None:
             line = 1 + failing.count("\n")
             assert str(await send("EVAL", failing, 0)).endswith(f", on @user_script:{line}.")
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_failed_script_has_changed_nothing() -> None:
     """An error that the script returns is an answer; what it wrote stays."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for end in (
             "error('no')",
             "redis.call('nosuch')",
@@ -206,13 +206,13 @@ def test_failed_script_has_changed_nothing() -> None:
         assert str(reply) == "DONE it"
         assert await send("GET", "k") == b"v"
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_script_renames() -> None:
     """As rate limiters move a window."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("SET", "now", 5, "PX", 9000)
         script = """
             redis.call('rename', KEYS[1], KEYS[2])
@@ -223,13 +223,13 @@ def test_script_renames() -> None:
         assert await send("MGET", "now", "before", "new") == [None, b"5", b"0"]
         assert str(await send("EVAL", "return redis.pcall('rename', 'a', 'b')", 0)) == "ERR no such key"
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_script_clears_a_name_space() -> None:
     """Deletes reach every partition: this is how caches forget a group of keys."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for number in range(30):
             await send("SET", f"cache:{number}", number)
         await send("SET", "other", 1)
@@ -252,7 +252,7 @@ def test_script_clears_a_name_space() -> None:
         assert await send("EVAL", script, 1, "oth*") == 1
         assert await send("DBSIZE") == 0
 
-    on_node(story)
+    on_node(scenario)
 
 
 COMMANDS = """
@@ -270,7 +270,7 @@ def test_script_does_what_its_commands_do() -> None:
     draw = random.Random(3)
     lines = [line.strip() for line in re.split(r"[|\n]", COMMANDS) if line.strip()]
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for _ in range(60):
             chosen = [draw.choice(lines) for _ in range(draw.randrange(1, 9))]
             state = [
@@ -291,11 +291,11 @@ def test_script_does_what_its_commands_do() -> None:
             assert [str(reply) for reply in found] == expected, chosen
             assert [str(await send(*command)) for command in state] == expected_state, chosen
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_listed_keys_that_were_deleted_are_gone_for_the_script() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("MSET", "a", 1, "b", 2)
         script = """
             local keys = redis.call('keys', '*')
@@ -304,13 +304,13 @@ def test_listed_keys_that_were_deleted_are_gone_for_the_script() -> None:
         assert await send("EVAL", script, 0) == [2, 0, None, 0]
         assert await send("DBSIZE") == 0
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_time_and_chance_are_the_same_in_every_run_of_a_script() -> None:
     """Else one that names a key by them would never find it read."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         script = """
             local now = redis.call('time')
             local key = now[1] .. '-' .. now[2] .. '-' .. math.random(1000000000)
@@ -321,13 +321,13 @@ def test_time_and_chance_are_the_same_in_every_run_of_a_script() -> None:
         assert first.startswith(b"1800000000-0-")
         assert await send("EVAL", script, 0) != first
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_endless_script_is_stopped() -> None:
     """Also one that catches every error. Other clients go on."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for script in (
             "while true do end",
             "while true do pcall(function() while true do end end) end",
@@ -343,13 +343,13 @@ def test_endless_script_is_stopped() -> None:
             assert time.process_time() - before < 0.5
             assert await send("PING") == b"PONG"
 
-    on_node(story, script_max_ms=20)
+    on_node(scenario, script_max_ms=20)
 
 
 def test_greedy_script_is_stopped() -> None:
     """Whether it takes memory by text, by tables, or by what it reads."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         await send("SET", "k", b"x" * 400_000)
         for script in (
             "local s = 'x' while true do s = s .. s end",
@@ -361,23 +361,23 @@ def test_greedy_script_is_stopped() -> None:
             assert "memory" in str(reply)
             assert await send("EVAL", "return #string.rep('x', 1000000)", 0) == 1_000_000
 
-    on_node(story, script_max_ms=5000, script_bytes_max=2 << 20)
+    on_node(scenario, script_max_ms=5000, script_bytes_max=2 << 20)
 
 
 def test_nothing_outside_can_be_reached() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         names = "os io debug package require dofile loadfile module getfenv setfenv python newproxy print"
         for name in names.split():
             for script in (f"return {name}", f"return loadstring('return {name}')()"):
                 assert f"nonexistent global variable '{name}'" in str(await send("EVAL", script, 0))
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_scripts_share_nothing() -> None:
     """What one does to its libraries and global variables is gone with it."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for script in (
             "x = 1",
             "string.rep = nil",
@@ -394,33 +394,33 @@ def test_scripts_share_nothing() -> None:
         )
         assert await send("EVAL", "return (loadstring('\\27Lua'))", 0) is None
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_script_in_a_transaction() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for words in (("MULTI",), ("SET", "k", "v"), ("EVAL", RELEASE, 1, "k", "v"), ("GET", "k")):
             await send(*words)
         assert await send("EXEC") == [b"OK", 1, None]
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_a_script_counts_the_subscribers_of_its_messages() -> None:
     """Redisson stops announcing the expired entries of a map once PUBLISH answers 0."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         for name in (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"):
             await world.connect().call(name, b"c")
         script = "return {redis.call('publish', ARGV[1], 1), redis.call('spublish', ARGV[1], 1)}"
         assert await send("EVAL", script, 0, "c") == [2, 1]
         assert await send("EVAL", script, 0, "other") == [0, 0]
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_messages_of_a_script_are_sent_after_its_commit() -> None:
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         listener = world.connect()
         await listener.call(b"SUBSCRIBE", b"c")
         await send("EVAL", "redis.call('publish', 'c', 'no') error('failed')", 0)
@@ -428,7 +428,7 @@ def test_messages_of_a_script_are_sent_after_its_commit() -> None:
         replies = await listener.wait(2)
         assert [decode(reply)[-1] for reply in replies] == [1, b"yes"]
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -439,18 +439,18 @@ def test_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(interpreter, "import_module", import_module)
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         assert "pip install 'lupa>=" in str(await send("EVAL", "return 1", 0))
         assert await send("SCRIPT", "EXISTS", "0" * 40) == [0]
         assert await send("SCRIPT", "FLUSH") == b"OK"
 
-    on_node(story)
+    on_node(scenario)
 
 
 def test_lock_of_redis_py() -> None:
     """Taken, prolonged and given back by its own scripts, which it loads itself."""
 
-    async def story(send: Send, world: World) -> None:
+    async def scenario(send: Send, world: World) -> None:
         address = world.address
         async with redis.asyncio.Redis(host=address.host, port=address.port) as client:
             mine, theirs = (client.lock("job", timeout=30, blocking=False) for _ in range(2))
@@ -466,4 +466,4 @@ def test_lock_of_redis_py() -> None:
             with pytest.raises(LockNotOwnedError):
                 await theirs.release()
 
-    on_node(story)
+    on_node(scenario)

@@ -9,7 +9,7 @@ from tests.api.resp_harness import decode
 from tests.api.typed_replies import blocked_client, compare, lines_of, needs_redis, replies, words
 from tests.commands.messages import counted, served
 from tests.commands.nodes import serving
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 LINES = """
 xadd s 1-1 a 1|xadd s 1-* b 2 c ''|xadd s 2 a 3|xadd s 2-0 a 4|xadd s 1-* a 4|xadd s 5-* a 5|xadd s 0-0 a 1
@@ -51,26 +51,27 @@ def test_an_import_writes_no_value_that_would_break_a_reply(value):
 
 
 def test_all_readers_that_wait_get_a_new_entry():
-    async def story():
-        async with cluster(5) as one:
-            writer = (await served(one))["n1"]
+    async def scenario():
+        async with Cluster(5) as cluster:
+            writer = (await served(cluster))["n1"]
             await writer.call(*words("xadd s 1-1 f old"))
             readers = [
-                await blocked_client(one, name, "xread block 0 streams other s $ $") for name in one.names * 2
+                await blocked_client(cluster, name, "xread block 0 streams other s $ $")
+                for name in cluster.names * 2
             ]
-            found = counted(one)
-            await one.pass_s(1)
+            found = counted(cluster)
+            await cluster.pass_s(1)
             assert not found[Kind.WAKE]
             await writer.call(*words("xadd s 2-1 f new"))
             for reader in readers:
                 assert decode((await reader.wait(1))[0]) == [[b"s", [[b"2-1", [b"f", b"new"]]]]]
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("bucket", ["plain", "exact"])
 def test_a_long_trim_spares_or_releases_the_entries_of_groups(bucket):
-    async def story():
+    async def scenario():
         async with serving(3, bucket) as nodes:
             call = nodes.caller("n2")
             await call.pipeline([["XADD", "s", f"{number}-1", "f", "v"] for number in range(1, 2001)])
@@ -83,4 +84,4 @@ def test_a_long_trim_spares_or_releases_the_entries_of_groups(bucket):
             assert await call("XTRIM", "s", "MINID", 591, "DELREF") == 590
             assert (await call("XLEN", "s"), (await call("XPENDING", "s", "g"))[0]) == (211, 10)
 
-    run(story())
+    run(scenario())

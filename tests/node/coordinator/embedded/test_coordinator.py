@@ -19,13 +19,13 @@ from sadik.node.repair.pushes import push
 from sadik.node.replica.hinted_reads import compare_with_hints
 from sadik.sim.latency import Exponential
 from sadik.sim.testbed import Testbed, measure, steady
-from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, payloads, run
+from tests.node.cluster import BUCKET, GET, SET, Cluster, payloads, run
 
 
-def forget_hints(one: Cluster, *names: str) -> None:
+def forget_hints(cluster: Cluster, *names: str) -> None:
     """As if they had been lost: nobody is told what it has missed."""
     for name in names:
-        hints = one.node(name).hints
+        hints = cluster.node(name).hints
         for owner in list(hints.owners()):
             hints.delivered(hints.take(owner, b"", 1000, 1 << 20).hints)
 
@@ -33,214 +33,216 @@ def forget_hints(one: Cluster, *names: str) -> None:
 def test_a_read_before_a_write_of_the_same_batch_has_the_value_before_it() -> None:
     """Replicas merge a turn's writes before they compare its reads, and so answer with what comes later."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         for nodes in (3, 4):
-            async with cluster(nodes) as one:
-                (key,) = one.keys_of(["n1"])
-                assert (await one.set("n1", key, b"old")).ok
+            async with Cluster(nodes) as cluster:
+                (key,) = cluster.keys_of(["n1"])
+                assert (await cluster.set("n1", key, b"old")).ok
                 get = (GET, key, b"")
                 batch = [get, (SET, key, b"1"), get, (SET, key, b"2"), get]
-                replies = await one.answer(one.submit("n1", batch))
+                replies = await cluster.answer(cluster.submit("n1", batch))
                 assert [reply.value for reply in replies] == [b"old", None, b"1", None, b"2"]
-                (fresh,) = one.keys_of(["n1"], 2)[1:]
-                replies = await one.answer(one.submit("n1", [(GET, fresh, b""), (SET, fresh, b"1")]))
+                (fresh,) = cluster.keys_of(["n1"], 2)[1:]
+                replies = await cluster.answer(cluster.submit("n1", [(GET, fresh, b""), (SET, fresh, b"1")]))
                 assert replies[0].ok
                 assert replies[0].value is None
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_before_a_write_of_the_same_batch_still_sees_what_others_wrote() -> None:
     """What this node missed is newer than what it has, and not what its own later write replaced."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.isolate("n1")
-            assert (await one.set("n2", b"k", b"theirs")).ok
-            forget_hints(one, "n2")
-            await one.heal()
-            assert one.values("n1", b"k") == []
-            replies = await one.answer(one.submit("n1", [(GET, b"k", b""), (SET, b"k", b"mine")]))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.isolate("n1")
+            assert (await cluster.set("n2", b"k", b"theirs")).ok
+            forget_hints(cluster, "n2")
+            await cluster.heal()
+            assert cluster.values("n1", b"k") == []
+            replies = await cluster.answer(cluster.submit("n1", [(GET, b"k", b""), (SET, b"k", b"mine")]))
             assert replies[0].value == b"theirs"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_batch_of_reads_beyond_the_read_limit_is_answered_in_parts() -> None:
     """What is left out is to be run again: nobody is asked for it, and no answer is made up."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             keys = [b"k%d" % number for number in range(5)]
             for key in keys:
-                assert (await one.set("n1", key, key * 500_000)).ok
-            one.node("n1").store.read_bytes_max = 2 << 20
+                assert (await cluster.set("n1", key, key * 500_000)).ok
+            cluster.node("n1").store.read_bytes_max = 2 << 20
             parts = []
             while keys:
-                replies = await one.answer(one.submit("n1", [(GET, key, b"") for key in keys]))
+                replies = await cluster.answer(cluster.submit("n1", [(GET, key, b"") for key in keys]))
                 done = [reply for reply in replies if reply.status != columns.AGAIN]
                 assert [reply.value for reply in done] == [key * 500_000 for key in keys[: len(done)]]
                 parts.append(len(done))
                 keys = keys[len(done) :]
             assert parts == [2, 2, 1]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_is_no_replica_does_not_become_one_by_reading() -> None:
     """Its copy would never hear of later writes, nor of deletes, and would keep the partition occupied."""
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            (key,) = one.keys_of(["n1", "n2", "n3"])
-            assert (await one.set("n1", key, b"v")).ok
-            record = await one.read("n4", key)
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            (key,) = cluster.keys_of(["n1", "n2", "n3"])
+            assert (await cluster.set("n1", key, b"v")).ok
+            record = await cluster.read("n4", key)
             assert not isinstance(record, SadikError)
             assert record.payload == b"v"
-            await one.pass_s(0.2)
-            assert one.holds("n4", key) == b""
+            await cluster.pass_s(0.2)
+            assert cluster.holds("n4", key) == b""
 
-    run(story())
+    run(scenario())
 
 
 def test_a_set_that_is_known_counts_as_durable_only_once_it_is() -> None:
     """In mode ``always`` a replica that has merged a set and not synced it yet has nothing to promise."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log", storage={"sync": "always"}) as one:
-            assert (await one.set("n1", b"k", b"v")).ok
-            await one.pass_s(0.2)
-            stored = one.holds("n1", b"k")
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", storage={"sync": "always"}) as cluster:
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            await cluster.pass_s(0.2)
+            stored = cluster.holds("n1", b"k")
             actor, timestamp = versions.decode(stored)[0][0]
             newer = versions.event(
                 stored, [(actor, timestamp)], actor, timestamp + 1, 0, 0, -1, b"", b"newer"
             )
-            item = (one.digest(b"k"), b"\x010\x00\x01k", newer)
-            two = one.node("n2")
-            one.lives["n2"].worker.delay_s = 0.5
+            item = (cluster.digest(b"k"), b"\x010\x00\x01k", newer)
+            two = cluster.node("n2")
+            cluster.lives["n2"].worker.delay_s = 0.5
             two.store.merge_items([item])
             assert two.sync.pending(two.store.ticket_last)
-            assert await push(one.node("n1").peers, NodeId("n2"), [item], "exchange") == b"\0"
+            assert await push(cluster.node("n1").peers, NodeId("n2"), [item], "exchange") == b"\0"
             assert not two.sync.pending(two.store.ticket_last)
 
-    run(story())
+    run(scenario())
 
 
 def test_reads_of_many_big_values_at_once_are_refused_before_they_are_in_memory() -> None:
     """One MGET can name more than the memory there is."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             keys = [b"k%d" % number for number in range(5)]
             for key in keys:
-                assert (await one.set("n1", key, key * 500_000)).ok
-            node = one.node("n1")
+                assert (await cluster.set("n1", key, key * 500_000)).ok
+            node = cluster.node("n1")
             node.store.read_bytes_max = 2 << 20
-            before = one.node("n2").instruments.reads_served.value
-            assert (await one.connect("n1").call(b"PFCOUNT", *keys)).startswith(b"-LIMIT")
+            before = cluster.node("n2").instruments.reads_served.value
+            assert (await cluster.connect("n1").call(b"PFCOUNT", *keys)).startswith(b"-LIMIT")
             # The third value passes the limit.
-            assert one.node("n2").instruments.reads_served.value <= before + 3
+            assert cluster.node("n2").instruments.reads_served.value <= before + 3
 
-    run(story())
+    run(scenario())
 
 
 def test_what_reads_hold_while_others_have_not_answered_counts() -> None:
     """A node that has stopped to answer must not fill the memory of those that read with it."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", b"k", b"v" * 1_000_000)).ok
-            one.cut("n1", "n3")
-            assert (await one.get("n1", b"k")).ok
-            assert one.node("n1").batches.bytes_held > 1_000_000
-            await one.heal()
-            await one.pass_s(2.0)
-            assert one.node("n1").batches.bytes_held == 0
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", b"k", b"v" * 1_000_000)).ok
+            cluster.cut("n1", "n3")
+            assert (await cluster.get("n1", b"k")).ok
+            assert cluster.node("n1").batches.bytes_held > 1_000_000
+            await cluster.heal()
+            await cluster.pass_s(2.0)
+            assert cluster.node("n1").batches.bytes_held == 0
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_after_a_read_is_newer_than_what_was_read() -> None:
     """Also where the read value is of a node whose clock is ahead, and a third one has not answered yet."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            one.lives["n2"].clock.offset_ms = 300
-            await one.isolate("n1", "n2")
-            assert (await one.set("n2", b"k", b"ahead")).ok
-            forget_hints(one, "n2")
-            await one.heal()
-            assert one.values("n1", b"k") == []
-            one.cut("n1", "n3")
-            assert (await one.get("n1", b"k")).value == b"ahead"
-            assert (await one.set("n1", b"k", b"after")).ok
-            assert (await one.get("n1", b"k")).value == b"after"
-            await one.heal()
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            cluster.lives["n2"].clock.offset_ms = 300
+            await cluster.isolate("n1", "n2")
+            assert (await cluster.set("n2", b"k", b"ahead")).ok
+            forget_hints(cluster, "n2")
+            await cluster.heal()
+            assert cluster.values("n1", b"k") == []
+            cluster.cut("n1", "n3")
+            assert (await cluster.get("n1", b"k")).value == b"ahead"
+            assert (await cluster.set("n1", b"k", b"after")).ok
+            assert (await cluster.get("n1", b"k")).value == b"after"
+            await cluster.heal()
 
-    run(story())
+    run(scenario())
 
 
 def test_one_client_that_fails_does_not_keep_the_others_from_their_answers() -> None:
     """Replies of many batches come in one turn."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             ended: list[str] = []
 
             def broken(is_same: bool) -> None:
                 ended.append("broken")
                 raise ValueError("a bug")
 
-            one.ask("n1", b"a", broken)
-            one.ask("n1", b"b", lambda is_same: ended.append("fine"))
-            await one.pass_s(0.1)
+            cluster.ask("n1", b"a", broken)
+            cluster.ask("n1", b"b", lambda is_same: ended.append("fine"))
+            await cluster.pass_s(0.1)
             assert ended == ["broken", "fine"]
-            assert not len(one.node("n1").batches)
+            assert not len(cluster.node("n1").batches)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_record_in_a_last_writer_wins_bucket_has_one_value() -> None:
     """What a read puts together is what a merge would leave."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.node("n1").bucket_changes.set_properties(b"w", BucketProperties(lww=True))
-            await one.pass_s(0.5)
-            await one.isolate("n1")
-            first = await one.update("n2", b"k", lambda record: record.put(b"first", covers=()), bucket=b"w")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(b"w", BucketProperties(lww=True))
+            await cluster.pass_s(0.5)
+            await cluster.isolate("n1")
+            first = await cluster.update(
+                "n2", b"k", lambda record: record.put(b"first", covers=()), bucket=b"w"
+            )
             lone = RequestOptions(r=1, w=1)
-            second = await one.update(
+            second = await cluster.update(
                 "n1", b"k", lambda record: record.put(b"second", covers=()), bucket=b"w", options=lone
             )
             assert first is None
             assert second is None
-            forget_hints(one, "n1", "n2", "n3")
-            await one.heal()
-            record = await one.read("n1", b"k", bucket=b"w")
+            forget_hints(cluster, "n1", "n2", "n3")
+            await cluster.heal()
+            record = await cluster.read("n1", b"k", bucket=b"w")
             assert not isinstance(record, SadikError)
             assert payloads(record.stored) == [b"second"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_before_a_write_of_the_same_batch_sees_what_others_deleted() -> None:
     """A delete that was acknowledged elsewhere counts, though the write behind the read stands beside it."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", b"k", b"old")).ok
-            await one.pass_s(0.1)
-            await one.isolate("n1")
-            assert await one.update("n2", b"k", lambda record: record.delete()) is None
-            forget_hints(one, "n2")
-            await one.heal()
-            assert one.values("n1", b"k") == [b"old"]
-            replies = await one.answer(one.submit("n1", [(GET, b"k", b""), (SET, b"k", b"mine")]))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", b"k", b"old")).ok
+            await cluster.pass_s(0.1)
+            await cluster.isolate("n1")
+            assert await cluster.update("n2", b"k", lambda record: record.delete()) is None
+            forget_hints(cluster, "n2")
+            await cluster.heal()
+            assert cluster.values("n1", b"k") == [b"old"]
+            replies = await cluster.answer(cluster.submit("n1", [(GET, b"k", b""), (SET, b"k", b"mine")]))
             assert replies[0].ok
             assert replies[0].value is None
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_that_a_fallback_refuses_is_nowhere() -> None:
@@ -248,19 +250,20 @@ def test_a_write_that_a_fallback_refuses_is_nowhere() -> None:
     has read of it is read again.
     """
 
-    async def story() -> None:
-        async with cluster(5) as one:
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
             key = b"k"
-            order = one.preference(key)
+            order = cluster.preference(key)
             other = next(
                 name
                 for name in (b"o%d" % number for number in range(10_000))
-                if set(one.preference(name)[:3]) == set(order[:3]) and one.preference(name)[3] == order[3]
+                if set(cluster.preference(name)[:3]) == set(order[:3])
+                and cluster.preference(name)[3] == order[3]
             )
             for name in order[:3]:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
-            hints = one.node(order[3]).hints
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
+            hints = cluster.node(order[3]).hints
             add_sets, calls = hints.add_sets, 0
 
             def refuse_second(owner: NodeId, items: Sequence[Item]) -> int:
@@ -272,63 +275,63 @@ def test_a_write_that_a_fallback_refuses_is_nowhere() -> None:
 
             hints.add_sets = refuse_second  # type: ignore[method-assign]
             batch = [(SET, key, b"1"), (SET, other, b"2"), (GET, other, b""), (GET, key, b"")]
-            replies = await one.answer(one.submit(order[3], batch, options=RequestOptions(w=1, r=1)))
+            replies = await cluster.answer(cluster.submit(order[3], batch, options=RequestOptions(w=1, r=1)))
             assert [reply.ok for reply in replies] == [True, False, False, True]
             assert isinstance(replies[1].error, LimitReached)
             assert replies[2].status == columns.AGAIN
             assert replies[3].value == b"1"
-            await one.pass_s(0.1)
+            await cluster.pass_s(0.1)
             for name in order[3:]:
-                assert payloads(one.kept(name, key)) == [b"1"]
-                assert payloads(one.kept(name, other)) == []
+                assert payloads(cluster.kept(name, key)) == [b"1"]
+                assert payloads(cluster.kept(name, other)) == []
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_compares_more_than_it_may_read_at_once() -> None:
     """Its sets may be larger than the coordinator's, by what the same batch has just written, say."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             keys = [b"k%d" % number for number in range(5)]
             for key in keys:
-                assert (await one.set("n1", key, key * 500_000)).ok
-            await one.pass_s(0.1)
+                assert (await cluster.set("n1", key, key * 500_000)).ok
+            await cluster.pass_s(0.1)
             for name in ("n2", "n3"):
-                one.node(name).store.read_bytes_max = 2 << 20
-            replies = await one.answer(one.submit("n1", [(GET, key, b"") for key in keys]))
+                cluster.node(name).store.read_bytes_max = 2 << 20
+            replies = await cluster.answer(cluster.submit("n1", [(GET, key, b"") for key in keys]))
             assert [reply.value for reply in replies] == [key * 500_000 for key in keys]
-            digests = b"".join(one.digest(key) for key in keys)
-            found = one.node("n2").store.compare(5, digests, bytes(40))
+            digests = b"".join(cluster.digest(key) for key in keys)
+            found = cluster.node("n2").store.compare(5, digests, bytes(40))
             # What differs is answered within the limit, and what one more read brings.
             assert found.status == bytes((replica.DIFFERENT,) * 4 + (replica.UNREADABLE,))
             offsets = memoryview(found.set_offsets).cast("q")
             sets = [bytes(found.sets[offsets[index] : offsets[index + 1]]) for index in range(5)]
-            assert sets == [one.holds("n2", key) for key in keys[:4]] + [b""]
+            assert sets == [cluster.holds("n2", key) for key in keys[:4]] + [b""]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_that_keeps_hints_compares_within_the_same_limit() -> None:
     """One hint for anybody, and a coordinator with an empty disk would be sent all it asks for at once."""
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            primaries = one.preference(b"k")[:3]
-            keys = one.keys_of(primaries, 6)
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            primaries = cluster.preference(b"k")[:3]
+            keys = cluster.keys_of(primaries, 6)
             for key in keys:
-                assert (await one.set(primaries[0], key, b"v" * 500_000, w=3)).ok
-            replying = one.node(primaries[1])
+                assert (await cluster.set(primaries[0], key, b"v" * 500_000, w=3)).ok
+            replying = cluster.node(primaries[1])
             replying.store.read_bytes_max = 1 << 20
-            kept = one.holds(primaries[1], keys[0])
+            kept = cluster.holds(primaries[1], keys[0])
             replying.hints.add_sets(NodeId("gone"), [(b"x" * 16, b"name", kept)])
-            digests = b"".join(one.digest(key) for key in keys)
+            digests = b"".join(cluster.digest(key) for key in keys)
             found = replying.store.compare(len(keys), digests, bytes(48))
             hinted = compare_with_hints(replying.store, replying.hints, bytearray(digests), bytearray(48))
             assert hinted == found
             assert found.status.count(replica.UNREADABLE) == 2
 
-    run(story())
+    run(scenario())
 
 
 def test_a_fallback_reads_no_more_at_once_than_a_primary() -> None:
@@ -336,30 +339,30 @@ def test_a_fallback_reads_no_more_at_once_than_a_primary() -> None:
     the process. The rest is answered after it, and in order.
     """
 
-    async def story() -> None:
-        async with cluster(5) as one:
-            order = one.preference(b"k")
+    async def scenario() -> None:
+        async with Cluster(5) as cluster:
+            order = cluster.preference(b"k")
             for name in order[:3]:
-                one.crash(name)
-            await one.wait_until(one.is_agreed)
+                cluster.crash(name)
+            await cluster.wait_until(cluster.is_agreed)
             big, limit = b"v" * 100_000, 1 << 20
-            assert (await one.set(order[3], b"k", big)).ok
-            store = one.node(order[3]).store
+            assert (await cluster.set(order[3], b"k", big)).ok
+            store = cluster.node(order[3]).store
             store.read_bytes_max = limit
             # What is kept, and what the same batch has written.
             for first in ([], [(SET, b"k", big)]):
                 answered: list[int] = []
-                request = one.submit(order[3], [*first, *[(GET, b"k", b"")] * 60])
-                for reply in await one.answer(request):
+                request = cluster.submit(order[3], [*first, *[(GET, b"k", b"")] * 60])
+                for reply in await cluster.answer(request):
                     answered.append(len(reply.value or b""))
                     assert reply.status in (columns.OK, columns.AGAIN)
                 assert limit // 2 < sum(answered) <= limit + len(big)
-            client = one.connect(order[3])
+            client = cluster.connect(order[3])
             client.send(*[b"GET k\r\n"] * 30, b"SET k w\r\n", b"GET k\r\n")
             assert await client.wait(32) == [b"$100000\r\n%s\r\n" % big] * 30 + [b"+OK\r\n", b"$1\r\nw\r\n"]
-            keys = one.keys_of(order[:3], 12)
+            keys = cluster.keys_of(order[:3], 12)
             for key in keys:
-                assert (await one.set(order[3], key, big)).ok
+                assert (await cluster.set(order[3], key, big)).ok
             assert (await client.call(b"MGET", *keys)).startswith(b"*12\r\n$100000\r\n")
             # EXEC reads all of a command's records at once.
             for words in ((b"MULTI",), (b"MGET", *keys), (b"MGET", *keys[:5])):
@@ -368,53 +371,53 @@ def test_a_fallback_reads_no_more_at_once_than_a_primary() -> None:
             assert reply.startswith(b"*2\r\n-LIMIT")
             assert b"\r\n*5\r\n$100000\r\n" in reply
 
-    run(story())
+    run(scenario())
 
 
 def test_a_forward_by_a_newer_layout_is_not_coordinated_by_an_older_one() -> None:
     """A founder that has not heard of its cluster yet would acknowledge alone what W nodes are to have."""
 
-    async def story() -> None:
-        async with cluster(4) as one:
-            (key,) = one.keys_of(["n1", "n2", "n3"])
-            view = one.node("n1").members.view
+    async def scenario() -> None:
+        async with Cluster(4) as cluster:
+            (key,) = cluster.keys_of(["n1", "n2", "n3"])
+            view = cluster.node("n1").members.view
             old = Layout.founded(view.layout.nodes[0], view.layout.partitions, view.layout.replicas)
-            one.node("n1").takeover.on_view(View(view.number + 1, old, NodeId("n1"), ()))
-            reply = await one.set("n4", key, b"v")
+            cluster.node("n1").takeover.on_view(View(view.number + 1, old, NodeId("n1"), ()))
+            reply = await cluster.set("n4", key, b"v")
             assert reply.refused
-            assert one.holds("n1", key) == b""
-            one.node("n1").takeover.on_view(view)
-            assert (await one.set("n4", key, b"v")).ok
+            assert cluster.holds("n1", key) == b""
+            cluster.node("n1").takeover.on_view(view)
+            assert (await cluster.set("n4", key, b"v")).ok
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_knows_no_layout_reads_nothing_instead_of_not_found() -> None:
     """With no replicas known, none of them need to answer: that is no answer."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            coordinator = one.node("n3")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            coordinator = cluster.node("n3")
             view = coordinator.batches.view
             coordinator.takeover.on_view(
                 View(view.number + 1, Layout.empty(view.layout.partitions), NodeId("n3"), ())
             )
-            assert isinstance(await one.read("n3", b"k"), QuorumMissed)
-            assert (await one.get("n3", b"k")).refused
+            assert isinstance(await cluster.read("n3", b"k"), QuorumMissed)
+            assert (await cluster.get("n3", b"k")).refused
             coordinator.takeover.on_view(view)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_page_of_a_listing_ends_with_the_bytes_one_turn_may_read() -> None:
     """Ten thousand keys of a megabyte each must not hold up everybody else for as long as that takes."""
 
-    async def story() -> None:
-        async with cluster(1) as one:
+    async def scenario() -> None:
+        async with Cluster(1) as cluster:
             keys = [b"k%d" % number for number in range(40)]
             for key in keys:
-                assert (await one.set("n1", key, key * 400_000)).ok
-            coordinator = one.node("n1")
+                assert (await cluster.set("n1", key, key * 400_000)).ok
+            coordinator = cluster.node("n1")
             page = await coordinator.listing.page(BUCKET, 0, 10_000)
             found, pages = page.keys, 1
             assert len(found) < len(keys)
@@ -425,25 +428,25 @@ def test_a_page_of_a_listing_ends_with_the_bytes_one_turn_may_read() -> None:
             assert sorted(found) == sorted(keys)
             assert pages < 10
 
-    run(story())
+    run(scenario())
 
 
 def test_a_founder_does_not_forget_its_cluster_in_a_power_cut() -> None:
     """With the layout of its first day it would serve alone, and keep what no replica ever hears of."""
 
-    async def story() -> None:
-        async with cluster(3, engine="log", storage={"sync": "never"}) as one:
-            await one.pass_s(0.1)
-            one.crash("n1").power_cut(random.Random(1))
-            node = await one.restart("n1", agreed=False)
+    async def scenario() -> None:
+        async with Cluster(3, engine="log", storage={"sync": "never"}) as cluster:
+            await cluster.pass_s(0.1)
+            cluster.crash("n1").power_cut(random.Random(1))
+            node = await cluster.restart("n1", agreed=False)
             assert node.members.view.layout.version == 2
-            await one.wait_until(one.is_agreed)
+            await cluster.wait_until(cluster.is_agreed)
 
-    run(story())
+    run(scenario())
 
 
 def test_writes_for_another_site_are_compressed() -> None:
-    async def story(bed: Testbed) -> int:
+    async def scenario(bed: Testbed) -> int:
         # The nodes measure that their link is slow.
         await bed.sleep(5)
         client, before = bed.client(site=0), bed.traffic_bytes()[0, 1]
@@ -451,4 +454,4 @@ def test_writes_for_another_site_are_compressed() -> None:
             assert await client.ask(key, b"APPEND", key, b"v" * 4000) == 4000
         return int(bed.traffic_bytes()[0, 1] - before)
 
-    assert 0 < measure(story, steady(nodes=2, zones=2), link=[[Exponential(20)] * 2] * 2) < 50_000
+    assert 0 < measure(scenario, steady(nodes=2, zones=2), link=[[Exponential(20)] * 2] * 2) < 50_000

@@ -145,7 +145,7 @@ def test_a_policy_chooses_the_coordinator_of_a_get():
         def on_response(self, node, time_ms, forwarded):
             asked.update([node] * forwarded)
 
-    async def story():
+    async def scenario():
         async with AsyncExitStack() as stack:
             enter, policies = stack.enter_async_context, Policies(replica_selection=Favourite())
             node = await enter(open_node("a", partitions=16, policies=policies))
@@ -156,7 +156,7 @@ def test_a_policy_chooses_the_coordinator_of_a_get():
                     asked.clear()
                     await asyncio.gather(*map(node.get, KEYS))
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @in_virtual_time

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from sadik.kernels import resp
-from tests.node.cluster import cluster, run
+from tests.node.cluster import Cluster, run
 
 KEYS = [b"key%d" % number for number in range(100)]
 
@@ -34,42 +34,42 @@ def count_reads(one):
 
 @pytest.mark.parametrize("count", [5, 12])
 def test_a_batch_takes_one_message_for_each_node(count):
-    async def story():
-        async with cluster(count) as one:
-            await fill(one, b"v")
-            messages = count_reads(one)
-            assert await one.connect("n1").call(b"MGET", *KEYS) == resp.bulk_array([b"v"] * len(KEYS))
-            await one.pass_s(0.1)
-            assert (len(messages), one.node("n1").instruments.forwarded_out.value) == (count - 1, 0)
+    async def scenario():
+        async with Cluster(count) as cluster:
+            await fill(cluster, b"v")
+            messages = count_reads(cluster)
+            assert await cluster.connect("n1").call(b"MGET", *KEYS) == resp.bulk_array([b"v"] * len(KEYS))
+            await cluster.pass_s(0.1)
+            assert (len(messages), cluster.node("n1").instruments.forwarded_out.value) == (count - 1, 0)
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("stale", ["n3", "n4", "n5"])
 def test_a_stale_replica_is_outvoted_and_repaired_in_any_order_of_answers(stale):
-    async def story():
-        async with cluster(5) as one:
-            await fill(one, b"old", KEYS[:60])
-            before = {key: one.holds(stale, key) for key in KEYS if stale in one.preference(key)[:3]}
-            await one.connect("n2").call(b"DEL", *KEYS[:30])
-            await fill(one, b"new", KEYS[30:])
+    async def scenario():
+        async with Cluster(5) as cluster:
+            await fill(cluster, b"old", KEYS[:60])
+            before = {key: cluster.holds(stale, key) for key in KEYS if stale in cluster.preference(key)[:3]}
+            await cluster.connect("n2").call(b"DEL", *KEYS[:30])
+            await fill(cluster, b"new", KEYS[30:])
             for key, stored in before.items():
-                one.put(stale, key, stored)
+                cluster.put(stale, key, stored)
             rng = random.Random(stale)
-            one.delay = lambda: rng.uniform(0, 0.004)
-            reply = await one.connect("n1").call(b"MGET", *KEYS)
+            cluster.delay = lambda: rng.uniform(0, 0.004)
+            reply = await cluster.connect("n1").call(b"MGET", *KEYS)
             assert reply == b"*100\r\n" + 30 * b"$-1\r\n" + 70 * b"$3\r\nnew\r\n"
-            await one.pass_s(0.2)
-            assert one.differences() == []
-            assert not any(one.holds("n1", key) for key in foreign_keys(one))
+            await cluster.pass_s(0.2)
+            assert cluster.differences() == []
+            assert not any(cluster.holds("n1", key) for key in foreign_keys(cluster))
 
-    run(story())
+    run(scenario())
 
 
 def test_fields_counters_and_wrong_types_are_read_as_at_a_replica():
-    async def story():
-        async with cluster(5) as one:
-            client, (fields, counter, *missing) = one.connect("n1"), foreign_keys(one)[:10]
+    async def scenario():
+        async with Cluster(5) as cluster:
+            client, (fields, counter, *missing) = cluster.connect("n1"), foreign_keys(cluster)[:10]
             await client.call(b"HSET", fields, b"a", b"1")
             await client.call(b"INCRBY", counter, b"7")
             assert (
@@ -81,42 +81,44 @@ def test_fields_counters_and_wrong_types_are_read_as_at_a_replica():
             )
             assert (await client.call(b"HMGET", counter, *missing)).startswith(b"-WRONGTYPE")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_silent_replica_delays_no_read():
-    async def story():
-        async with cluster(5) as one:
-            await fill(one, b"v")
-            one.cut("n3")
-            began_ms = one.node("n1").clock.wall_ms()
-            assert await one.connect("n1").call(b"MGET", *KEYS) == resp.bulk_array([b"v"] * len(KEYS))
-            assert one.node("n1").clock.wall_ms() - began_ms < 20
+    async def scenario():
+        async with Cluster(5) as cluster:
+            await fill(cluster, b"v")
+            cluster.cut("n3")
+            began_ms = cluster.node("n1").clock.wall_ms()
+            assert await cluster.connect("n1").call(b"MGET", *KEYS) == resp.bulk_array([b"v"] * len(KEYS))
+            assert cluster.node("n1").clock.wall_ms() - began_ms < 20
 
-    run(story())
+    run(scenario())
 
 
 def test_large_values_come_from_one_replica():
-    async def story():
-        async with cluster(5) as one:
-            await fill(one, bytes(5000))
-            await one.connect("n1").call(b"MGET", *KEYS)
-            assert one.node("n1").instruments.forwarded_out.value == len(foreign_keys(one))
+    async def scenario():
+        async with Cluster(5) as cluster:
+            await fill(cluster, bytes(5000))
+            await cluster.connect("n1").call(b"MGET", *KEYS)
+            assert cluster.node("n1").instruments.forwarded_out.value == len(foreign_keys(cluster))
 
-    run(story())
+    run(scenario())
 
 
 def test_a_large_reply_stops_direct_reads_although_the_local_records_are_small():
-    async def story():
-        async with cluster(5) as one:
-            keys, forwarded = foreign_keys(one)[:16], one.node("n1").instruments.forwarded_out
-            await fill(one, bytes(200_000), keys)
+    async def scenario():
+        async with Cluster(5) as cluster:
+            keys, forwarded = foreign_keys(cluster)[:16], cluster.node("n1").instruments.forwarded_out
+            await fill(cluster, bytes(200_000), keys)
             for expected in (0, 16, 32):
-                assert await one.connect("n1").call(b"MGET", *keys) == resp.bulk_array([bytes(200_000)] * 16)
+                assert await cluster.connect("n1").call(b"MGET", *keys) == resp.bulk_array(
+                    [bytes(200_000)] * 16
+                )
                 assert forwarded.value == expected
-            await fill(one, b"v", keys)
-            await one.pass_s(10)
-            await one.connect("n1").call(b"MGET", *keys)
+            await fill(cluster, b"v", keys)
+            await cluster.pass_s(10)
+            await cluster.connect("n1").call(b"MGET", *keys)
             assert forwarded.value == 32
 
-    run(story())
+    run(scenario())

@@ -10,58 +10,58 @@ from sadik.comms.messages import Kind
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import bulk, command
-from tests.node.cluster import BUCKET, GET, Cluster, cluster, run
+from tests.node.cluster import BUCKET, GET, Cluster, run
 from tests.node.cluster import SET as SET_KIND
 from tests.node.faults import put_behind, recent_stamp
 from tests.node.histories import answers_of
 
 
 def test_a_read_does_not_see_the_write_behind_it_when_the_node_has_a_new_actor() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", b"k", b"old", w=3)).ok
-            assert (await one.set("n1", b"other", b"old")).ok
-            await one.pass_s(0.1)
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", b"k", b"old", w=3)).ok
+            assert (await cluster.set("n1", b"other", b"old")).ok
+            await cluster.pass_s(0.1)
             # The others have a sibling that n1 has missed.
-            stored = one.holds("n1", b"k")
+            stored = cluster.holds("n1", b"k")
             ((actor, timestamp),) = versions.decode(stored)[0]
             newer = versions.event(stored, [(actor, timestamp)], 7, timestamp + 1, 0, 0, -1, b"", b"newer")
-            one.put("n2", b"k", newer)
-            one.put("n3", b"k", newer)
-            request = one.submit("n1", [(GET, b"k", b""), (SET_KIND, b"k", b"future")])
+            cluster.put("n2", b"k", newer)
+            cluster.put("n3", b"k", newer)
+            request = cluster.submit("n1", [(GET, b"k", b""), (SET_KIND, b"k", b"future")])
             # A record that turns out to be unreadable makes it draw a new actor.
-            one.engines["n1"].spoil(one.digest(b"other"))
-            one.submit("n1", [(GET, b"other", b"")])
-            assert (await one.answer(request))[0].value == b"newer"
+            cluster.engines["n1"].spoil(cluster.digest(b"other"))
+            cluster.submit("n1", [(GET, b"other", b"")])
+            assert (await cluster.answer(request))[0].value == b"newer"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_before_an_increment_sees_the_known_sum_and_what_others_have_added() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            (key,) = one.keys_of(["n1"])
-            value = typed.increment(b"", 0, 7, recent_stamp(one), 41 * 10**17)
-            one.put("n1", key, value)
-            put_behind(one, key, typed.increment(value, 0, 8, recent_stamp(one) + 1, 5 * 10**17))
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            (key,) = cluster.keys_of(["n1"])
+            value = typed.increment(b"", 0, 7, recent_stamp(cluster), 41 * 10**17)
+            cluster.put("n1", key, value)
+            put_behind(cluster, key, typed.increment(value, 0, 8, recent_stamp(cluster) + 1, 5 * 10**17))
+            client = cluster.connect("n1")
             client.send(command(b"GET", key) + command(b"INCR", key))
             assert await client.wait(2) == [bulk(b"46"), b":47\r\n"]
 
-    run(story())
+    run(scenario())
 
 
 def test_a_node_that_has_missed_a_new_life_of_a_hash_reads_and_writes_in_the_new_one() -> None:
     """The clock of the node that has deleted the hash is ahead, so the first try of a write is too old."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client, other = one.connect("n1"), one.connect("n2")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client, other = cluster.connect("n1"), cluster.connect("n2")
             for key in (b"written", b"read"):
                 await client.call(b"HSET", key, b"old", b"v")
-            await one.wait_until(one.equal)
-            hear = one.deafen("n1")
-            one.lives["n2"].clock.offset_ms = 300
+            await cluster.wait_until(cluster.equal)
+            hear = cluster.deafen("n1")
+            cluster.lives["n2"].clock.offset_ms = 300
             for key in (b"written", b"read"):
                 await other.call(b"DEL", key)
                 await other.call(b"HSET", key, b"new", b"v")
@@ -70,37 +70,37 @@ def test_a_node_that_has_missed_a_new_life_of_a_hash_reads_and_writes_in_the_new
             assert await other.call(b"HGET", b"written", b"late") == bulk(b"v")
             assert await client.call(b"HGET", b"read", b"old") == bulk(None)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_counter_that_was_taken_for_nothing_keeps_its_sum() -> None:
     """A node that has missed the counter is asked for a hash. The counter's own node adds to it meanwhile."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            counter = typed.increment(b"", 0, 7, recent_stamp(one), 5 * 10**17)
-            put_behind(one, b"k", counter)
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            counter = typed.increment(b"", 0, 7, recent_stamp(cluster), 5 * 10**17)
+            put_behind(cluster, b"k", counter)
+            client = cluster.connect("n1")
             assert (await client.call(b"HSET", b"k", b"f", b"v")).startswith(b"-WRONGTYPE")
-            later = typed.increment(counter, 0, 7, recent_stamp(one) + 1, 10**17)
-            one.put("n3", b"k", versions.merge(one.holds("n3", b"k"), later))
-            assert (await one.get("n1", b"k", r=3)).value == b"6"
+            later = typed.increment(counter, 0, 7, recent_stamp(cluster) + 1, 10**17)
+            cluster.put("n3", b"k", versions.merge(cluster.holds("n3", b"k"), later))
+            assert (await cluster.get("n1", b"k", r=3)).value == b"6"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_delete_is_not_done_again_because_of_the_write_behind_it() -> None:
     """The others differ by an old delete alone, so the DEL has nothing to remove."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            put_behind(one, b"k", versions.event(b"", (), 7, recent_stamp(one), versions.TOMBSTONE))
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_stamp(cluster), versions.TOMBSTONE))
+            client = cluster.connect("n1")
             client.send(command(b"DEL", b"k") + command(b"SET", b"k", b"new"))
             assert await client.wait(2) == [b":0\r\n", b"+OK\r\n"]
             assert await client.call(b"GET", b"k") == bulk(b"new")
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("delete_has_seen_it", "reply"), [(True, b":0\r\n"), (False, b":1\r\n")])
@@ -108,25 +108,27 @@ def test_a_delete_is_not_done_again_because_of_the_write_behind_it() -> None:
 def test_a_delete_counts_a_value_that_stands_beside_a_newer_tombstone(word, delete_has_seen_it, reply):
     """Only the others have the tombstone. The reply 0 would say that the command has removed nothing."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            (key,) = one.keys_of(["n1"])
-            value = versions.event(b"", (), 7, recent_stamp(one), 0, 0, -1, b"", b"v")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            (key,) = cluster.keys_of(["n1"])
+            value = versions.event(b"", (), 7, recent_stamp(cluster), 0, 0, -1, b"", b"v")
             seen = versions.decode(value)[0] if delete_has_seen_it else ()
-            one.put("n1", key, value)
-            put_behind(one, key, versions.event(value, seen, 8, recent_stamp(one) + 1, versions.TOMBSTONE))
-            assert await one.connect("n1").call(word, key) == reply
-            await one.pass_s(0.1)
-            assert all(versions.is_dead(one.holds(name, key)) for name in ("n1", "n2", "n3"))
+            cluster.put("n1", key, value)
+            put_behind(
+                cluster, key, versions.event(value, seen, 8, recent_stamp(cluster) + 1, versions.TOMBSTONE)
+            )
+            assert await cluster.connect("n1").call(word, key) == reply
+            await cluster.pass_s(0.1)
+            assert all(versions.is_dead(cluster.holds(name, key)) for name in ("n1", "n2", "n3"))
 
-    run(story())
+    run(scenario())
 
 
-def merge_first(one: Cluster, name: str) -> None:
+def merge_first(cluster: Cluster, name: str) -> None:
     """Let a node compare reads a turn late, so that the node has merged the writes of their batch."""
-    handlers = one.node(name).batches._peers._delivery.handlers
+    handlers = cluster.node(name).batches._peers._delivery.handlers
     compare = handlers[Kind.READS]
-    handlers[Kind.READS] = lambda messages: one.loop.call_soon(compare, messages)
+    handlers[Kind.READS] = lambda messages: cluster.loop.call_soon(compare, messages)
 
 
 @pytest.mark.parametrize(
@@ -140,54 +142,54 @@ def merge_first(one: Cluster, name: str) -> None:
 def test_a_pipeline_does_not_see_its_later_writes_at_replicas_that_have_them_already(pipeline, replies):
     """Replicas of an earlier version merge first, and so may one that gets the writes from a relay."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            (key,) = one.keys_of(["n1"])
-            value = typed.increment(b"", 0, 7, recent_stamp(one), 41 * 10**17)
-            one.put("n1", key, value)
-            put_behind(one, key, typed.increment(value, 0, 8, recent_stamp(one) + 1, 5 * 10**17))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            (key,) = cluster.keys_of(["n1"])
+            value = typed.increment(b"", 0, 7, recent_stamp(cluster), 41 * 10**17)
+            cluster.put("n1", key, value)
+            put_behind(cluster, key, typed.increment(value, 0, 8, recent_stamp(cluster) + 1, 5 * 10**17))
             for name in ("n2", "n3"):
-                merge_first(one, name)
-            client, asked = one.connect("n1"), [words.encode().split() for words in pipeline.split(";")]
+                merge_first(cluster, name)
+            client, asked = cluster.connect("n1"), [words.encode().split() for words in pipeline.split(";")]
             client.send(b"".join(command(name, key, *rest) for name, *rest in asked))
             assert await client.wait(len(asked)) == replies
 
-    run(story())
+    run(scenario())
 
 
-async def with_a_missed_delete(one: Cluster) -> bytes:
+async def with_a_missed_delete(cluster: Cluster) -> bytes:
     """The key of a hash that n1 coordinates. Only the other nodes know that the hash is deleted."""
-    (key,) = one.keys_of(["n1"])
-    await one.connect("n2").call(b"HSET", key, b"old", b"1")
-    await one.pass_s(0.1)
-    roll_back = one.snapshot("n1")
-    await one.connect("n2").call(b"DEL", key)
-    await one.pass_s(0.1)
+    (key,) = cluster.keys_of(["n1"])
+    await cluster.connect("n2").call(b"HSET", key, b"old", b"1")
+    await cluster.pass_s(0.1)
+    roll_back = cluster.snapshot("n1")
+    await cluster.connect("n2").call(b"DEL", key)
+    await cluster.pass_s(0.1)
     roll_back()
     return key
 
 
 def test_a_collection_that_others_have_deleted_is_made_again_and_its_increments_count_once() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            key, client = await with_a_missed_delete(one), one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            key, client = await with_a_missed_delete(cluster), cluster.connect("n1")
             client.send(command(b"HINCRBY", key, b"n", b"5") * 2)
             assert await client.wait(2) == [b":5\r\n", b":10\r\n"]
-            one.crash("n1")
-            assert await one.connect("n2").call(b"HGETALL", key) == b"*2\r\n" + bulk(b"n") + bulk(b"10")
+            cluster.crash("n1")
+            assert await cluster.connect("n2").call(b"HGETALL", key) == b"*2\r\n" + bulk(b"n") + bulk(b"10")
 
-    run(story())
+    run(scenario())
 
 
 def test_a_write_is_unknown_if_its_collection_cannot_be_made_again() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            key = await with_a_missed_delete(one)
-            one.node("n1").store.merge_items = lambda items: bytearray(b"\4")
-            reply = await one.connect("n1").call(b"HSET", key, b"f", b"v")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            key = await with_a_missed_delete(cluster)
+            cluster.node("n1").store.merge_items = lambda items: bytearray(b"\4")
+            reply = await cluster.connect("n1").call(b"HSET", key, b"f", b"v")
             assert reply.endswith(b"could not be recreated; may have been applied\r\n")
 
-    run(story())
+    run(scenario())
 
 
 FORMS = (
@@ -209,8 +211,8 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[list[list[bytes]], list[by
         numbered = [[b"%d" % rng.randint(1, 9) if word == b"N" else word for word in one] for one in chosen]
         return [[name, key, *rest] for name, *rest in numbered]
 
-    async def story() -> list[tuple[list[list[bytes]], list[bytes]]]:
-        async with cluster(3) as one:
+    async def scenario() -> list[tuple[list[list[bytes]], list[bytes]]]:
+        async with Cluster(3) as one:
             await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(lww=seed % 2 == 1))
             client, other = one.connect("n1"), one.connect("n2")
             forms = {key: rng.choice(FORMS) for key in one.keys_of(["n1"], 25)}
@@ -236,7 +238,7 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[list[list[bytes]], list[by
                 found.append((asked, replies))
             return found
 
-    return run(story())
+    return run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -245,12 +247,14 @@ def test_pipelines_on_one_key_are_answered_as_by_a_node_that_knows_all(seed: int
 
 
 def test_an_increment_that_a_missed_delete_hides_is_repeated() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(updates="anywhere"))
-            ahead = recent_stamp(one) + (300 << 16)
-            put_behind(one, b"k", versions.event(b"", (), 7, ahead, versions.TOMBSTONE))
-            assert await one.connect("n1").call(b"INCR", b"k") == b":1\r\n"
-            assert (await one.get("n2", b"k", r=3)).value == b"1"
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            await cluster.node("n1").bucket_changes.set_properties(
+                BUCKET, BucketProperties(updates="anywhere")
+            )
+            ahead = recent_stamp(cluster) + (300 << 16)
+            put_behind(cluster, b"k", versions.event(b"", (), 7, ahead, versions.TOMBSTONE))
+            assert await cluster.connect("n1").call(b"INCR", b"k") == b":1\r\n"
+            assert (await cluster.get("n2", b"k", r=3)).value == b"1"
 
-    run(story())
+    run(scenario())

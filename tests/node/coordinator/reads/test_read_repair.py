@@ -19,7 +19,7 @@ from sadik.node.coordinator.reads.read_repair import find_stale
 from sadik.node.data.batch_store import BatchSpan
 from tests.api.resp_node import command
 from tests.members.layouts import layout_of, nodes_of
-from tests.node.cluster import GET, cluster, run
+from tests.node.cluster import GET, Cluster, run
 from tests.node.cluster import SET as SET_KIND
 from tests.node.faults import put_behind, recent_stamp
 
@@ -54,140 +54,147 @@ def test_a_stand_in_is_not_repaired_for_keys_that_it_is_asked_for_in_anothers_pl
 def test_what_one_replica_has_taken_out_as_expired_does_not_come_back_by_a_read() -> None:
     """Each read gave it to all others again, so a key that is asked for all the time never went."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
             assert (
-                await one.update(
-                    "n1", b"k", lambda record: record.put(b"v", one.lives["n1"].clock.wall_ms() + 10)
+                await cluster.update(
+                    "n1", b"k", lambda record: record.put(b"v", cluster.lives["n1"].clock.wall_ms() + 10)
                 )
                 is None
             )
-            await one.wait_until(lambda: all(one.holds(name, b"k") for name in one.names))
-            await one.pass_s(0.05)
-            one.put("n1", b"k", b"")
+            await cluster.wait_until(lambda: all(cluster.holds(name, b"k") for name in cluster.names))
+            await cluster.pass_s(0.05)
+            cluster.put("n1", b"k", b"")
             for name in ("n1", "n2"):
-                assert (await one.get(name, b"k")).value is None
-                await one.pass_s(0.05)
-            assert [bool(one.holds(name, b"k")) for name in one.names] == [False, True, True]
+                assert (await cluster.get(name, b"k")).value is None
+                await cluster.pass_s(0.05)
+            assert [bool(cluster.holds(name, b"k")) for name in cluster.names] == [False, True, True]
 
-    run(story())
+    run(scenario())
 
 
 def test_what_nodes_write_at_the_same_time_needs_no_repair() -> None:
     """Each finds that the others lack its last increments, which are on their way to them."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            clients = [one.connect(name) for name in one.names]
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            clients = [cluster.connect(name) for name in cluster.names]
             for client in clients:
                 client.send((command(b"INCR", b"k") + command(b"HSET", b"h", b"f", b"v")) * 40)
             for client in clients:
                 await client.wait(80)
-            await one.wait_until(one.equal)
+            await cluster.wait_until(cluster.equal)
             counts = [
-                found.value for name in one.names for found in one.node(name).instruments.repaired.values()
+                found.value
+                for name in cluster.names
+                for found in cluster.node(name).instruments.repaired.values()
             ]
             assert sum(counts) <= 3
             assert await clients[0].call(b"GET", b"k") == b"$3\r\n120\r\n"
 
-    run(story())
+    run(scenario())
 
 
 def test_a_key_that_is_a_collection_already_is_repaired_beside_its_elements() -> None:
     """HSET writes the key only where there is no hash yet: else every HSET would find the same again."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            client = cluster.connect("n1")
             await client.call(b"HSET", b"h", b"f", b"v")
-            await one.settle()
-            old = one.holds("n1", b"h")
-            await one.connect("n2").call(b"EXPIRE", b"h", b"100")
-            await one.settle()
-            newer = one.holds("n1", b"h")
-            one.put("n1", b"h", old)
+            await cluster.settle()
+            old = cluster.holds("n1", b"h")
+            await cluster.connect("n2").call(b"EXPIRE", b"h", b"100")
+            await cluster.settle()
+            newer = cluster.holds("n1", b"h")
+            cluster.put("n1", b"h", old)
             assert await client.call(b"HSET", b"h", b"g", b"v") == b":1\r\n"
-            await one.wait_until(lambda: one.holds("n1", b"h") == newer != old)
+            await cluster.wait_until(lambda: cluster.holds("n1", b"h") == newer != old)
 
-    run(story())
+    run(scenario())
 
 
 def test_a_value_is_not_repaired_in_the_millisecond_in_which_it_expires() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            end_ms = one.lives["n1"].clock.wall_ms() + 100
-            assert await one.update("n1", b"k", lambda record: record.put(b"v", end_ms)) is None
-            await one.wait_until(one.equal)
-            one.put("n1", b"k", b"")
-            for life in one.lives.values():
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            end_ms = cluster.lives["n1"].clock.wall_ms() + 100
+            assert await cluster.update("n1", b"k", lambda record: record.put(b"v", end_ms)) is None
+            await cluster.wait_until(cluster.equal)
+            cluster.put("n1", b"k", b"")
+            for life in cluster.lives.values():
                 life.clock.offset_ms += end_ms - life.clock.wall_ms()
-            assert (await one.get("n1", b"k")).value is None
-            assert one.holds("n1", b"k") == b""
+            assert (await cluster.get("n1", b"k")).value is None
+            assert cluster.holds("n1", b"k") == b""
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("earlier", "stale"), [(1, 1), (0, 0)])
 def test_a_read_is_stale_only_if_it_has_missed_a_write_of_an_earlier_millisecond(
     earlier: int, stale: int
 ) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            timestamp = (one.lives["n1"].clock.wall_ms() << 16) - earlier
-            one.put("n2", b"k", versions.event(b"", (), 7, timestamp, payload=b"v"))
-            assert (await one.get("n1", b"k", r=1)).value is None
-            await one.pass_s(0.01)
-            assert one.node("n1").instruments.stale_reads.value == stale
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            timestamp = (cluster.lives["n1"].clock.wall_ms() << 16) - earlier
+            cluster.put("n2", b"k", versions.event(b"", (), 7, timestamp, payload=b"v"))
+            assert (await cluster.get("n1", b"k", r=1)).value is None
+            await cluster.pass_s(0.01)
+            assert cluster.node("n1").instruments.stale_reads.value == stale
 
-    run(story())
+    run(scenario())
 
 
 def test_a_read_behind_the_first_write_of_a_batch_repairs_nothing() -> None:
     """The others differ by a write that is on its way to this node."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            put_behind(one, b"k", versions.event(b"", (), 7, recent_stamp(one), payload=b"theirs"))
-            replies = await one.answer(one.submit("n1", [(SET_KIND, b"k", b"ours"), (GET, b"k", b"")]))
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            put_behind(cluster, b"k", versions.event(b"", (), 7, recent_stamp(cluster), payload=b"theirs"))
+            replies = await cluster.answer(
+                cluster.submit("n1", [(SET_KIND, b"k", b"ours"), (GET, b"k", b"")])
+            )
             assert replies[1].value == b"ours"
-            await one.pass_s(0.01)
-            assert not any(found.value for found in one.node("n1").instruments.repaired.values())
+            await cluster.pass_s(0.01)
+            assert not any(found.value for found in cluster.node("n1").instruments.repaired.values())
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_that_gets_a_write_and_a_later_read_in_one_turn_is_not_repaired() -> None:
     """The replica compares the read first, so it seems to lack the write."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", b"k", b"old", w=3)).ok
-            peers = one.node("n1").batches._peers
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            assert (await cluster.set("n1", b"k", b"old", w=3)).ok
+            peers = cluster.node("n1").batches._peers
             peers.hold()
-            requests = [one.submit("n1", [(SET_KIND, b"k", b"new")]), one.submit("n1", [(GET, b"k", b"")])]
+            requests = [
+                cluster.submit("n1", [(SET_KIND, b"k", b"new")]),
+                cluster.submit("n1", [(GET, b"k", b"")]),
+            ]
             peers.flush()
-            assert [(await one.answer(request))[0].ok for request in requests] == [True, True]
-            await one.pass_s(0.01)
-            assert not any(found.value for found in one.node("n1").instruments.repaired.values())
+            assert [(await cluster.answer(request))[0].ok for request in requests] == [True, True]
+            await cluster.pass_s(0.01)
+            assert not any(found.value for found in cluster.node("n1").instruments.repaired.values())
 
-    run(story())
+    run(scenario())
 
 
 def test_a_replica_that_gets_an_increment_and_a_later_read_in_one_turn_is_not_repaired() -> None:
     """The increment's dot is backdated, so it looks older than the writes that are in flight."""
 
-    async def story() -> None:
-        async with cluster(3) as one:
-            key = one.keys_of(one.names)[0]
-            writer, reader = one.connect("n1"), one.connect("n1")
-            one.delay = lambda: 0.0
+    async def scenario() -> None:
+        async with Cluster(3) as cluster:
+            key = cluster.keys_of(cluster.names)[0]
+            writer, reader = cluster.connect("n1"), cluster.connect("n1")
+            cluster.delay = lambda: 0.0
             for name in ("n2", "n3"):
-                one.network.path("n1", name).clogged_until_s = one.loop.time() + 0.02
+                cluster.network.path("n1", name).clogged_until_s = cluster.loop.time() + 0.02
             writer.send(b"INCR %b\r\n" % key)
-            await one.pass_s(0.01)
+            await cluster.pass_s(0.01)
             reader.send(b"GET %b\r\n" % key)
             assert [await writer.wait(1), await reader.wait(1)] == [[b":1\r\n"], [b"$1\r\n1\r\n"]]
-            await one.pass_s(0.01)
-            assert not any(found.value for found in one.node("n1").instruments.repaired.values())
+            await cluster.pass_s(0.01)
+            assert not any(found.value for found in cluster.node("n1").instruments.repaired.values())
 
-    run(story())
+    run(scenario())

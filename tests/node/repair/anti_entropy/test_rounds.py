@@ -22,7 +22,7 @@ def test_rounds_make_all_replicas_equal() -> None:
     is as if nothing had been.
     """
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
         cluster.sides[first].fill(range(100))
         cluster.sides[second].fill(range(50, 150))
@@ -38,22 +38,22 @@ def test_rounds_make_all_replicas_equal() -> None:
         totals = [service.statistics().total for service in cluster.services.values()]
         assert sum(total.keys_repaired for total in totals) >= 200
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def test_pair_compares_once_in_a_round_by_the_smaller_id() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         await cluster.until(lambda: len(cluster.calls) > 20)
         assert all(asker < asked for asker, asked in cluster.calls)
         assert len(set(cluster.calls)) == 3
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def test_node_that_is_caught_up_by_hints_is_left_alone_by_the_timer() -> None:
     """Its hints bring the same sets; an operator's repair does not wait for them."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
         cluster.hints.waiting = {second}
         cluster.calls.clear()
@@ -64,7 +64,7 @@ def test_node_that_is_caught_up_by_hints_is_left_alone_by_the_timer() -> None:
         await cluster.repair(first)
         assert (first, second) in cluster.calls
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def test_after_a_loss_of_hints_rounds_have_every_node_until_one_had_all() -> None:
@@ -72,7 +72,7 @@ def test_after_a_loss_of_hints_rounds_have_every_node_until_one_had_all() -> Non
     and one that is down, or is still being sent hints, is waited for.
     """
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
         last = cluster.services[third]
 
@@ -98,22 +98,22 @@ def test_after_a_loss_of_hints_rounds_have_every_node_until_one_had_all() -> Non
         await pass_rounds(2)
         assert third not in {asker for asker, _ in cluster.calls}
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def test_without_an_interval_nothing_happens_by_itself() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         for _ in range(50):
             await asyncio.sleep(0)
         assert not cluster.calls
 
-    run(story)
+    run(scenario)
 
 
 def test_repair_compares_with_everybody_and_shows_what_it_did() -> None:
     """Also with those of smaller ids, from the node that an operator asked."""
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
         cluster.sides[first].fill(range(60))
         await cluster.repair(third)
@@ -130,17 +130,17 @@ def test_repair_compares_with_everybody_and_shows_what_it_did() -> None:
         assert cluster.services[third].statistics().round.keys_compared == 0
         assert cluster.services[third].statistics().total.keys_repaired == 120
 
-    run(story)
+    run(scenario)
 
 
 def test_repair_of_one_partition_leaves_the_others() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first, second, _ = cluster.names
         cluster.sides[first].fill(range(100))
         await cluster.repair(first, 5)
         assert {key[0] >> 5 for key in cluster.sides[second].contents()} == {5}
 
-    run(story)
+    run(scenario)
 
 
 def test_exchange_that_breaks_off_is_told_and_the_next_one_goes_on() -> None:
@@ -149,7 +149,7 @@ def test_exchange_that_breaks_off_is_told_and_the_next_one_goes_on() -> None:
     """
     faults: list[SadikError] = [Unavailable("link lost"), StorageFull("no room"), ProtocolError("nonsense")]
 
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first, second, third = cluster.names
         cluster.sides[first].fill(range(30))
         for fault in faults:
@@ -172,11 +172,11 @@ def test_exchange_that_breaks_off_is_told_and_the_next_one_goes_on() -> None:
         assert len(cluster.sides[second].contents()) == 30
         assert cluster.services[first].statistics().errors == ()
 
-    run(story)
+    run(scenario)
 
 
 def test_bug_in_an_exchange_does_not_end_the_timer() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
 
         def fail(node: NodeId) -> None:
@@ -190,21 +190,21 @@ def test_bug_in_an_exchange_does_not_end_the_timer() -> None:
         await cluster.until(lambda: cluster.services[first].statistics().rounds > rounds + 2)
         assert cluster.services[first].statistics().failures <= failures + 1
 
-    run(story, interval_ms=1)
+    run(scenario, interval_ms=1)
 
 
 def test_errors_kept_are_bounded() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
         cluster.show(cluster.layout, [first])
         await cluster.repair(first)
         assert len(cluster.services[first].statistics().errors) == ERRORS_KEPT < len(cluster.names) - 1
 
-    run(story, count=12)
+    run(scenario, count=12)
 
 
 def test_layout_that_changes_ends_exchanges_on_the_old_one() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
         cluster.sides[first].fill(range(30))
         old = cluster.layout
@@ -220,22 +220,22 @@ def test_layout_that_changes_ends_exchanges_on_the_old_one() -> None:
         assert "layout" in errors[0]
         assert not cluster.sides[cluster.names[1]].contents()
 
-    run(story)
+    run(scenario)
 
 
 def test_node_outside_the_layout_compares_with_nobody() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
         others = layout_of(nodes_of(4)[1:], partitions=8)
         cluster.show(others, cluster.names)
         await cluster.repair(first)
         assert not cluster.calls
 
-    run(story)
+    run(scenario)
 
 
 def test_stop_in_the_middle_is_prompt() -> None:
-    async def story(cluster: ExchangeCluster) -> None:
+    async def scenario(cluster: ExchangeCluster) -> None:
         first = cluster.names[0]
         cluster.sides[first].fill(range(3000))
         cluster.services[first].repair(None)
@@ -247,7 +247,7 @@ def test_stop_in_the_middle_is_prompt() -> None:
         assert len(cluster.calls) == calls
         assert cluster.services[first].statistics().peer == ""
 
-    run(story)
+    run(scenario)
 
 
 def test_shared_partitions_are_those_where_both_are_primaries() -> None:

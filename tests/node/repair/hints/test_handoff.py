@@ -214,7 +214,7 @@ def test_a_parcel_is_bounded_in_bytes():
 def test_z10_delivery_begins_at_once_when_the_owner_is_back():
     """Riak's hand-off waited a quarter of an hour behind another timer."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.keep(*range(600))
             cluster.replay.on_view(sight(A, C, down=[B]))
@@ -228,13 +228,13 @@ def test_z10_delivery_begins_at_once_when_the_owner_is_back():
             await until(lambda: not cluster.store.owners())
             assert cluster.taken == {B: {name_of(number): set_of(number) for number in range(600)}}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_hints_that_come_while_the_owner_is_up_are_delivered_soon():
     """A frame that was lost, a queue that was full: nobody went down, so nobody comes up."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.replay.on_view(sight(A, B))
             await asyncio.sleep(0)
@@ -242,13 +242,13 @@ def test_hints_that_come_while_the_owner_is_up_are_delivered_soon():
             await until(lambda: not cluster.store.owners())
             assert cluster.taken[B] == {name_of(1): set_of(1)}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_nothing_is_sent_without_a_view_or_to_a_node_that_is_down():
     """Where hints belong is the layout's word; before it is known everybody seems to have left."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.store.add_sets(B, [item_of(1)])
             cluster.store.add_sets(C, [item_of(1)])
@@ -257,13 +257,13 @@ def test_nothing_is_sent_without_a_view_or_to_a_node_that_is_down():
             await until(lambda: list(cluster.store.owners()) == [B])
             assert list(cluster.taken) == [C]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_z9_hints_of_the_run_before_are_delivered(tmp_path):
     """Riak's fallbacks forgot after a restart that they had something to hand over."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         engine = LogEngine.open(f"{tmp_path}/hints")
         async with running(Cluster(engine)) as cluster:
             cluster.replay.on_view(sight(A, down=[B]))
@@ -276,7 +276,7 @@ def test_z9_hints_of_the_run_before_are_delivered(tmp_path):
             assert cluster.taken == {B: {name_of(1): set_of(1)}}
         engine.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # What fails
@@ -285,7 +285,7 @@ def test_z9_hints_of_the_run_before_are_delivered(tmp_path):
 def test_a_hint_stays_until_it_is_durably_taken():
     """An answer that is missing or says no leaves it; it is tried again, and sent twice at worst."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.store.add_sets(B, [item_of(1), item_of(2)])
             cluster.away = [B]
@@ -302,7 +302,7 @@ def test_a_hint_stays_until_it_is_durably_taken():
             assert (statistics.failures >= 1, statistics.refused >= 1) == (True, True)
             assert (cluster.store.statistics().delivered, balance(cluster.store)) == (2, 0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_pauses_grow_while_it_fails_and_end_when_the_owner_is_back(monkeypatch):
@@ -310,7 +310,7 @@ def test_pauses_grow_while_it_fails_and_end_when_the_owner_is_back(monkeypatch):
     once."""
     monkeypatch.setattr(hint_replay, "_PAUSES", Backoff(10, 30_000))
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.store.add_sets(B, [item_of(1)])
             cluster.away = [B]
@@ -323,14 +323,14 @@ def test_pauses_grow_while_it_fails_and_end_when_the_owner_is_back(monkeypatch):
             cluster.replay.on_view(sight(A, B))
             await until(lambda: not cluster.store.owners())
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_push_without_an_end_is_given_up(monkeypatch):
     """It would hold its owner's deliveries for ever."""
     monkeypatch.setattr(hint_replay, "PUSH_TIMEOUT_S", 0.01)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.gate.clear()
             cluster.store.add_sets(B, [item_of(1)])
@@ -339,13 +339,13 @@ def test_a_push_without_an_end_is_given_up(monkeypatch):
             cluster.gate.set()
             await until(lambda: not cluster.store.owners())
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_bug_in_one_delivery_does_not_end_the_others(caplog):
     """It is told where it is, and the owner is tried again."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async def fail(node: NodeId) -> None:
             if node == B and cluster.pushes < 3:
                 raise ZeroDivisionError("a bug")
@@ -357,14 +357,14 @@ def test_a_bug_in_one_delivery_does_not_end_the_others(caplog):
             cluster.replay.on_view(sight(A, B, C))
             await until(lambda: not cluster.store.owners())
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert "hinted handoff to node b failed with an internal error" in caplog.text
 
 
 def test_a_hint_added_during_its_delivery_is_delivered_again():
     """The set under way does not have the newer write."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.gate.clear()
             cluster.store.add_sets(B, [item_of(1)])
@@ -376,13 +376,13 @@ def test_a_hint_added_during_its_delivery_is_delivered_again():
             merged = versions.merge(set_of(1), set_of(1, actor=2, timestamp=2))
             assert cluster.taken[B] == {name_of(1): merged}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_hints_under_way_at_the_stop_stay():
     """Nobody knows whether they arrived; the next start sends them again."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         cluster = Cluster()
         cluster.gate.clear()
         async with running(cluster):
@@ -392,7 +392,7 @@ def test_hints_under_way_at_the_stop_stay():
         assert cluster.in_flight == 0
         assert [hint.name for hint in take_all(cluster.store, B)] == [name_of(1)]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Owners that leave
@@ -401,7 +401,7 @@ def test_hints_under_way_at_the_stop_stay():
 def test_hints_for_a_node_that_has_left_go_to_the_primaries_of_the_key():
     """They may be the last copies; they end only when all primaries have them."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.primaries = [A, C, D]
             cluster.store.add_sets(B, [item_of(1), item_of(2)])
@@ -415,13 +415,13 @@ def test_hints_for_a_node_that_has_left_go_to_the_primaries_of_the_key():
                 assert cluster.taken[node] == {name_of(1): set_of(1), name_of(2): set_of(2)}
             assert B not in cluster.taken
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_hints_for_a_node_that_holds_the_key_no_more_go_to_the_primaries():
     """It is in the layout still, with other partitions."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.primaries = [A, C, D]
             cluster.store.add_sets(B, [item_of(1)])
@@ -429,13 +429,13 @@ def test_hints_for_a_node_that_holds_the_key_no_more_go_to_the_primaries():
             await until(lambda: not cluster.store.owners())
             assert cluster.taken == {node: {name_of(1): set_of(1)} for node in (A, C, D)}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_hints_for_others_do_not_keep_an_owner_from_its_own():
     """Most of what waits for B is other nodes' now, and one of these is down."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         cluster = Cluster()
         cluster.away = [D]
         moved = {name_of(number) for number in range(2000)}
@@ -446,13 +446,13 @@ def test_hints_for_others_do_not_keep_an_owner_from_its_own():
             await until(lambda: len(cluster.taken.get(B, {})) == 200)
             assert cluster.store.statistics().present == 2000
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_key_without_primaries_keeps_its_hint():
     """Taken by all of nobody is not taken."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.primaries = []
             cluster.store.add_sets(B, [item_of(1)])
@@ -460,13 +460,13 @@ def test_a_key_without_primaries_keeps_its_hint():
             await until(lambda: cluster.replay.statistics().rounds > 1)
             assert cluster.store.statistics().present == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_z17_what_a_leaving_node_has_taken_is_offered_to_the_primaries():
     """Scylla delivered to a node that was on its way out, and the hints left with it."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.gate.clear()
             cluster.store.add_sets(B, [item_of(1)])
@@ -479,7 +479,7 @@ def test_z17_what_a_leaving_node_has_taken_is_offered_to_the_primaries():
             assert all(cluster.taken[node] == {name_of(1): set_of(1)} for node in (A, C, D))
             assert cluster.store.statistics().delivered == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Bounds
@@ -488,7 +488,7 @@ def test_z17_what_a_leaving_node_has_taken_is_offered_to_the_primaries():
 def test_deliveries_are_bounded():
     """A node that is back is not buried, and the sender holds a few parcels and no more."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.gate.clear()
             value = versions.event(b"", (), 1, 1, payload=bytes(10_000))
@@ -507,7 +507,7 @@ def test_deliveries_are_bounded():
             assert cluster.bytes_most <= hint_replay.PACKET_BYTES_MAX + len(value)
             assert cluster.replay.statistics().items == 7 * 700
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # Waiting
@@ -516,7 +516,7 @@ def test_deliveries_are_bounded():
 def test_waiting_ends_when_the_hints_of_then_are_delivered():
     """What is added meanwhile is not waited for, or a busy node could never be taken out of service."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             added = 0
 
@@ -534,13 +534,13 @@ def test_waiting_ends_when_the_hints_of_then_are_delivered():
             assert cluster.store.statistics().present > 0
             cluster.on_push = None
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_waiting_does_not_sit_out_long_pauses():
     """Somebody watches: what failed is tried each second."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             cluster.store.add_sets(B, [item_of(1)])
             cluster.away = [B]
@@ -553,13 +553,13 @@ def test_waiting_does_not_sit_out_long_pauses():
             cluster.away = []
             assert await cluster.replay.wait(10)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_waiting_for_what_cannot_be_delivered_ends_with_its_time():
     """Hints for a node that stays down, and an own set that cannot be read."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with running(Cluster()) as cluster:
             add_keys(cluster.store, C, [1])
             cluster.local[key_of(1)] = None
@@ -569,14 +569,14 @@ def test_waiting_for_what_cannot_be_delivered_ends_with_its_time():
             assert cluster.store.statistics().present == 2
             assert cluster.replay.statistics().unreadable > 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.deep
 def test_a_hundred_thousand_keys_are_delivered_in_seconds(tmp_path: Path):
     """A node that was down for a minute is whole again before anybody asks."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         engine = LogEngine.open(f"{tmp_path}/hints", partitions=65536)
         async with running(Cluster(engine)) as cluster:
             for first in range(0, 100_000, 500):
@@ -589,19 +589,19 @@ def test_a_hundred_thousand_keys_are_delivered_in_seconds(tmp_path: Path):
             assert len(cluster.taken[B]) == 100_000
         engine.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_hint_of_an_unreadable_record_does_not_wait_for_the_next_exchange():
-    async def story() -> None:
-        async with nodes.cluster(3) as one:
-            await one.isolate("n3", "n1", "n2")
-            assert (await one.set("n1", b"k", b"v")).ok
-            engine, digest = one.node("n1").engine, one.digest(b"k")
+    async def scenario() -> None:
+        async with nodes.Cluster(3) as cluster:
+            await cluster.isolate("n3", "n1", "n2")
+            assert (await cluster.set("n1", b"k", b"v")).ok
+            engine, digest = cluster.node("n1").engine, cluster.digest(b"k")
             engine.remove(digest)
             engine.spoil(digest)
-            await one.heal()
-            await one.wait_until(one.no_hints, within_s=10)
-            assert one.values("n3", b"k") == [b"v"]
+            await cluster.heal()
+            await cluster.wait_until(cluster.no_hints, within_s=10)
+            assert cluster.values("n3", b"k") == [b"v"]
 
-    nodes.run(story())
+    nodes.run(scenario())
