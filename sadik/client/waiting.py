@@ -17,10 +17,10 @@ _Arguments = ParamSpec("_Arguments")
 
 
 class Waiting:
-    """The base of blocking wrappers. ``wrapped`` is the asynchronous object, which lives in ``thread``."""
+    """The base of blocking wrappers. ``twin`` is the asynchronous object, which lives in ``thread``."""
 
-    def __init__(self, wrapped: Any, thread: LoopThread) -> None:
-        self._wrapped = wrapped
+    def __init__(self, twin: Any, thread: LoopThread) -> None:
+        self._wrapped = twin
         self._thread = thread
 
 

@@ -65,9 +65,10 @@ class EmbeddedNode(Node):
         config: NodeConfig,
         environment: Environment,
         directory: DataDirectory,
-        seed_state: Mapping[str, bytes],
+        kept: Mapping[str, bytes],
     ) -> None:
-        super().__init__(config, environment, directory, seed_state)
+        """``kept`` has the gossip tables that a seed sent when this node joined."""
+        super().__init__(config, environment, directory, kept)
         members, store, timeout_ms = self.members, self.store, config.limits.request_timeout_ms
         self._stopping: asyncio.Task[None] | None = None
         self._was_in_layout = False

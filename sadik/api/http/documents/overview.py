@@ -278,11 +278,11 @@ class OverviewLayout(TypedDict):
     step: Step
 
 
-class StrongBucket(TypedDict):
-    """An exact bucket.
+class ExactBucket(TypedDict):
+    """A strongly consistent bucket.
 
     Attributes:
-        without_majority: The partitions of which no node that answers knows an owner.
+        without_majority: The partitions whose leader no responding node knows.
         salvaged: The partitions that may have lost acknowledged writes in the last day, if there are any.
         emptied: The partitions that have lost all copies in the last day, if there are any.
     """
@@ -380,7 +380,7 @@ class Overview(TypedDict):
     nodes: list[OverviewNode]
     sites: list[Site]
     events: list[Event]
-    exact: NotRequired[list[StrongBucket]]
+    exact: NotRequired[list[ExactBucket]]
     together: NotRequired[list[TogetherBucket]]
     buckets: list[BucketSize]
     queues: list[QueueSize]
