@@ -79,7 +79,7 @@ class ClusterSettings:
         """Add the unset settings, with timestamp 0 so that any change wins. Returns their names."""
         missing = {name: (0, value) for name, value in values.items() if name not in self._settings}
         if len(self._settings | missing) > _SETTINGS_MAX:
-            raise LimitReached(f"a cluster has at most {_SETTINGS_MAX} settings")
+            raise LimitReached(f"too many cluster settings: the limit is {_SETTINGS_MAX}")
         if missing:
             await self._node.sync.secure(self._store(self._settings | missing))
         return [*missing]

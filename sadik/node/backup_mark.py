@@ -51,8 +51,8 @@ def check_location(files: Files, directory: str) -> None:
                 else f"move {directory} away, and rename the copy to {directory}"
             )
             raise WrongFormat(
-                f"the backup was copied into the data directory, as {directory}/{name}, where the node would "
-                f"ignore it: {remedy}. Nothing was changed"
+                f"found a backup nested inside the data directory at {directory}/{name}, where it would be "
+                f"ignored: {remedy}. Nothing was changed"
             )
 
 

@@ -102,7 +102,7 @@ class Barrier:
                 return
             self._drains_begun += 1
             if not await _ended(self._senders, timeout_ms + self._peers.limits.request_extra_ms):
-                raise Unavailable(f"node {self._peers.node} timed out waiting for its requests in flight")
+                raise Unavailable(f"node {self._peers.node} timed out waiting for in-flight requests")
             await self.probe(others, timeout_ms, without)
             self._last_successful_drain = self._drains_begun
             self._drained_nodes, self._drained_without = others, without
@@ -141,7 +141,7 @@ class Barrier:
             self._peers.is_up(owner) if without == ALL_ABSENT else node_of(owner) != without
             for owner in self._hints.waiting
         ):
-            raise Unavailable(f"node {self._peers.node} has hints to deliver")
+            raise Unavailable(f"node {self._peers.node} still has hints to deliver")
 
 
 async def _ended(sources: Sequence[Work], timeout_ms: int) -> bool:

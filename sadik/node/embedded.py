@@ -70,13 +70,13 @@ async def open_node(
     if data is not None:
         options["data"] = os.fspath(data)
     elif engine not in (None, "memory"):
-        raise InvalidRequest("this storage engine needs a directory: pass data")
+        raise InvalidRequest("the 'data' argument (a directory) is required unless engine='memory'")
     if options.get("advertise") is not None:
         options["advertise"] = _address("advertise", options["advertise"])
     if not isinstance(registry, Registry | None):
         raise InvalidRequest(f"registry must be a sadik.metrics.Registry, not {type(registry).__name__}")
     if registry is not None and registry.has("sadik_quorum_operations_total"):
-        raise InvalidRequest("the registry has the metrics of another node or run; pass a new Registry")
+        raise InvalidRequest("the metrics registry was already used by a node; pass a new Registry")
     if not (isinstance(join_timeout_ms, int | float) and join_timeout_ms >= 0):
         raise InvalidRequest(f"join_timeout_ms must be a number of milliseconds, not {join_timeout_ms!r}")
     config = _configure(
@@ -117,12 +117,14 @@ async def form_cluster(
     """
     nodes = [*(first if isinstance(first, Iterable) else [first]), *others]
     if not nodes or not all(hasattr(node, "add_nodes") for node in nodes):
-        raise InvalidRequest("form_cluster takes nodes that open_node has yielded; add_nodes takes names")
+        raise InvalidRequest(
+            "form_cluster expects nodes opened with open_node; to add nodes by name, use add_nodes"
+        )
     for node in nodes:
         if node.identity.cluster_id != nodes[0].identity.cluster_id:
             raise InvalidRequest(
-                f"nodes {nodes[0].id} and {node.id} are in different clusters: a node without data and "
-                "without seeds founds a new one"
+                f"nodes {nodes[0].id} and {node.id} are in different clusters: start new nodes with seeds to "
+                "join an existing cluster"
             )
     names = [node.id for node in nodes]
     await nodes[0].add_nodes(names, timeout_ms=timeout_ms)
@@ -140,7 +142,7 @@ def _configure(transport: type[Transport] | None, **options: Any) -> NodeConfig:
     for address in (config.peer, *config.seed_nodes):
         transport_for(address, transports)
     if config.limits.memory_max and platforms.private_bytes() is None:
-        raise InvalidRequest("memory_max needs Linux with /proc")
+        raise InvalidRequest("memory_max is only supported on Linux with /proc mounted")
     return config
 
 
@@ -173,6 +175,8 @@ def _policies(given: object) -> Policies:
     for policy in given if isinstance(given, list | tuple) else [given]:
         if not (kinds := [kind for kind, base in KINDS.items() if isinstance(policy, base)]):
             bases = ", ".join(base.__name__ for base in KINDS.values())
-            raise InvalidRequest(f"policies must be instances of Policies, {bases}; not {policy!r}")
+            raise InvalidRequest(
+                f"invalid policy {policy!r}: expected an instance of one of Policies, {bases}"
+            )
         policies = policies.adding(**dict.fromkeys(kinds, policy))
     return policies

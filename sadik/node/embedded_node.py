@@ -160,7 +160,7 @@ class EmbeddedNode(Node):
         self._check_call(timeout_ms)
         if unknown := sorted(changes.keys() - self.properties(bucket=bucket).keys()):
             raise InvalidRequest(
-                f"embedded nodes have no property {unknown[0]}, only {', '.join(_PROPERTIES)}"
+                f"unknown property {unknown[0]!r} for an embedded node; available: {', '.join(_PROPERTIES)}"
             )
         try:
             document = decode_changes(msgspec.json.encode(changes))
@@ -179,7 +179,9 @@ class EmbeddedNode(Node):
             await self._node_changes.wait_for_rebalancing(timeout_ms)
         await self.members.gossip_with_all()
         if "n" in changes and self.buckets.properties(bucket).n != n:
-            raise Unavailable("the change of n was reverted or replaced; repeat the call", maybe_applied=True)
+            raise Unavailable(
+                "the change of n was reverted or overridden by another change; try again", maybe_applied=True
+            )
         return self.properties(bucket=bucket)
 
     def _check_call(self, timeout_ms: int = TIMEOUT_MS) -> None:
@@ -247,7 +249,8 @@ async def run_node(
         except TimeoutError:
             asked = ", ".join(map(str, config.seed_nodes))
             raise Unavailable(
-                f"no seed has admitted node {config.node_id} within {join_timeout_ms} ms: {asked}"
+                f"node {config.node_id} timed out after {join_timeout_ms} ms joining the cluster via seeds "
+                f"{asked}"
             ) from None
         node = EmbeddedNode.open(config, environment, joined)
         cleanup.push_async_callback(node.stop)
@@ -276,7 +279,7 @@ async def wait_until_serving(node: EmbeddedNode, others: Iterable[str], timeout_
         return ""
 
     if not await until(lambda: not obstacle(), timeout_ms, interval_s=0.02):
-        raise Unavailable(f"after {timeout_ms} ms, node {node.id} {obstacle()}")
+        raise Unavailable(f"timed out after {timeout_ms} ms: node {node.id} {obstacle()}")
 
 
 def _names_in(given: Iterable[object]) -> Iterator[NodeId]:

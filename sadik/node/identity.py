@@ -289,7 +289,7 @@ def _check_engine(files: Files, directory: str, record: IdentityRecord) -> None:
     copy = _read_copy(files, directory, record.engine)
     if copy is not None and copy.directory_id != record.directory_id:
         raise WrongFormat(
-            f"{path} belongs to another data directory, of node {copy.node_id!r}: restore the original"
+            f"{path} belongs to a different data directory (node {copy.node_id!r}): restore the original"
         )
     parent, _, last_name = directory.rstrip("/").rpartition("/")
     if last_name == record.engine and parent and files.exists(f"{parent}/{FILE_NAME}"):
@@ -297,8 +297,8 @@ def _check_engine(files: Files, directory: str, record: IdentityRecord) -> None:
     if record.is_copied and not (files.exists(path) and set(files.names(path)) - {"LOCK"}):
         raise WrongFormat(
             f"{path} is missing or empty, but it held this node's data. Restore it from a backup. Or, if "
-            f"other nodes have the data, move {directory} away and start with --node-id {record.node_id} "
-            "and a seed node, which copies the data back"
+            f"other nodes have the data, move {directory} away and start with --node-id {record.node_id} and "
+            "a seed node to rebuild from the replicas"
         )
 
 
@@ -393,7 +393,7 @@ def joined(
     ):
         if wanted is not None and wanted != actual:
             raise WrongFormat(
-                f"the cluster of the seeds has {option} {actual!r}; a node cannot join it with {wanted!r}"
+                f"cannot join with {option} {wanted!r}: the seeds' cluster has {option} {actual!r}"
             )
     check_partitions(partitions)
     _check_features(record, features, "the cluster of the seeds")
@@ -412,10 +412,10 @@ def check_absence(away_ms: int, horizon_ms: int, directory: str) -> None:
     if away_ms > horizon_ms:
         away_h, horizon_h = away_ms // 3_600_000, horizon_ms // 3_600_000
         raise WrongFormat(
-            f"this node was away for {away_h} hours, but tombstones are kept for only {horizon_h}, so it "
-            f"would bring deleted data back. Rejoin on an empty directory: move {directory} away and start "
-            "with a seed node. If the whole cluster was down during that time, no tombstones were purged: "
-            f"start every node with --horizon-ms {away_h + 24}h"
+            f"this node was away for {away_h} hours, but tombstones are kept for only {horizon_h}, so "
+            f"starting it could resurrect deleted data. Rejoin on an empty directory: move {directory} away "
+            "and start with a seed node. If the whole cluster was down during that time, no tombstones were "
+            f"purged: start every node with --horizon-ms {away_h + 24}h"
         )
 
 
@@ -445,7 +445,7 @@ def _read(files: Files, path: str) -> IdentityRecord:
 def check_partitions(partitions: int) -> None:
     """Raise ``InvalidRequest`` unless Q is a power of two, 1 to 16384."""
     if not 1 <= partitions <= 16384 or partitions & (partitions - 1):
-        raise InvalidRequest(f"partitions must be a power of two, 1 to 16384, not {partitions}")
+        raise InvalidRequest(f"partitions must be a power of two between 1 and 16384, not {partitions}")
 
 
 def encode(record: IdentityRecord) -> bytes:
@@ -482,8 +482,8 @@ def check_stored_state(engine: Engine, identity: IdentityRecord, clock: Clock, c
         raise CorruptRecord(
             f"{directory}: {error} (members, layout, buckets), so the node cannot start. Try again, because "
             "the disk error may be temporary. If that does not help and other nodes have its data, move "
-            f"{directory} away and start with --node-id {identity.node_id} and a seed node, which copies "
-            f"the data back. Otherwise restore {directory} from a backup, or start once with --accept-loss"
+            f"{directory} away and start with --node-id {identity.node_id} and a seed node to rebuild from "
+            f"the replicas. Otherwise restore {directory} from a backup, or start once with --accept-loss"
         ) from error
     away = away_ms(stored, NodeId(identity.node_id), clock.wall_ms())
     if not config.storage.accept_old_copy:

@@ -96,7 +96,7 @@ async def join_cluster(
                 pause=asyncio.sleep,
             )
         if rejoin_ms and not isinstance(answer, JoinAnswer):
-            log.info("waiting up to %d ms for a former cluster of this node to connect to it", rejoin_ms)
+            log.info("waiting up to %d ms for members of this node's previous cluster to connect", rejoin_ms)
             answer = await _rejoin(me, peers, callers, rejoin_until_s) or answer
     finally:
         await transport.stop()

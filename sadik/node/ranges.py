@@ -44,7 +44,7 @@ def partition_ranges(partitions: Sequence[int], bits: int) -> Iterator[tuple[byt
         ProtocolError: The partitions are unsorted, or out of range.
     """
     if partitions[-1] >> bits or any(first >= second for first, second in pairwise(partitions)):
-        raise ProtocolError(f"partitions must be in ascending order, and below {1 << bits}")
+        raise ProtocolError(f"invalid partition list: expected ascending numbers below {1 << bits}")
     first = stop = partitions[0]
     for partition in partitions:
         if partition != stop:

@@ -64,7 +64,7 @@ def test_only_members_of_this_version_are_reached(tmp_path):
             del served[Kind.BACKUP]
             ran = sadik(step, nodes, "backup", str(tmp_path / "two"), balancer=lambda: "n1")
         assert (ran.code, (tmp_path / "two").exists()) == (1, False)
-        assert "node n2 has an older version" in ran.err
+        assert "node n2 does not support backup requests" in ran.err
         assert "because n1:80 cannot be reached" in ran.err
 
 

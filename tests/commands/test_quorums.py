@@ -47,7 +47,7 @@ def test_options_of_a_command_are_its_own() -> None:
             assert (await first.wait(1))[0].startswith(b"-UNAVAILABLE")
             assert await second.wait(1) == [bulk(None)]
             found = counted(cluster)
-            assert (await first.call(b"SADIK.GET", key, b"R", b"4")).startswith(b"-ERR r=4 is more than")
+            assert (await first.call(b"SADIK.GET", key, b"R", b"4")).startswith(b"-ERR r=4 exceeds the")
             assert (await first.call(b"SADIK.PUT", key, b"", b"v", b"R", b"1")).startswith(b"-ERR option r")
             assert (await first.call(b"SADIK.DEL", key, b"", b"W")).startswith(b"-ERR option 'W'")
             assert found[Kind.READS] + found[Kind.SETS] == 0

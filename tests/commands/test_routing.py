@@ -307,7 +307,7 @@ def test_exec_runs_in_order_across_nodes() -> None:
         await one.pass_s(0.1)
         assert (len(forwarded.sent), one.values("n1", near)) == (1, [b"1"])
         forwarded.gate.set()
-        refusal, none = b"-ERR r=9 is more than the 3 replica(s) of this bucket\r\n", b":0\r\n"
+        refusal, none = b"-ERR r=9 exceeds the bucket's replica count (3)\r\n", b":0\r\n"
         replies = [OK, none, b":2\r\n", OK, OK, OK, none, refusal, bulk(b"12")]
         assert (await client.wait(11))[-1] == array(replies)
 

@@ -79,7 +79,7 @@ def over_another_engine(data, backup):
         (over, r"copied over existing data: .*/log/\d+\.segment is not part"),
         (without_replacing, "copied over existing data: .*/log/MANIFEST is not part"),
         (over_another_engine, "copied over existing data: .*/lmdb is not part"),
-        (lambda data, backup: over(data / "n1", backup), "copied into .*/data/n1, .* move .*/data away"),
+        (lambda data, backup: over(data / "n1", backup), "nested inside .*/data/n1, .* move .*/data away"),
         (lambda data, backup: over(data / "n1~2", backup), "must be the subdirectory process-2"),
         (lambda data, backup: over(data, backup.parent), "the backup of a whole cluster"),
     ],

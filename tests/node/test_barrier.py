@@ -71,7 +71,7 @@ def test_a_drain_that_ignores_the_hints_for_a_node_does_not_serve_other_callers(
 
 
 @pytest.mark.parametrize(
-    ("obstacle", "text"), [("batches", "timed out waiting for its requests"), ("down", "n2 is down")]
+    ("obstacle", "text"), [("batches", "timed out waiting for in-flight requests"), ("down", "n2 is down")]
 )
 def test_a_failed_drain_counts_for_no_caller(obstacle, text):
     async def scenario():

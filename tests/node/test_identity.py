@@ -231,7 +231,7 @@ def test_a_cluster_that_is_not_what_was_asked_for_is_not_joined(
     tmp_path: Path, wrong: dict[str, object]
 ) -> None:
     """A wrong seed list must not make a node of another cluster in silence."""
-    with pytest.raises(WrongFormat, match="cannot join"):
+    with pytest.raises(WrongFormat, match=r"cannot join"):
         join(tmp_path, **wrong)
 
 
@@ -271,7 +271,7 @@ def test_hash_is_fixed_at_birth_and_another_is_refused_by_name(tmp_path: Path, s
     facts = {"cluster": "c", "cluster_id": founder.cluster_id, "partitions": 64, "hash": founder.hash}
     facts |= {"wanted_cluster": None, "wanted_partitions": None}
     assert joined(other, **facts).hash == joined(other, **facts, wanted_hash="sha256").hash == founder.hash
-    with pytest.raises(WrongFormat, match="has hash 'sha256'; a node cannot join it with 'blake3'"):
+    with pytest.raises(WrongFormat, match=r"cannot join with hash 'blake3': .* has hash 'sha256'"):
         joined(other, **facts, wanted_hash="blake3")
 
 

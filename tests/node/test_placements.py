@@ -69,7 +69,7 @@ def test_documents_show_the_tokens_of_the_ring():
 @pytest.mark.parametrize(
     ("change", "text"),
     [
-        ({"action": "placement"}, "needs 'placement' or 'vnodes'"),
+        ({"action": "placement"}, "requires 'placement' or 'vnodes'"),
         ({**TOKENS, "node": "n1"}, "unknown field 'node' in a change of the placement"),
         ({"action": "leave", "node": "n1", "vnodes": 3}, "unknown field 'vnodes' in a change of the layout"),
         ({"action": "placement", "vnodes": 3}, "balanced has no vnodes"),

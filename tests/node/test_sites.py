@@ -51,9 +51,7 @@ def test_a_bucket_says_how_many_copies_each_site_has() -> None:
                     primaries = {replica.node for replica in told if replica.role == "primary"}
                     assert primaries == {name for name in cluster.names if cluster.holds(name, key)}
                     assert {replica.role for replica in told} <= {"primary", "fallback"}
-            with pytest.raises(
-                InvalidRequest, match="no node of the layout is in zone rom; there are ams, fra, nyc"
-            ):
+            with pytest.raises(InvalidRequest, match="unknown zone 'rom'; known zones: ams, fra, nyc"):
                 await coordinator.bucket_changes.set_properties(BUCKET, BucketProperties(n="rom=1"))
 
     run(scenario())

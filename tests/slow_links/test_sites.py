@@ -211,7 +211,7 @@ def test_the_leader_of_a_strongly_consistent_bucket_is_at_its_home():
 @pytest.mark.parametrize(
     ("properties", "error"),
     [
-        ('{"home": "z7"}', "no node of the layout is in zone z7; there are z0, z1"),
+        ('{"home": "z7"}', "unknown zone 'z7'; known zones: z0, z1"),
         ('{"home": "z0,z1"}', "home must be the name of one site"),
         ('{"home": "z1", "n": {"z0": 2}}', "home=z1 needs a replica there, but n is z0=2"),
     ],
@@ -588,7 +588,7 @@ def test_a_change_of_home_does_not_undo_a_conversion_that_overtakes_it():
         move = asyncio.ensure_future(sites.request("n1", "PATCH", "/v1/buckets/0", b'{"home": "z1"}'))
         await sites.rest()
         await sites.set_bucket(together=True, slots=False)
-        assert b"was converted meanwhile" in (await move).body
+        assert b"was converted concurrently" in (await move).body
         assert await client("MGET", *KEYS[::2]) == KEYS[1::2]
 
     across(scenario, 2)

@@ -49,7 +49,7 @@ def test_node_of_several_processes_joins_and_takes_the_hash(sockets, tmp_path):
         own = [*other.options, "--peer", f"unix://{sockets}/n2", "--processes", "2"]
         other.options = [*own, "--hash", "sha256"]
         with pytest.raises(
-            RuntimeError, match="seeds has hash 'blake2b'; a node cannot join it with 'sha256'"
+            RuntimeError, match="cannot join with hash 'sha256': the seeds' cluster has hash 'blake2b'"
         ):
             other.start()
         other.options = own

@@ -84,19 +84,21 @@ _FIELDS: Final = tuple(name for name in Account.__struct_fields__ if name not in
 def check_account(account: Account) -> None:
     """Raise ``InvalidRequest`` if a field of the account is out of range."""
     if not re.fullmatch(NAME, account.name):
-        raise InvalidRequest("a user name must be 1 to 64 letters, digits and any of . _ @ + -")
+        raise InvalidRequest("invalid user name: expected 1 to 64 characters (letters, digits or . _ @ + -)")
     if account.name == "default":
-        raise InvalidRequest("the user 'default' logs in with the cluster secret, and cannot be changed")
+        raise InvalidRequest("cannot change the user 'default': it authenticates with the cluster secret")
     if not 0 <= account.stamp < 1 << 64:
-        raise InvalidRequest(f"a user's timestamp must be a uint64, not {account.stamp}")
+        raise InvalidRequest(f"invalid user timestamp: expected a uint64, got {account.stamp}")
     if max(len(account.password), len(account.token)) > _CREDENTIAL_BYTES_MAX:
-        raise InvalidRequest(f"a credential must be at most {_CREDENTIAL_BYTES_MAX} bytes")
+        raise InvalidRequest(f"credential too long: the limit is {_CREDENTIAL_BYTES_MAX} bytes")
     patterns = (*account.read, *account.write, *account.admin)
     if len(patterns) > GRANTS_MAX:
-        raise LimitReached(f"a user may have at most {GRANTS_MAX} bucket patterns, not {len(patterns)}")
+        raise LimitReached(
+            f"too many bucket patterns: got {len(patterns)}, the limit is {GRANTS_MAX} per user"
+        )
     for pattern in patterns:
         if not 1 <= len(pattern) <= 255:
-            raise InvalidRequest(f"a bucket pattern must be 1 to 255 bytes, not {len(pattern)}")
+            raise InvalidRequest(f"invalid bucket pattern: expected 1 to 255 bytes, got {len(pattern)}")
     for name in _LIMITS:
         check_limit(name, getattr(account, name) or None)
 
@@ -187,7 +189,7 @@ class UserRegistry:
         check_account(account)
         if known is None and len(self._accounts) >= USERS_MAX:
             raise LimitReached(
-                f"the limit of {USERS_MAX} users, including removed ones, is reached; no more can be added"
+                f"cannot add a user: the limit of {USERS_MAX} users, including removed ones, is reached"
             )
         return self._store(account, FieldTimestamps.whole(account.stamp, begins_incarnation=True))
 

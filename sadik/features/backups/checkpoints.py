@@ -140,7 +140,7 @@ class Checkpoints:
             StorageError: The log cannot be synced or read.
         """
         if part not in self._parts:
-            raise InvalidRequest(f"unknown log {part[:64]!r}: a node's logs are {' and '.join(self._parts)}")
+            raise InvalidRequest(f"unknown log {part[:64]!r}; available: {', '.join(self._parts)}")
         conversions = self._conversions()
         engine, sync = self._parts[part]
         name = self._entropy.random_bytes(8).hex()
@@ -188,7 +188,7 @@ class Checkpoints:
                 try:
                     self._list_files(pinned, *result, {BIRTH: encode_identity(record)})
                 except OSError as error:
-                    raise StorageError(f"this node's files cannot be read: {error}") from error
+                    raise StorageError(f"cannot read this node's files: {error}") from error
         return pinned.document(checkpoint)
 
     async def _pin_log(self, part: str, engine: LogEngine, sync: SyncService) -> _PinnedCheckpoint:
@@ -198,13 +198,13 @@ class Checkpoints:
         try:
             while not checkpoint.is_durable:
                 if engine.refuses_writes:
-                    raise StorageFailed("this node's disk has failed, and cannot be backed up")
+                    raise StorageFailed("cannot back up this node: its disk has failed")
                 sync.sync_soon()
                 await asyncio.sleep(_POLL_S)
             self._list_files(pinned, checkpoint.manifest(), checkpoint.files(), {})
         except OSError as error:
             checkpoint.release()
-            raise StorageError(f"this node's files cannot be read: {error}") from error
+            raise StorageError(f"cannot read this node's files: {error}") from error
         except BaseException:
             checkpoint.release()
             raise
@@ -266,7 +266,7 @@ class Checkpoints:
         pinned = self._pinned.get(name)
         if pinned is None or pinned.lost:
             reason = pinned.lost if pinned is not None else "it was released, or the node has restarted"
-            raise Unavailable(f"the checkpoint cannot be copied any more: {reason}")
+            raise Unavailable(f"the checkpoint is no longer available: {reason}")
         return pinned
 
     def _read_file(self, path: str) -> bytes:

@@ -31,7 +31,7 @@ class BackedUpKeys(Packed, frozen=True):
 
     def __post_init__(self) -> None:
         if len(self.digests) != DIGEST_BYTES * len(self.stamps):
-            raise ValueError("each digest needs one timestamp")
+            raise ValueError("the numbers of digests and timestamps do not match")
 
 
 class NewerKeys:

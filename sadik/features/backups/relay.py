@@ -105,7 +105,10 @@ class BackupRelay:
         except InvalidRequest as error:
             if f"no request of kind {Kind.BACKUP}" not in str(error):
                 raise
-            raise InvalidRequest(f"node {process} has an older version, or does not serve HTTP") from None
+            raise InvalidRequest(
+                f"node {process} does not support backup requests: it runs an older version or has HTTP "
+                "disabled"
+            ) from None
 
     async def _answer(self, sender: NodeId, request: BackupRequest) -> bytes:
         match request.step:

@@ -466,8 +466,8 @@ class Evictor(BackgroundWorker):
         else:
             self._tombstones.count_evicted(bucket, keys)
             log.warning(
-                "cache %s was flushed, because it is full of tombstones that cannot be "
-                "purged until all nodes confirm them",
+                "flushed cache %s: it was full of tombstones that cannot be purged until all nodes "
+                "acknowledge them",
                 repr(bucket.name)[1:],
             )
         finally:

@@ -75,11 +75,11 @@ class Exclusions:
         core = self._core
         if self.absent() != exclusion.node or not core.exchange.is_complete:
             raise Unavailable(
-                f"node {core.id} cannot exclude node {exclusion.node}: it is not the only "
-                "node that is down, or data is being repaired"
+                f"node {core.id} cannot exclude node {exclusion.node}: the set of down nodes differs or a "
+                "repair is in progress"
             )
         if any(node_of(target) != exclusion.node for target in core.hints.waiting):
-            raise Unavailable(f"node {core.id} has hints to deliver")
+            raise Unavailable(f"node {core.id} still has hints to deliver")
         exchange, number = core.exchange, core.batches.view.number
         if number != self._checked_view:
             self._checked_view, self._earlier_round = number, exchange.rounds_begun
@@ -110,8 +110,7 @@ class Exclusions:
         self.drop_copies(list(exclusion.buckets))
         self._store(Exclusion(NodeId(""), exclusion.stamp, ()))
         log.warning(
-            "the other nodes evicted keys while this node was unreachable, so its caches are "
-            "refilled from them"
+            "other nodes evicted keys while this node was unreachable; refilling its caches from the replicas"
         )
 
     def _store(self, exclusion: Exclusion) -> int:

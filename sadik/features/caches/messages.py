@@ -33,7 +33,7 @@ class DeleteKeys(Packed, frozen=True, tag=0):
         prefix = bytes((len(self.bucket),)) + self.bucket
         for _, name, _ in self.items:
             if not name.startswith(prefix) or key_bytes(name) != len(name):
-                raise ValueError("a tombstone's record name is not a key of the bucket")
+                raise ValueError("a tombstone's key does not belong to the bucket")
 
 
 class Exclusion(Packed, frozen=True, tag=6):
@@ -80,7 +80,7 @@ class AccessReport(Packed, frozen=True, tag=4):
 
     def __post_init__(self) -> None:
         if len(self.digests) % DIGEST_BYTES:
-            raise ValueError(f"each digest must have {DIGEST_BYTES} bytes")
+            raise ValueError(f"invalid digest list: its length is not a multiple of {DIGEST_BYTES} bytes")
 
 
 class EvictionHistory(Packed, frozen=True, tag=5):

@@ -284,7 +284,7 @@ class EvictionProtocol(Feature):
             stored = self._core.store.sets([item[0] for item in items])
             items = [item for index, item in enumerate(items) if not versions.is_dead(stored[index] or b"")]
         if not items:
-            raise Unavailable(f"node {self._me} cannot evict any of these keys")
+            raise Unavailable(f"node {self._me} cannot evict any of the selected keys")
         # Several replicas may have nominated a key.
         items = [item for item in items if item[0] not in self.tombstones.awaiting_purge]
         await self.delete_keys(bucket, items, purges=can_purge, is_conditional=True)
@@ -423,7 +423,7 @@ class EvictionProtocol(Feature):
         """Merge another node's tombstones, and remove the elements of the deleted collections."""
         bucket = self._buckets.for_merge(request.bucket)
         if evicts_only_volatile(bucket.properties) and is_taken_over(self._core, peer, bucket, request.items):
-            raise Unavailable(f"node {peer} no longer coordinates these keys")
+            raise Unavailable(f"node {peer} is no longer the coordinator of the evicted keys")
         if len(self.tombstones.store(bucket, request.items)) < len(request.items):
             raise Unavailable(f"node {self._me} rejected some tombstones of evicted keys")
         self.on_remote_delete(peer, request)
@@ -508,7 +508,7 @@ class EvictionProtocol(Feature):
         ]
         if replaceable := [name for name in stale if self._can_refill(self._buckets.get(name))]:
             self.exclusions.drop_copies(replaceable)
-            log.warning("this node has started on an old copy of its disk, so its caches are refilled")
+            log.warning("this node started from an outdated copy of its data directory; refilling its caches")
         self._from_disk = {name: True for name in stale if name not in replaceable}
         if not any(self._core.routing.effective_n(name) > 1 for name in self._from_disk):
             self._persist_timestamp(_PREPARED, history.stamp)

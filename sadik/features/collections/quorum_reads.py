@@ -413,7 +413,7 @@ class CollectionReader(Feature):
             if part.cleared_at > collection.cleared_at:
                 return False
             if part.taken < 1:
-                raise ProtocolError(f"node {node} replied without comparing any part of the collection")
+                raise ProtocolError(f"node {node} sent an empty reply to a collection comparison")
             stale = self._merge(node, hashed_key, local, part.items)
             if stale and is_primary:
                 payload = encode_items(stale, READ_REPAIR)
@@ -486,7 +486,9 @@ class CollectionReader(Feature):
             element_print = request.fingerprints[at : at + _FINGERPRINT_BYTES]
             part = int.from_bytes(element_print[:8], "big") >> (64 - request.bits)
             if part not in remote_prints:
-                raise ProtocolError("the request has fingerprints of elements outside the listed parts")
+                raise ProtocolError(
+                    "the request has fingerprints outside the requested parts of the collection"
+                )
             remote_prints[part].add(element_print)
         items: list[tuple[bytes, bytes, bytes]] = []
         size = taken = 0

@@ -403,7 +403,9 @@ class StrongBucket:
 
     def _check_partitions(self, partitions: Collection[int]) -> None:
         if not partitions or not 0 <= min(partitions) <= max(partitions) < len(self.roles):
-            raise ProtocolError(f"partitions must be 0 to {len(self.roles) - 1}")
+            raise ProtocolError(
+                f"invalid partition list: expected one or more numbers from 0 to {len(self.roles) - 1}"
+            )
 
     def _promise(self, partitions: Sequence[int], ballot: Ballot) -> None:
         """Promise to accept no writes under a lower ballot, and give up the roles held under one."""
@@ -552,7 +554,7 @@ class StrongBucket:
         try:
             await election.run()
         except SadikError as error:
-            log.info("a leader election in strongly consistent bucket %r has failed: %s", self.name, error)
+            log.info("leader election failed in strongly consistent bucket %r: %s", self.name, error)
         finally:
             self.elections.remove(election)
             if not_won := [

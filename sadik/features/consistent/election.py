@@ -370,8 +370,8 @@ class Election:
         if empty := [partition for partition, base in bases.items() if base == NO_POSITION]:
             self._hard_state.note_loss(empty, is_total=True)
             log.warning(
-                "%d partitions of strongly consistent bucket %r have lost all of their "
-                "copies, and begin empty",
+                "%d partitions of strongly consistent bucket %r have lost all of their copies and will "
+                "start empty",
                 *(len(empty), name),
             )
         if others := bases.keys() - empty:

@@ -55,7 +55,7 @@ def check_entry(sizes: Sequence[int]) -> None:
     """
     if sum(sizes) - max(sizes, default=0) > ENTRY_BYTES_MAX:
         raise LimitReached(
-            f"an atomic write in a strongly consistent bucket must be at most {ENTRY_BYTES_MAX} bytes"
+            f"atomic write too large: the limit in a strongly consistent bucket is {ENTRY_BYTES_MAX} bytes"
         )
 
 

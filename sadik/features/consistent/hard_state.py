@@ -402,9 +402,7 @@ class HardState:
             raise self.store.memory.error()
         as_replacements(batch, self.bucket.space, TIMESTAMP_LIMIT)
         if batch.status.count(replica.MERGED) < batch.count:
-            raise ProtocolError(
-                "a replicated write of a strongly consistent bucket holds an invalid version set"
-            )
+            raise ProtocolError("invalid version set in a replicated write to a strongly consistent bucket")
         return batch
 
 

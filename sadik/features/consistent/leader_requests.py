@@ -187,8 +187,8 @@ class LeaderRequests:
         bucket.mark_unverified(bucket.hard_state.partition_of(digest))
         if term is not None and not term.is_open:
             raise Misrouted(
-                "the partition's leader cannot read a record, and is fetching it from "
-                "another replica; nothing was done"
+                "the partition leader is repairing an unreadable record from another replica; nothing was "
+                "done"
             )
 
     # Whole collections, and whole buckets.
@@ -229,7 +229,7 @@ class LeaderRequests:
         except SadikError as error:
             why = str(error).rpartition("; ")[0] or str(error)
             raise Unavailable(
-                f"{why}; a part of the flush may have been applied", maybe_applied=True
+                f"{why}; part of the flush may have been applied", maybe_applied=True
             ) from error
 
     async def restore(self, name: bytes, partition: int, pieces: list[restoring.Piece]) -> int:
@@ -274,7 +274,7 @@ class LeaderRequests:
     ) -> LeaderReply:
         """Execute a request and have it confirmed if this node leads, or else forward it."""
         if (bucket := self._buckets.get(request.bucket)) is None:
-            raise Unavailable("the bucket has just become eventually consistent; nothing was done")
+            raise Unavailable("the bucket is no longer strongly consistent; nothing was done")
         route = bucket.routes(is_forwarded=is_forwarded)[request.partition]
         if route is None:
             raise no_leader(bucket, request.partition)
@@ -304,12 +304,12 @@ class LeaderRequests:
         request: LeaderRequest = decoded(payload, LeaderRequest)  # type: ignore[arg-type]
         if request.bucket not in self._buckets:
             raise Misrouted(
-                "the node does not know yet that the bucket is strongly consistent; nothing was done"
+                "the node has not yet learned that the bucket is strongly consistent; nothing was done"
             )
         if isinstance(request, Clear) and self._is_stale(peer):
             raise Misrouted("the node was paused; nothing was done")
         if request.partition >= len(self._buckets[request.bucket].roles):
-            raise InvalidRequest(f"there is no partition {request.partition}")
+            raise InvalidRequest(f"partition {request.partition} does not exist")
         deadline_ns = self._now_ns() + request.timeout_ms * 1_000_000
         return encode(await self._run_or_forward(request, deadline_ns, is_forwarded=True))
 
@@ -378,8 +378,8 @@ class LeaderRequests:
                 size += len(name) + len(stored)
             if size > self._store.read_bytes_max:
                 raise LimitReached(
-                    f"the collection takes more than {self._store.read_bytes_max} bytes, too much to "
-                    "send to another node; give the keys of this command the same {tag}"
+                    "the collection is too large to send to another node (more than "
+                    f"{self._store.read_bytes_max} bytes); give the keys of this command the same {{tag}}"
                 )
             after = page[-1].digest
         return items

@@ -48,7 +48,7 @@ def no_leader(bucket: StrongBucket, partition: int) -> Unavailable:
     """Return the error for a request on a partition that currently has no reachable leader."""
     if (shortage := _missing_majority_error(bucket, partition)) is not None:
         return shortage
-    text = f"partition {partition} of the strongly consistent bucket has no leader now"
+    text = f"partition {partition} of the strongly consistent bucket currently has no leader"
     # Without an intact copy, the election waits for all members, even those that hold no data.
     if bucket.hard_state.conditions[partition] != INTACT and (
         down := [node for node in sorted(bucket.members()) if not bucket.is_up(node)]

@@ -332,6 +332,6 @@ class StrongService(Feature):
         if not isinstance(message, Poll | Join | Compare | NoLeader):
             session.end("the session has ended")
         elif message.bucket not in self.buckets or not self._is_running or self._is_unverified():
-            raise Unavailable(f"node {self._me} is not serving this strongly consistent bucket now")
+            raise Unavailable(f"node {self._me} is not currently serving this strongly consistent bucket")
         else:
             self.buckets[message.bucket].on_new(session, message)

@@ -128,7 +128,7 @@ class ConversionDriver:
             await self.complete(name, conversion)
         except SadikError as error:
             text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the conversion resumes"
-            raise Unavailable(f"{text}, which happens automatically", maybe_applied=True) from error
+            raise Unavailable(f"{text} automatically", maybe_applied=True) from error
 
     async def _run_to_commit_point(self, name: bytes, target: bytes, named: tuple[str, ...]) -> Conversion:
         """Bring a conversion to its commit point, after which it can no longer be cancelled."""
@@ -196,7 +196,7 @@ class ConversionDriver:
                 # The replies also bring any flush that this node has not learned of yet.
                 await self.announce(name)
                 if source_of(self._buckets, name).flushed_at != flushed_at:
-                    raise _Outdated("the bucket was flushed during each attempt") from error
+                    raise _Outdated("the bucket was flushed during every conversion attempt") from error
             raise
 
     async def _pause_empty(self, name: bytes, conversion: Conversion) -> Conversion:
@@ -206,7 +206,7 @@ class ConversionDriver:
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
         replies = await self._propose_phase(name, conversion)
         if conversion.target and any(reply.has_records for reply in replies.values()):
-            raise _Outdated("the empty bucket received its first keys during the conversion")
+            raise _Outdated("the bucket was written to during the conversion and is no longer empty")
         bucket, uncopied = self._buckets.get(name), conversion.uncopied
         if conversion.target and conversion.absent:
             uncopied = uncopied.extended(bucket.generation, bucket.flushed_at, conversion.absent)
@@ -295,7 +295,7 @@ class ConversionDriver:
         if shortages := bucket_shortages(
             view, usages, self._buckets.get(name).properties, target, is_copy=True
         ):
-            raise LimitReached(f"for a copy of the bucket, {shortages[0]}")
+            raise LimitReached(f"cannot copy the bucket: {shortages[0]}")
 
     async def cancel_orphan(self, name: bytes, conversion: Conversion) -> None:
         """Cancel a copy whose driver is down, on a node that has staged no part of it.
@@ -391,7 +391,9 @@ class ConversionDriver:
         members = self._members.present().difference(but) | {self._me}
         if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
             advice = absence_advice(down, self._members.view.layout.names)
-            raise Unavailable(f"all nodes must take part, and {', '.join(down)} cannot be reached: {advice}")
+            raise Unavailable(
+                f"conversion requires all nodes, but {', '.join(down)} cannot be reached: {advice}"
+            )
         return members
 
     def _check_unchanged(self, name: bytes, conversion: Conversion) -> None:
@@ -422,4 +424,4 @@ class ConversionDriver:
         try:
             await self._pauses.sync_metadata(name, nodes)
         except Unavailable as error:
-            log.info("cannot announce a conversion's phase to all nodes, so gossip will spread it: %s", error)
+            log.info("cannot announce the conversion phase to all nodes; relying on gossip: %s", error)

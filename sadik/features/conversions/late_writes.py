@@ -64,7 +64,7 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
         # A further write by the same actor would supersede the records that have left the data log.
         core.store.redraw_actor()
         log.warning(
-            "%d records missed a conversion, and are being moved to bucket %s", count, repr(target.name)[1:]
+            "moving %d records that were missed by a conversion to bucket %s", count, repr(target.name)[1:]
         )
 
 

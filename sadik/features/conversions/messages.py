@@ -60,7 +60,7 @@ class Records(Packed, frozen=True, tag=1):
 
     def __post_init__(self) -> None:
         if len(self.removed) % DIGEST_BYTES:
-            raise ValueError(f"each digest must have {DIGEST_BYTES} bytes")
+            raise ValueError(f"invalid digest list: its length is not a multiple of {DIGEST_BYTES} bytes")
 
 
 class Check(Packed, frozen=True, tag=2):
@@ -71,7 +71,7 @@ class Check(Packed, frozen=True, tag=2):
 
     def __post_init__(self) -> None:
         if len(self.digests) % DIGEST_BYTES or len(self.digests) != 2 * len(self.fingerprints):
-            raise ValueError("each digest needs one fingerprint")
+            raise ValueError("the numbers of digests and fingerprints do not match")
 
 
 class Fetch(Packed, frozen=True, tag=3):
@@ -89,7 +89,7 @@ class Fetch(Packed, frozen=True, tag=3):
         if any(
             len(after) not in (0, DIGEST_BYTES) or len(last) != DIGEST_BYTES for after, last in self.ranges
         ):
-            raise ValueError(f"each digest must have {DIGEST_BYTES} bytes")
+            raise ValueError(f"invalid range bound: expected a digest of {DIGEST_BYTES} bytes")
 
 
 Order = Step | Records | Check | Fetch

@@ -135,7 +135,7 @@ class ConversionParticipant:
         """Return a request's copy. Raises ``Unavailable`` if it is gone, or the disk has lost data since."""
         copy, engine = self._copies.get(request.bucket), self._store.engine
         if copy is None or copy.timestamp != request.stamp:
-            raise Unavailable(f"node {self._peers.node} has restarted, or has cancelled the conversion")
+            raise Unavailable(f"node {self._peers.node} has restarted or cancelled the conversion")
         if engine.losses != copy.losses or engine.in_doubt:
             raise Unavailable(f"node {self._peers.node} has lost data that is not repaired yet")
         return copy
@@ -177,7 +177,7 @@ class ConversionParticipant:
 
     def _check_layout(self, step: Step) -> None:
         if self._view().layout.mark != step.layout:
-            raise Unavailable("the layout has changed during the copy")
+            raise Unavailable("the layout changed during the copy")
 
     def _stage(self, name: bytes, timestamp: int) -> int:
         """Begin a copy; returns the engine's ticket."""
@@ -221,7 +221,7 @@ class ConversionParticipant:
         is_current = not partitions or await self._strong.wait_until_current(name, partitions)
         await copy.sender.catch_up(is_last=True)
         if not is_current or (partitions and not self._strong.is_intact(name, partitions)):
-            raise Unavailable(f"node {self._peers.node} lacks writes to the strongly consistent bucket")
+            raise Unavailable(f"node {self._peers.node} is missing writes to the strongly consistent bucket")
 
     # The staged copy.
 
@@ -230,7 +230,7 @@ class ConversionParticipant:
         store, batch, timestamp = self._store, None, 0
         if records.packet:
             if store.memory.is_full:
-                raise LimitReached(f"node {self._peers.node} has no memory for the copy of the bucket")
+                raise LimitReached(f"node {self._peers.node} does not have enough memory to copy the bucket")
             batch = packets.decode_sets([records.packet])[0]
             # Eventually consistent replicas would never repair or rebalance a record with a future timestamp.
             is_bound = copy.source.is_strong and not copy.target.is_strong
@@ -244,7 +244,7 @@ class ConversionParticipant:
                     "use `sadik export` and `sadik import`"
                 )
             if batch.status.count(replica.MERGED, 0, batch.count) < batch.count:
-                raise ProtocolError("a page of a conversion holds an invalid version set")
+                raise ProtocolError("invalid version set in the records copied for a conversion")
         _store_staged(store, copy.target, batch, pages.split_digests(records.removed), timestamp)
         return ConvertReply(stamp=timestamp)
 

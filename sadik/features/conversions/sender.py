@@ -236,7 +236,7 @@ class CopySender:
         while fetch.ranges:
             reply = await self._call(node, fetch)
             if reply.last and reply.last <= fetch.ranges[0][0]:
-                raise ProtocolError("a page fetched for a conversion does not advance past the previous one")
+                raise ProtocolError("invalid page of records in a conversion: the cursor did not advance")
             if reply.packet:
                 batch = packets.decode_sets([reply.packet])[0]
                 self._store.merge(batch)

@@ -133,7 +133,7 @@ class Conversions(Feature):
         task = self._spawn(name, self._driver.begin(name, encoded, named))
         await asyncio.wait([task])
         if task.cancelled():
-            raise Unavailable("another node has changed the bucket at the same time", maybe_applied=True)
+            raise Unavailable("the bucket was changed concurrently by another node", maybe_applied=True)
         task.result()
 
     async def cancel(self, name: bytes) -> bool:
@@ -155,7 +155,7 @@ class Conversions(Feature):
         """Handle an operator's CANCEL step, as the driver."""
         conversion = self._buckets.get(name).conversion
         if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
-            raise InvalidRequest("the keys are copied already, so the conversion cannot be cancelled")
+            raise InvalidRequest("cannot cancel the conversion: the copy phase has already finished")
         self._buckets.convert(name, conversion.cancelled())
 
     async def wait_for_rebalancing(self) -> None:
@@ -230,7 +230,7 @@ class Conversions(Feature):
         if task.cancelled() or (error := task.exception()) is None:
             return
         if not isinstance(error, SadikError):
-            log.error("the conversion of bucket %r has failed", name, exc_info=error)
+            log.error("conversion of bucket %r failed", name, exc_info=error)
         reason = str(error).partition(";")[0]
         if self._buckets.get(name).is_converting and reason != self.waits.get(name):
             self.waits[name] = reason

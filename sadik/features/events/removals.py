@@ -197,7 +197,7 @@ class RemovalAnnouncer(Feature):
                 for event in decoded(frame.payload, AnnouncedEvents).events:
                     self.note(node, event)
             except ProtocolError as error:
-                log.warning("node %s sent a malformed report of events: %s", node, error)
+                log.warning("node %s sent a malformed keyspace event report: %s", node, error)
 
     # Removals that are not announced yet.
 

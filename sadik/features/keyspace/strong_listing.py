@@ -72,11 +72,11 @@ class StrongLister(BucketLister):
             first, hard_state.partition_of(request.stop) + 1
         ):
             if partition >= len(routes):
-                raise ProtocolError(f"partitions must be below {len(routes)}")
+                raise ProtocolError(f"partition out of range: expected a number below {len(routes)}")
             if (route := routes[partition]) is None:
                 raise Unavailable(
-                    f"partition {partition} of the strongly consistent bucket has no leader "
-                    "now; nothing was read"
+                    f"partition {partition} of the strongly consistent bucket currently has no leader; "
+                    "nothing was read"
                 )
             if isinstance(route, Term):
                 terms[route] = None

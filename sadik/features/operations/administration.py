@@ -193,7 +193,7 @@ class Administration:
         """Return the placement that a change asks for. Without a name, keep the staged or current one."""
         name, vnodes, state = change.get("placement"), change.get("vnodes"), self._members.state
         if name is None and vnodes is None:
-            raise InvalidRequest("a change of the placement needs 'placement' or 'vnodes'")
+            raise InvalidRequest("a placement change requires 'placement' or 'vnodes'")
         if name is None:
             name = changed_placement(state.layout, state.staged).name
         return Placement.chosen(name, vnodes)
@@ -240,11 +240,11 @@ class Administration:
         plan = await self._plan()
         if version != plan.version:
             raise InvalidRequest(
-                f"version {version} was planned, and the next is {plan.version}: look at the plan again"
+                f"stale plan: expected layout version {plan.version}, got {version}; review the plan again"
             )
         if plan_name not in ("", plan.name):
             raise InvalidRequest(
-                f"the plan has changed since {plan_name}: it is {plan.name} now; look at it again"
+                f"the plan has changed from {plan_name} to {plan.name}; review the plan again"
             )
         if plan.changes and (in_flight := await self._in_flight()):
             raise InvalidRequest(f"{in_flight}. Commit after it has finished")
@@ -381,12 +381,12 @@ class Administration:
         """Raise ``InvalidRequest`` if this process may not leave the cluster yet."""
         layout, node = self._members.state.layout, node_of(self._members.me)
         if node in layout.names:
-            raise InvalidRequest(f"node {node} is in the layout: plan its leave and commit that first")
+            raise InvalidRequest(f"node {node} is still in the layout: plan and commit its leave first")
         if node in layout.all_nodes:
-            raise InvalidRequest(f"the data of node {node} is still being copied to others")
+            raise InvalidRequest(f"the data of node {node} is still being copied to other nodes")
         if hint_count := self._hints.statistics().present:
             raise InvalidRequest(
-                f"node {node} still stores {hint_count} hints for other nodes: wait for `sadik hints --wait`"
+                f"node {node} still stores {hint_count} hints for other nodes: run `sadik hints --wait`"
             )
 
     async def _plan(self) -> LayoutPlan:
@@ -474,7 +474,7 @@ class Administration:
             InvalidRequest: There is no such partition.
         """
         if partition is not None and not 0 <= partition < self._members.view.layout.partitions:
-            raise InvalidRequest(f"there is no partition {partition}")
+            raise InvalidRequest(f"partition {partition} does not exist")
         self._exchange.repair(partition)
         return self.repair_status()
 

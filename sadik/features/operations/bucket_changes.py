@@ -128,7 +128,7 @@ class BucketChanges(PropertyChanges):
         if n != before.n and self._members.view.layout.is_settled:
             usages, after = await self._usages_of(name), msgspec.structs.replace(before, n=n)
             if shortages := bucket_shortages(self._members.view, usages, before, after, is_copy=False):
-                raise LimitReached(f"for n={n}, {shortages[0]}; {NOTHING_DONE}")
+                raise LimitReached(f"cannot set n={n}: {shortages[0]}; {NOTHING_DONE}")
         return await super()._resize(bucket, n)
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
@@ -137,7 +137,7 @@ class BucketChanges(PropertyChanges):
         if known.is_converting:
             raise being_converted(bucket)
         if _needs_conversion(known.properties, change.properties):
-            raise Unavailable(f"bucket {repr(bucket)[1:]} was converted meanwhile; try again")
+            raise Unavailable(f"bucket {repr(bucket)[1:]} was converted concurrently; try again")
         await super()._store_change(bucket, change)
 
     async def remove(self, bucket: bytes) -> bool:
@@ -154,7 +154,7 @@ class BucketChanges(PropertyChanges):
             return True
         if any(resized.bucket == bucket for resized in self._members.view.layout.resized):
             raise InvalidRequest(
-                f"the bucket is being rebalanced to n={known.properties.n}: wait until that is done"
+                f"the bucket is being rebalanced to n={known.properties.n}: wait for rebalancing to finish"
             )
         self._check_conversion(bucket, removes=True)
         await self._conversions.run(bucket, None)
@@ -180,7 +180,7 @@ class BucketChanges(PropertyChanges):
         refuse_spare(bucket)
         self._conversions.check(bucket, removes=removes)
         if becomes_strong and sum(other.is_strong for other in self._buckets.by_name.values()) >= BUCKETS_MAX:
-            raise LimitReached(f"a cluster has at most {BUCKETS_MAX} strongly consistent buckets")
+            raise LimitReached(f"too many strongly consistent buckets: the limit is {BUCKETS_MAX}")
 
 
 def _needs_conversion(before: BucketProperties, after: BucketProperties) -> bool:

@@ -376,10 +376,10 @@ def check_gossiped(entry: GossipedBucket) -> None:
     """Raise ``InvalidRequest`` or a decoding error for gossiped metadata that no valid node can send."""
     check_properties(with_updates(entry.properties, entry.updates))
     if not 1 <= len(entry.name) <= 255:
-        raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(entry.name)}")
+        raise InvalidRequest(f"invalid bucket name: expected 1 to 255 bytes, got {len(entry.name)}")
     for number in (entry.flushed_at, entry.stamp, entry.resized):
         if not 0 <= number < 1 << 64:
-            raise InvalidRequest(f"timestamps and layout marks must be uint64, not {number}")
+            raise InvalidRequest(f"invalid bucket timestamp or layout id: expected a uint64, got {number}")
     if entry.conversion is not None and (target := entry.conversion.properties) is not None:
         check_properties(target)
 

@@ -71,7 +71,7 @@ class BucketCatalog:
         bucket = self.by_name.get(name)
         if bucket is None:
             if not 1 <= len(name) <= 255:
-                raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(name)}")
+                raise InvalidRequest(f"invalid bucket name: expected 1 to 255 bytes, got {len(name)}")
             # Do not cache it: reading many buckets that do not exist must not grow the memory.
             bucket = self._make(name, 0, 0, self.initial_properties(name), stored=False)
             if bucket.properties is not DEFAULTS:

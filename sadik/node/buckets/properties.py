@@ -123,7 +123,7 @@ def check_properties(properties: BucketProperties) -> None:
     for name in ("requests_per_second", "bytes_max"):
         check_limit(name, getattr(properties, name))
     if isinstance(properties.partition, int) and not 0 <= properties.partition < 1 << 16:
-        raise InvalidRequest(f"partition must be the number of a partition, not {properties.partition}")
+        raise InvalidRequest(f"partition must be a valid partition number, not {properties.partition}")
     if isinstance(properties.home, str) and not LABEL.fullmatch(properties.home):
         raise InvalidRequest(f"home must be the name of one site, not {properties.home[:80]!r}")
     if isinstance(properties.resolver, str) and not 1 <= len(properties.resolver) <= _NAME_CHARACTERS_MAX:

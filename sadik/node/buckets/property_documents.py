@@ -44,7 +44,7 @@ def decode_changes(body: bytes) -> dict[str, Any]:
 def with_changes(known: BucketProperties, changes: Mapping[str, Any]) -> BucketProperties:
     """Return properties with the values of a ``decode_changes`` document. Raises ``InvalidRequest``."""
     if changes.get("partition") is not None and not changes.get("together", known.together):
-        raise InvalidRequest("the property partition requires the property together")
+        raise InvalidRequest("the 'partition' property requires the 'together' property")
     return decode_properties(msgspec.json.encode({**properties_document(known), **changes}))
 
 

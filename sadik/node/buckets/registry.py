@@ -143,7 +143,7 @@ class BucketRegistry(BucketCatalog):
                 self.by_name[bucket.name] = bucket
         except StorageError as error:
             log.warning(
-                "cannot redo a flush that was lost in a power failure, so flushed keys are visible: %s", error
+                "cannot replay a flush lost in a power failure; flushed keys remain visible: %s", error
             )
         else:
             orphans = set()
@@ -200,7 +200,7 @@ class BucketRegistry(BucketCatalog):
         """
         bucket = self.for_merge(name)
         if bucket.is_strong:
-            raise InvalidRequest("the bucket has just become strongly consistent; flush it again")
+            raise InvalidRequest("the bucket became strongly consistent during the flush; retry the flush")
         before = copy(bucket)
         bucket.flushed_at = max(bucket.flushed_at, timestamp)
         bucket.space = self.next_space()

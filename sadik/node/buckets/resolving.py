@@ -70,7 +70,7 @@ class Resolvers:
         if name not in self._logged:
             # Each read of the key fails again, so only the first failure is logged.
             self._logged.add(name)
-            log.warning("siblings cannot be resolved: %s", reason, exc_info=cause)
+            log.warning("cannot resolve siblings: %s", reason, exc_info=cause)
         return InvalidRequest(
             f"node {self.node} cannot resolve the siblings of this key: {reason}; "
             "SADIK.GET shows them, and SET replaces them"

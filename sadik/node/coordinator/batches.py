@@ -226,7 +226,7 @@ class BatchCoordinator:
         if mark != own_mark:
             self.on_layout_mismatch(node)
         if mark > own_mark:
-            raise Misrouted(f"node {self.node} does not know the newest layout yet; nothing was done")
+            raise Misrouted(f"node {self.node} has not received the latest layout yet; nothing was done")
 
     def on_link_down(self, node: NodeId, reason: str) -> None:
         """Abandon the outstanding requests to a disconnected node. It may still have received them."""

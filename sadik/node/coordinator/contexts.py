@@ -74,7 +74,9 @@ class Contexts:
         ):
             # An older Sadik version converted the bucket by rewriting its values with new dots, so this
             # context would supersede none of them.
-            raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
+            raise InvalidContext(
+                "stale context: it predates the conversion of the bucket; read the key again"
+            )
         if flushed_at > record.flushed_at and is_flush(flushed_at):
             record.flushed_at = flushed_at
         # A context that is ahead of this replica may come from an unreachable member. The mark keeps the

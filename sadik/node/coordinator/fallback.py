@@ -206,7 +206,7 @@ class FallbackCoordinator(DotSource):
                 # The current replicas have the version sets, and anti-entropy brings them to the hints'
                 # owner.
                 log.warning(
-                    "%d hints for %s are dropped with their keys; anti-entropy will repair that node: %s",
+                    "dropped %d hints for node %s; anti-entropy will repair that node: %s",
                     len(indices),
                     owner,
                     error,

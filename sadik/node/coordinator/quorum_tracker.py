@@ -390,7 +390,7 @@ class QuorumTracker:
         pending, node, count = request.pending, request.node, len(request.index) // 4
         if len(payload) != count:
             log.warning(
-                "node %s acknowledged %d version sets with a malformed reply of %d statuses",
+                "node %s sent a malformed write acknowledgement: expected %d statuses, got %d",
                 node,
                 count,
                 len(payload),

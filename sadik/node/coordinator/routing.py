@@ -432,7 +432,7 @@ class Routing:
         for name in ("r", "w", "pr", "pw"):
             asked = getattr(options, name)
             if isinstance(asked, int) and asked > effective:
-                raise InvalidRequest(f"{name}={asked} is more than the {effective} replica(s) of this bucket")
+                raise InvalidRequest(f"{name}={asked} exceeds the bucket's replica count ({effective})")
 
     def effective_n(self, bucket: bytes) -> int:
         """Return the number of replicas that each key of a bucket has: min(N, nodes in the layout)."""

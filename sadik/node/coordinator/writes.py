@@ -27,7 +27,7 @@ def is_delete(batch: columns.Batch, index: int) -> bool:
 
 def check_payload(payload: bytes | None, bytes_max: int) -> None:
     if payload is not None and len(payload) > bytes_max:
-        raise LimitReached(f"the value has {len(payload)} bytes; the limit is {bytes_max}")
+        raise LimitReached(f"value too large: {len(payload)} bytes; the limit is {bytes_max}")
 
 
 def check_version_set(stored: bytes, bytes_max: int, siblings_max: int) -> None:
@@ -36,8 +36,8 @@ def check_version_set(stored: bytes, bytes_max: int, siblings_max: int) -> None:
     The kernel itself enforces the hard limit ``SIBLINGS_MAX``.
     """
     if len(stored) > bytes_max:
-        raise LimitReached(f"the values of this key would take more than {bytes_max} bytes")
+        raise LimitReached(f"the total size of this key's values would be more than {bytes_max} bytes")
     if siblings_max < versions.SIBLINGS_MAX and len(versions.decode(stored)[1]) > siblings_max:
         raise LimitReached(
-            f"more than {siblings_max} siblings would remain; read the key and write with its context"
+            f"the key would have more than {siblings_max} siblings; read the key and write with its context"
         )

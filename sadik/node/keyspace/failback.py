@@ -70,7 +70,8 @@ class Failback(BackgroundWorker):
                     failures = failures + 1 if any(errors) else 0
                 if any(errors):
                     log.warning(
-                        "failback failed, so another site keeps serving this site's keys: %s", max(errors)
+                        "failback failed; the fallback site continues to serve this site's keys: %s",
+                        max(errors),
                     )
                     await asyncio.sleep(_RETRIES.after(failures) / 1000)
             self._wake.clear()

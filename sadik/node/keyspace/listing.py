@@ -398,7 +398,7 @@ class BucketLister:
 
     async def _answer(self, sender: NodeId, request: ScanRequest) -> ScanReply:
         if len(request.after) not in (0, DIGEST_BYTES) or len(request.stop) != DIGEST_BYTES:
-            raise ProtocolError("invalid scan request: its range of digests is malformed")
+            raise ProtocolError("invalid scan request: malformed digest range")
         if request.count < 1:
             raise ProtocolError(f"invalid scan request: count must be at least 1, not {request.count}")
         found, last, gaps = await self._list_local(request)
@@ -452,7 +452,9 @@ def position_in(bucket: Bucket, cursor: int) -> int:
     if cursor < 0 or position >= 1 << POSITION_BITS:
         raise InvalidRequest("invalid cursor")
     if cursor and rest and bucket.generation:
-        raise InvalidRequest("invalid cursor: the bucket was converted, so start again from 0")
+        raise InvalidRequest(
+            "invalid cursor: the bucket was converted during the scan; restart from cursor 0"
+        )
     return position
 
 

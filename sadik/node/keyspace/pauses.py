@@ -206,7 +206,7 @@ class WritePauses(Feature):
                     await asyncio.sleep(_LEASE_MS / 1000)
                     nodes = self._running()
                 if request.returning and (new := nodes - compared):
-                    raise Unavailable(f"node {min(new)} has returned since anti-entropy began")
+                    raise Unavailable(f"node {min(new)} came back up after anti-entropy started")
                 # The first round drains the clients' requests, and the second the writes that these
                 # forwarded.
                 await self._ask_all(nodes, hold)
@@ -250,7 +250,7 @@ class WritePauses(Feature):
         if request.metadata:
             buckets.merge(request.metadata)
         if request.repairs and not await self._exchange.compare_with_live(_REPAIR_MS):
-            raise Unavailable("it could not complete anti-entropy with all live nodes")
+            raise Unavailable("anti-entropy with the live nodes did not complete")
         is_drained = not request.repairs and await self._hold_or_release(sender, request)
         absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converting else set()
         # Confirm the pause of a conversion only once no write can still be in flight here.
@@ -259,10 +259,10 @@ class WritePauses(Feature):
                 returned := [*filter(self._peers.is_up, absent)]
             ):
                 # A node that gets its link later learns of the pause before it can reach a quorum.
-                raise Unavailable(f"it has a link to node {min(returned)}, which must take part")
+                raise Unavailable(f"node {min(returned)} is reachable and must take part in the conversion")
             await self.before_reply(name)
             if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
-                raise Unavailable("its requests in flight did not finish in time")
+                raise Unavailable("timed out waiting for in-flight requests")
             if conversion.is_switching or not conversion.generation:
                 # The log is ordered, so syncing this record makes all earlier ones durable too.
                 await self._sync.on_disk(buckets.store(bucket))

@@ -115,12 +115,12 @@ class PropertyChanges:
         for site in sites_of(copies):
             if site not in existing:
                 names = ", ".join(sorted(existing - {""})) or "none: start nodes with --zone"
-                raise InvalidRequest(f"no node of the layout is in zone {site}; known zones: {names}")
+                raise InvalidRequest(f"unknown zone {site!r}; known zones: {names}")
         # Count the primaries in the current layout, and in the next one if data is moving.
         if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
             raise InvalidRequest(
-                f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, "
-                "because all of these nodes are joining or leaving"
+                f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, because all eligible "
+                "nodes are joining or leaving"
             )
 
     @asynccontextmanager
@@ -142,7 +142,7 @@ class PropertyChanges:
         changing = {resized.bucket: resized.after for resized in layout.resized}
         if changing.get(name, n) != n:
             raise InvalidRequest(
-                f"n of this bucket is already changing to {changing[name]}: wait until that is done"
+                f"the bucket's n is already changing to {changing[name]}: wait for rebalancing to finish"
             )
         if name in changing or n == bucket.properties.n:
             return False

@@ -106,7 +106,7 @@ class ProofLeader(BackgroundWorker):
             self._members.check_level(levels.ABSENCES, "tombstone purges during an outage", among=nodes)
         self._initial_replies = await self._ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
         if len({cluster, *(reply.cluster for reply in self._initial_replies.values())}) > 1:
-            raise Unavailable("the members have different layouts, members or links")
+            raise Unavailable("nodes disagree on the layout, membership or connectivity")
         # `before` has the members' clocks from before the DRAIN that opens the next proof.
         before = await self._drain()
         await self._step(ProofStep.GIVE_BACK)
@@ -166,7 +166,10 @@ class ProofLeader(BackgroundWorker):
             replies |= await self._ask(requests)
             for node in requests:
                 if replies[node].epoch != self._initial_replies[node].epoch:
-                    raise Unavailable(f"node {node} reports a restart, link change, rebalancing or restore")
+                    raise Unavailable(
+                        f"the state of node {node} changed during the purge (restart, reconnect, rebalancing "
+                        "or restore)"
+                    )
             requests = {node: request for node, request in requests.items() if replies[node].waits}
             if not requests:
                 return replies

@@ -133,7 +133,7 @@ class PartialProofs:
         The test merges the hint into the local version set, and purges the tombstones below ``proven``.
         """
         if not self._has_census:
-            raise Unavailable("a primary has not finished scanning its records")
+            raise Unavailable("a primary replica has not finished scanning its records")
         return bytes(self._is_obsolete(hint, proven) for hint in hints)
 
     def _is_obsolete(self, hint: Item, proven: int) -> bool:

@@ -44,7 +44,7 @@ class RequestOptions:
         """Raise InvalidRequest for numbers out of range. Options also come from other nodes."""
         for number in (self.r, self.w, self.pr, self.pw, self.timeout_ms, self.ttl_ms):
             if isinstance(number, int) and not 0 <= number <= _TTL_MS_MAX:
-                raise InvalidRequest(f"options must be 0 to {_TTL_MS_MAX}, not {number}")
+                raise InvalidRequest(f"option value out of range: expected 0 to {_TTL_MS_MAX}, got {number}")
 
     def over(self, defaults: RequestOptions) -> RequestOptions:
         """Return these options, with each unset quorum taken from ``defaults``."""
@@ -77,7 +77,7 @@ def parse_options(pairs: Iterable[tuple[str, str]]) -> RequestOptions:
         # Truncate first: a client may send a name of megabytes, and no option has over 40 characters.
         lower = name[:40].lower()
         if lower not in _NAMES:
-            raise InvalidRequest(f"unknown option {name[:40]!r}; options are {', '.join(_NAMES)}")
+            raise InvalidRequest(f"unknown option {name[:40]!r}; available: {', '.join(_NAMES)}")
         if lower in values:
             raise InvalidRequest(f"option {lower} is given twice")
         if (by_site := _BY_SITE.get((lower, text[:40].lower()))) is not None:

@@ -217,7 +217,7 @@ class PartitionCleanup:
                 is_stored |= await self._hand_to(node, page, fingerprints, layout)
             except (ProtocolError, Unavailable) as error:
                 failed.add(node)
-                log.info("cannot hand off keys to their new replica, node %s: %s", node, error)
+                log.info("handoff to node %s failed: %s", node, error)
                 if len(self.progress.errors) < ERRORS_KEPT:
                     self.progress.errors.append(f"{node}: {error}")
         return is_stored

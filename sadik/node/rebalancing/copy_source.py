@@ -101,6 +101,6 @@ class CopySource:
         partitions = unpack(request.partitions, 2)
         if not 1 <= len(partitions) <= PARTITIONS_MAX:
             raise ProtocolError(
-                f"a request must name 1 to {PARTITIONS_MAX} partitions, not {len(partitions)}"
+                f"invalid copy request: expected 1 to {PARTITIONS_MAX} partitions, got {len(partitions)}"
             )
         return partition_ranges(partitions, self._bits)

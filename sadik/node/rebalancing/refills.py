@@ -87,5 +87,8 @@ class Refill:
             self._progress.keys_repaired += statuses.count(replica.MERGED)
             self._progress.bytes_sent += len(page.packet)
             if max(statuses, default=0) >= NOT_STORED:
-                raise Unavailable("the node cannot store more data: its disk or memory is full or failing")
+                raise Unavailable(
+                    "cannot store the transferred records: out of disk space or memory, or the disk is "
+                    "failing"
+                )
         return page.last

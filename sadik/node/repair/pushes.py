@@ -33,7 +33,7 @@ async def push(peers: Peers, node: NodeId, items: Sequence[Item], reason: str) -
         Overloaded, Unavailable: Not sent, or not answered.
     """
     if not items:
-        raise InvalidRequest("a push must contain at least one record")
+        raise InvalidRequest("cannot push an empty list of records")
     packet = encode_items(items, REASONS[reason])
     payload = await peers.call(node, Kind.REPAIRS, packet, timeout_ms=TIMEOUT_MS[reason], lane=BULK)
     if not payload:

@@ -208,7 +208,7 @@ class ReplicaService:
             return
         # Send nothing, because any reply could be mistaken for a valid one. The coordinator reaches its
         # quorum with other replicas, or times out.
-        log.warning("node %s sent a malformed read: %s", messages[0][0], error)
+        log.warning("node %s sent a malformed read request: %s", messages[0][0], error)
 
     def _reply(self, kind: int, replies: Replies, sync: SyncService, ticket: int) -> None:
         """Reply once ``ticket`` is durable, or now if it is 0."""

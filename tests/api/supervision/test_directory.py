@@ -143,7 +143,7 @@ def test_a_backup_must_replace_the_directories_of_all_processes(tmp_path: Path) 
         opened(tmp_path)
     (nested := tmp_path / "process-2" / "n1~2").mkdir()
     (nested / "FROM-BACKUP").write_text("from a backup")
-    with pytest.raises(WrongFormat, match=r"copied into the data directory, as .*process-2/n1~2"):
+    with pytest.raises(WrongFormat, match=r"nested inside the data directory at .*process-2/n1~2"):
         opened(tmp_path)
     (nested / "FROM-BACKUP").rename(tmp_path / "process-2" / "FROM-BACKUP")
     opened(tmp_path)

@@ -284,7 +284,7 @@ def test_dropped_connections_and_proxy_errors_are_retried(sadik, scripted, sourc
 
 
 def lost_checkpoint(reason):
-    return problem(503, "UNAVAILABLE", f"the checkpoint cannot be copied any more: {reason}")
+    return problem(503, "UNAVAILABLE", f"the checkpoint is no longer available: {reason}")
 
 
 def test_a_lost_checkpoint_costs_only_the_unfinished_file(sadik, scripted, tmp_path, monkeypatch):

@@ -58,7 +58,7 @@ class Cluster:
             given = msgspec.structs.replace(given, slots=given.slots or self.properties.slots)
             given = msgspec.structs.replace(given, tags=given.tags or msgspec.UNSET)
             if given.n == "elsewhere=1":
-                raise RemoteError({"detail": "no node of the layout is in zone elsewhere"}, 400)
+                raise RemoteError({"detail": "unknown zone 'elsewhere'"}, 400)
             self.properties = given
         return HttpReply(200, {}, json.dumps(properties_document(self.properties)).encode())
 
@@ -104,7 +104,7 @@ def test_properties_that_the_cluster_cannot_have_are_told() -> None:
     set_buckets(cluster, buckets)
     assert cluster.properties == BucketProperties()
     (note,) = cluster.notes
-    assert "bucket carts gets the default properties: no node of the layout is in zone elsewhere" in note
+    assert "bucket carts gets the default properties: unknown zone 'elsewhere'" in note
 
 
 def test_bucket_keeps_the_slots_that_it_has_in_a_new_cluster() -> None:

@@ -74,7 +74,7 @@ def test_contexts_are_bound_to_their_key(sadik: Harness) -> None:
             ("SADIK.GET", "k", "W", 1),
             "option w is not valid for this command; valid options are pr, r, timeout_ms",
         ),
-        (("SADIK.GET", "k", "R", 2), "r=2 is more than the 1 replica(s) of this bucket"),
+        (("SADIK.GET", "k", "R", 2), "r=2 exceeds the bucket's replica count (1)"),
         (("SADIK.GET", "k", "R", 0), "option r must be 1 to"),
         (("SADIK.GET", "k", "R", "x"), "option r must be a positive whole number"),
         (("SADIK.GET", "k", "R", 1, "r", 1), "option r is given twice"),
@@ -101,7 +101,7 @@ def test_use_and_select_choose_the_bucket(sadik: Harness) -> None:
     assert sadik("SADIK.USE", "users \xff") == OK
     assert decode(sadik("GET", "k")) == b"there"
     for bucket in ("", "b" * 256):
-        assert sadik("SADIK.USE", bucket).startswith(b"-ERR a bucket name is 1 to 255 bytes")
+        assert sadik("SADIK.USE", bucket).startswith(b"-ERR invalid bucket name: expected 1 to 255 bytes")
     assert sadik("GET", "k").startswith(b"-ERR SADIK.USE has failed")
     assert sadik("SADIK.USE", "users \xff") == OK
     assert decode(sadik("GET", "k")) == b"there"

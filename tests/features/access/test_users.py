@@ -46,17 +46,20 @@ def test_table_of_users_merges_alike_in_any_order() -> None:
 @pytest.mark.parametrize(
     ("account", "reason"),
     [
-        (Account("", 1), "1 to 64 letters"),
-        (Account("a b", 1), "1 to 64 letters"),
-        (Account("ann\n", 1), "1 to 64 letters"),
-        (Account("a" * 65, 1), "1 to 64 letters"),
+        (Account("", 1), "1 to 64 characters"),
+        (Account("a b", 1), "1 to 64 characters"),
+        (Account("ann\n", 1), "1 to 64 characters"),
+        (Account("a" * 65, 1), "1 to 64 characters"),
         (Account("default", 1), "'default'"),
         (Account("ann", 1 << 64), "uint64"),
         (Account("ann", 1, password=bytes(257)), "credential"),
         (Account("ann", 1, token=bytes(257)), "credential"),
         (Account("ann", 1, read=(b"",)), "bucket pattern"),
         (Account("ann", 1, admin=(b"b" * 256,)), "bucket pattern"),
-        (Account("ann", 1, read=(b"a",) * 200, write=(b"b",) * 57), "at most 256 bucket patterns"),
+        (
+            Account("ann", 1, read=(b"a",) * 200, write=(b"b",) * 57),
+            "bucket patterns: got 257, the limit is 256",
+        ),
     ],
 )
 def test_bad_account_is_refused_and_nothing_is_kept(account: Account, reason: str) -> None:

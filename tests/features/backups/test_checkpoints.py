@@ -90,7 +90,7 @@ def test_a_disk_that_fails_is_no_backup() -> None:
     async def test(world: World, backups: Backups, files: SimFiles) -> None:
         await world.server.run(b"0", [[b"SET", b"a", b"1"]])
         files.inject(Fault("sync"))
-        with pytest.raises(StorageFailed, match="cannot be backed up"):
+        with pytest.raises(StorageFailed, match="cannot back up this node"):
             await backups.checkpoints.begin("log")
 
     run_with_backups(test)

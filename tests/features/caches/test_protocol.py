@@ -174,7 +174,7 @@ def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_tim
 
 def test_malformed_messages_are_rejected():
     for name in (digest.address_name(b"other", b"k"), NAME + b"\1element"):
-        with pytest.raises(ValueError, match="not a key of the bucket"):
+        with pytest.raises(ValueError, match="does not belong to the bucket"):
             DeleteKeys(BUCKET, 0, [(bytes(16), name, b"")])
     with pytest.raises(ValueError, match="16 bytes"):
         AccessReport(bytes(17))

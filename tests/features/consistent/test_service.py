@@ -86,7 +86,7 @@ def test_a_new_exact_bucket_names_the_member_that_it_waits_for():
             )
             await cluster.pass_s(0.5)
             for words in ("SET k v", "RPUSH l v"):
-                assert b"no leader now, and n4 cannot be reached" in await call(cluster, "n2", *words.split())
+                assert b"has no leader, and n4 cannot be reached" in await call(cluster, "n2", *words.split())
             await cluster.restart("n4")
             assert await until_served(cluster, "n2", "SET", "k", "v", within_s=2) == OK
 

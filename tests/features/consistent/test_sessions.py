@@ -13,9 +13,9 @@ from tests.node.cluster import BUCKET, run
     ("message", "reason"),
     [
         (b"\xc1", "MessagePack"),
-        (Poll(b"plain", [0]), "is not serving"),
-        (Poll(BUCKET, [16]), "partitions must be 0 to 15"),
-        (Poll(BUCKET, []), "partitions must be"),
+        (Poll(b"plain", [0]), "is not currently serving"),
+        (Poll(BUCKET, [16]), "numbers from 0 to 15"),
+        (Poll(BUCKET, []), "invalid partition list"),
         (Round(5, []), "the session has ended"),
     ],
 )

@@ -203,7 +203,11 @@ async def test_a_flush_at_another_member_restarts_the_copy_up_to_four_times(flus
     members.hooks["over"] = [
         partial(members.buckets.truncate, BUCKET, 1 + timestamp) for timestamp in range(flushes)
     ]
-    with nullcontext() if flushes == 4 else pytest.raises(Unavailable, match="flushed during each attempt"):
+    with (
+        nullcontext()
+        if flushes == 4
+        else pytest.raises(Unavailable, match="flushed during every conversion attempt")
+    ):
         await members.convert()
     assert members.events.count("STAGE") == 5
 
@@ -212,7 +216,7 @@ async def test_a_flush_at_another_member_restarts_the_copy_up_to_four_times(flus
 async def test_a_decided_conversion_is_retried_every_second_and_logs_its_reason_once(caplog):
     members = Members(has_records=False)
     members.hooks["filling"] = [fail, fail]
-    with pytest.raises(Unavailable, match="happens automatically") as raised:
+    with pytest.raises(Unavailable, match="resumes automatically") as raised:
         await members.convert()
     assert raised.value.maybe_applied
     await members.tick()
@@ -246,7 +250,7 @@ async def test_an_operator_can_cancel_only_while_clients_write(phase, has_spare)
     assert await members.driver.cancel(BUCKET)
     assert members.trace == "over"
     members.hear(phase, has_spare=has_spare)
-    with pytest.raises(InvalidRequest, match="cannot be cancelled"):
+    with pytest.raises(InvalidRequest, match="cannot cancel the conversion"):
         members.on_cancel(BUCKET)
 
 
@@ -272,7 +276,7 @@ async def test_a_driver_stops_before_it_confirms_a_phase_of_another_one(phase, d
     running = len(asyncio.all_tasks())
     await members.driver.yield_to_driver(BUCKET)
     assert (len(asyncio.all_tasks()) < running) == yields
-    with pytest.raises(Unavailable, match="at the same time") if yields else nullcontext():
+    with pytest.raises(Unavailable, match="changed concurrently") if yields else nullcontext():
         await task
 
 

@@ -72,10 +72,10 @@ async def test_only_the_current_conversion_is_staged_and_only_once():
 async def test_another_layout_a_flush_or_a_loss_fails_the_next_step():
     async with converting() as (first, *_):
         mark = first.view.layout.mark
-        with pytest.raises(Unavailable, match="layout has changed"):
+        with pytest.raises(Unavailable, match="layout changed"):
             await first.ask(Step(Action.STAGE, mark + 1))
         await first.ask(Action.STAGE)
-        with pytest.raises(Unavailable, match="layout has changed"):
+        with pytest.raises(Unavailable, match="layout changed"):
             await first.ask(Step(Action.PREPARE, mark + 1))
         first.store.buckets.truncate(BUCKET, 1)
         with pytest.raises(Unavailable, match="was flushed"):
@@ -102,7 +102,11 @@ async def test_the_sender_of_a_strongly_consistent_bucket_must_have_all_writes(s
     async with converting(source) as (first, *_):
         if lack:
             setattr(first, lack, False)
-        with pytest.raises(Unavailable, match="lacks writes") if lack and source is EXACT else nullcontext():
+        with (
+            pytest.raises(Unavailable, match="is missing writes")
+            if lack and source is EXACT
+            else nullcontext()
+        ):
             await steps([first], "STAGE FINISH")
 
 

@@ -202,7 +202,7 @@ async def test_a_lost_page_fails_the_copy_and_all_later_steps():
 async def test_a_peer_whose_pages_do_not_advance_fails_the_copy():
     async with converting() as replicas:
         replicas[0].answer = lambda fetch: ConvertReply(last=fetch.ranges[0][0])
-        with pytest.raises(ProtocolError, match="does not advance"):
+        with pytest.raises(ProtocolError, match="did not advance"):
             await steps(replicas, "STAGE COPY")
 
 

@@ -119,7 +119,7 @@ def test_a_plan_that_another_operator_has_changed_is_not_committed_unseen() -> N
             assert (await other.plan())["name"] == seen["name"]
             changed = await other.stage({"action": "leave", "node": "n3"})
             await cluster.pass_s(0.5)
-            with pytest.raises(InvalidRequest, match=f"the plan has changed since {seen['name']}"):
+            with pytest.raises(InvalidRequest, match=f"the plan has changed from {seen['name']}"):
                 await mine.commit(seen["version"], force=False, plan_name=seen["name"])
             # The same changes are the same plan, whoever stages them again.
             again = await mine.stage({"action": "join", "node": "n5"})

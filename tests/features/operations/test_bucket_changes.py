@@ -94,7 +94,7 @@ def test_the_number_of_exact_buckets_is_limited(monkeypatch):
 
     async def scenario():
         async with exact_cluster(1) as cluster:
-            with pytest.raises(LimitReached, match="at most 1 strongly consistent buckets"):
+            with pytest.raises(LimitReached, match="strongly consistent buckets: the limit is 1"):
                 await cluster.node("n1").bucket_changes.set_properties(b"second", EXACT)
 
     run(scenario())

@@ -63,7 +63,7 @@ def test_a_conversion_is_refused_at_once_if_the_absent_node_may_matter(reason):
             await cluster.isolate("n1", *["n2"] * (reason == "one link"))
             began_ms, advice = (
                 node.clock.wall_ms(),
-                "link to node n1" if reason == "one link" else "remove n1",
+                "node n1 is reachable" if reason == "one link" else "remove n1",
             )
             with pytest.raises(Unavailable, match=f"{advice}.*nothing was done"):
                 await node.bucket_changes.set_properties(BUCKET, BucketProperties(together=True))

@@ -117,14 +117,14 @@ def test_a_command_that_was_routed_by_a_newer_layout_is_refused() -> None:
             node, (key,) = cluster.node("n1"), cluster.keys_of(["n2"])
             clients = [CallsOfClient(b"0", 2, [[b"SET", key, b"v"]])]
             request = CallsRequest(clients, node.batches.view.layout.mark + 1, False)
-            with pytest.raises(Misrouted, match="does not know the newest layout"):
+            with pytest.raises(Misrouted, match="has not received the latest layout"):
                 await node.peers.call("n2", Kind.CALLS, msgspec.msgpack.encode(request), timeout_ms=1000)
             assert not cluster.holds("n2", key)
 
     run(scenario())
 
 
-@pytest.mark.parametrize(("kind", "error"), [(32, "no request of kind 32"), (Kind.WRITE, "sent in CALLS")])
+@pytest.mark.parametrize(("kind", "error"), [(32, "no request of kind 32"), (Kind.WRITE, "expected a CALLS")])
 def test_the_messages_for_versions_before_0_4_are_refused(kind: int, error: str) -> None:
     """Versions 0.4.0 and 0.5.0 send them while they know of such an old member."""
     payload = encode(WriteRequest(b"0", b"k", b"v", None, b"", None, None, 0, None))

@@ -85,7 +85,7 @@ def test_only_the_first_member_leads():
 def test_members_must_agree_on_the_layout():
     members = Members(ProofStep.SUSPEND, cluster=b"other")
     assert members.lead(2) == ["SUSPEND"] * 2
-    assert "different layouts" in members.leader.waits
+    assert "disagree on the layout" in members.leader.waits
 
 
 def test_a_new_epoch_restarts_the_proof():

@@ -36,7 +36,7 @@ def test_anything_else_is_refused_by_name(pairs: list[tuple[str, str]], message:
 
 
 def test_the_greatest_time_that_the_refusal_names_is_taken() -> None:
-    with pytest.raises(InvalidRequest, match="options must be 0 to") as refusal:
+    with pytest.raises(InvalidRequest, match="out of range: expected 0 to") as refusal:
         RequestOptions(ttl_ms=1 << 63)
     most = int(re.findall(r"\d+", str(refusal.value))[1])
     assert RequestOptions(ttl_ms=most).ttl_ms == most

@@ -55,7 +55,7 @@ def test_each_page_is_copied_once_and_followed_by_a_check(direction, counter):
 
 def test_a_full_replica_ends_the_refill():
     replicas = Replicas(NOT_STORED)
-    with pytest.raises(Unavailable, match="cannot store more data"):
+    with pytest.raises(Unavailable, match="cannot store the transferred records"):
         run(replicas.refill.send(3, [0]))
     assert replicas.read == [(0, b"")]
 

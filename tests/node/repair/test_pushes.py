@@ -56,7 +56,7 @@ def test_only_what_is_stored_counts_as_arrived(reply: bytes, statuses: list[int]
 
 
 def test_nothing_to_push_is_refused() -> None:
-    with pytest.raises(InvalidRequest, match="at least one record"):
+    with pytest.raises(InvalidRequest, match="empty list of records"):
         asyncio.run(push(Peer(), NODE, [], "hint"))  # type: ignore[arg-type]
 
 

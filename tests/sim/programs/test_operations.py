@@ -156,8 +156,8 @@ async def test_wrong_membership_calls_are_refused_by_name(world, nodes):
         (a.remove_nodes(["a", "b"]), "last node"),
         (a.add_nodes(b"b"), "must be a string, not bytes"),
         (a.add_nodes("b", timeout_ms="1s"), "timeout_ms must be a number"),
-        (form_cluster("a", "b"), "takes nodes"),
-        (form_cluster([]), "takes nodes"),
+        (form_cluster("a", "b"), "expects nodes"),
+        (form_cluster([]), "expects nodes"),
     ):
         with pytest.raises(InvalidRequest, match=text):
             await call
@@ -213,8 +213,8 @@ async def test_all_nodes_raise_n_at_once(world, nodes):
         await cluster[0].put(b"key", b"v")
     for wrong, text in (
         ({"r": 6}, "r must be 1 to n=5"),
-        ({"consistent": True}, "no property consistent"),
-        ({"n": {"mars": 5}}, "zone mars"),
+        ({"consistent": True}, "unknown property 'consistent'"),
+        ({"n": {"mars": 5}}, "zone 'mars'"),
         ({"n": object()}, "numbers, strings or dicts"),
     ):
         with pytest.raises(InvalidRequest, match=text):

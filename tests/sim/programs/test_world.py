@@ -45,7 +45,7 @@ async def test_a_cut_holds_until_it_is_healed_also_for_new_nodes(world, nodes):
     for node in (a, b, c):
         with pytest.raises(Unavailable):
             await node.put(b"key", b"v")
-    with pytest.raises(Unavailable, match="no seed has admitted"):
+    with pytest.raises(Unavailable, match="joining the cluster via seeds"):
         await nodes.open("d", a, zone="nyc", join_timeout_ms=2000)
     world.heal(a, "b")
     await form_cluster(a, b)

@@ -105,8 +105,7 @@ class OlderNodes:
             if len(encode(write)) != len(payload):
                 # The decoder skips unknown fields. These may hold a condition, which must not be ignored.
                 raise InvalidRequest(
-                    "the WRITE message has unsupported fields; HTTP writes must be sent in CALLS; nothing "
-                    "was done"
+                    "unsupported fields in a WRITE message (expected a CALLS message); nothing was done"
                 )
             self._batches.check_layout(sender, write.layout)
             options = RequestOptions(w=write.w, timeout_ms=write.timeout_ms or None)

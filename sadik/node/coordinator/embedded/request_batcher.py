@@ -101,7 +101,10 @@ class RequestBatcher:
             if not self._readiness.is_open:
                 raise Unavailable(f"node {self._batches.node} is not running; nothing was done")
             if self._store.bucket(group.bucket).is_strong:
-                raise InvalidRequest("the bucket is strongly consistent, so it needs a Redis or HTTP client")
+                raise InvalidRequest(
+                    "the embedded API does not support strongly consistent buckets: use a Redis or HTTP "
+                    "client"
+                )
             # Each request is a run of its own, so that it is answered as soon as it has its quorum.
             stops, done = [*range(1, len(group.futures) + 1)], partial(self._on_answers, group)
             self._batches.submit(group.batch, stops, done, group.options, group.deadline_ns)

@@ -271,5 +271,5 @@ def repair_local_replica(store: Store, items: Sequence[Item]) -> bool:
     try:
         return max(store.merge_items(items)) <= replica.KNOWN
     except StorageError as error:
-        log.warning("read repair cannot update %d keys on this node: %s", len(items), error)
+        log.warning("read repair of %d keys failed on this node: %s", len(items), error)
         return False

@@ -252,7 +252,7 @@ class MerkleComparison:
             for partition in messages.unpack(reply.unbuilt, 2):
                 if differing.pop(partition, None) is None:
                     raise ProtocolError(
-                        f"the peer reported on partition {partition}, which was not requested"
+                        f"the peer's reply includes partition {partition}, which was not requested"
                     )
                 self._progress.unbuilt += 1
                 self._incomplete.add(partition)
@@ -482,7 +482,7 @@ def read_page(reply: messages.Listing, leaves: Sequence[int], after: bytes, bits
     rest = 8 * DIGEST_BYTES - bits
     for before, key in pairwise([after, *fingerprints]):
         if key <= before or int.from_bytes(key, "big") >> rest not in wanted:
-            raise ProtocolError("invalid key listing: its keys are out of order, or were not requested")
+            raise ProtocolError("invalid key listing: unsorted or unrequested keys")
     return fingerprints
 
 
@@ -508,10 +508,10 @@ def read_items(
             peer_keys.append(KeyState(name, stored, whole=whole, has_changed=status == messages.CHANGED))
         else:
             raise ProtocolError(
-                f"the peer sent a key with the invalid status {status}, or without its version set"
+                f"invalid key in the peer's reply: unknown status or missing version set (status {status})"
             )
     if next(version_sets, None) is not None:
-        raise ProtocolError("the peer sent more version sets than keys that differ")
+        raise ProtocolError("the peer sent more version sets than expected")
     return peer_keys
 
 

@@ -209,14 +209,14 @@ def decode_exchange_request(payload: Buffer) -> ExchangeRequest:
 def split(packed: bytes, size: int) -> list[bytes]:
     """Split a packed array into its items. Raises ``ProtocolError`` if bytes are left over."""
     if len(packed) % size:
-        raise ProtocolError(f"an array of {len(packed)} bytes cannot be split into {size}-byte items")
+        raise ProtocolError(f"invalid array length: {len(packed)} bytes is not a multiple of {size}")
     return [packed[at : at + size] for at in range(0, len(packed), size)]
 
 
 def unpack(packed: bytes, size: int) -> list[int]:
     """The numbers of a packed array, of 2, 4 or 8 bytes each. Raises as ``split``."""
     if len(packed) % size:
-        raise ProtocolError(f"an array of {len(packed)} bytes cannot be split into {size}-byte numbers")
+        raise ProtocolError(f"invalid array length: {len(packed)} bytes is not a multiple of {size}")
     numbers: list[int] = np.frombuffer(packed, dtype=f"<u{size}").tolist()
     return numbers
 

@@ -85,7 +85,7 @@ class ExchangeResponder:
         """Return the hashes of the children of some inner tree nodes, unless the trees are being built."""
         shape = self._trees.tree(request.n, 0)
         if not 0 <= request.level < shape.depth:
-            raise ProtocolError(f"the Merkle trees have no inner nodes on level {request.level}")
+            raise ProtocolError(f"invalid Merkle tree level {request.level}: expected 0 to {shape.depth - 1}")
         width = shape.width(request.level)
         nodes = _numbers(request.nodes, 4, messages.NODES_MAX, width * self._trees.partitions)
         hashes: list[bytes] = []
@@ -150,8 +150,8 @@ def _numbers(packed: bytes, size: int, count_max: int, below: int) -> list[int]:
     numbers = messages.unpack(packed, size)
     if not 1 <= len(numbers) <= count_max:
         raise ProtocolError(
-            f"a request must name 1 to {count_max} partitions or tree nodes, not {len(numbers)}"
+            f"invalid request: expected 1 to {count_max} partitions or tree nodes, got {len(numbers)}"
         )
     if numbers[-1] >= below or any(first >= second for first, second in pairwise(numbers)):
-        raise ProtocolError(f"the requested partitions or tree nodes must ascend and be below {below}")
+        raise ProtocolError(f"invalid partition or tree node list: expected ascending numbers below {below}")
     return numbers

@@ -98,7 +98,7 @@ class OwnerRange:
         """Derive the range from a node id. Raises ``InvalidRequest`` unless the id has 1 to 255 bytes."""
         self._name = owner.encode()
         if not 1 <= len(self._name) <= 255:
-            raise InvalidRequest(f"a node id must have 1 to 255 bytes, not {len(self._name)}")
+            raise InvalidRequest(f"invalid node id: expected 1 to 255 bytes, got {len(self._name)}")
         self.owner = owner
         self.hash = digest.digest(self._name)
         number = 1 + int.from_bytes(self.hash[9:13], "big") % ((1 << 30) - 1)

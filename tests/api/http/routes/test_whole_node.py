@@ -83,7 +83,7 @@ def test_a_plan_is_whole_whichever_processes_are_asked() -> None:
                 await whole_node.run_at_first_process(
                     administration, "stage", {"action": "join", "node": node}
                 )
-            with pytest.raises(InvalidRequest, match="version 9 was planned"):
+            with pytest.raises(InvalidRequest, match=r"stale plan: .* got 9"):
                 await whole_node.run_at_first_process(asked[0], "commit", 9, False, "")
             layout = await whole_node.run_at_first_process(asked[0], "commit", 3, False, "")
             assert [node["node"] for node in layout["nodes"]] == ["n1", "n2", "n3"]
@@ -101,7 +101,7 @@ def test_all_processes_leave_or_none() -> None:
         async with Cluster(2, spares=1, engine="log") as cluster:
             await arrange(cluster, n1=2, n2=3)
             serve(cluster)
-            with pytest.raises(InvalidRequest, match="node n1 is in the layout"):
+            with pytest.raises(InvalidRequest, match="node n1 is still in the layout"):
                 await whole_node.leave(cluster.node("n1~2").administration)
             cluster.crash("n2~3")
             await cluster.wait_until(lambda: not cluster.node("n2~2").peers.is_up("n2~3"))

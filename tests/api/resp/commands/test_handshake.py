@@ -40,8 +40,10 @@ def test_a_log_in_names_a_bucket() -> None:
             assert sadik("SELECT", 0) == OK
             assert sadik("GET", "k") == b"$1\r\n1\r\n"
             assert sadik("COPY", "k", "l", "DB", 0) == b":1\r\n"
-            assert sadik("AUTH", "default~", SECRET).startswith(b"-ERR a bucket name is 1 to 255 bytes")
-            assert sadik("AUTH", "default~" + "b" * 256, SECRET).startswith(b"-ERR a bucket name is")
+            assert sadik("AUTH", "default~", SECRET).startswith(
+                b"-ERR invalid bucket name: expected 1 to 255 bytes"
+            )
+            assert sadik("AUTH", "default~" + "b" * 256, SECRET).startswith(b"-ERR invalid bucket name")
             assert sadik("AUTH", "nobody~other", SECRET).startswith(b"-WRONGPASS")
             assert session.bucket == b"carts"
             assert decode(sadik("HELLO", 3, "AUTH", "default~a~b", SECRET))[b"proto"] == 3
