@@ -44,6 +44,7 @@ def check_location(files: Files, directory: str) -> None:
         )
     for name in files.names(directory):
         if not name.startswith(_PROCESS_PREFIX) and files.exists(f"{directory}/{name}/{FROM_BACKUP}"):
+            # A backup names the directory of a node's further process ``<node>~<number>``.
             _, is_process, number = name.partition("~")
             remedy = (
                 f"it must be the subdirectory {_PROCESS_PREFIX}{number} of the node's directory"

@@ -97,6 +97,7 @@ class Barrier:
         """
         begun = self._drains_begun
         async with self._draining:
+            # A drain that ignored no hints ("") is stricter than any other, and so covers it.
             is_covered = {*others} <= {*self._drained_nodes} and self._drained_without in ("", without)
             if self._last_successful_drain > begun and is_covered:
                 return
@@ -137,6 +138,8 @@ class Barrier:
 
         Key-only hints do not count, because they read their record only when they are delivered.
         """
+        # ``waiting`` has the nodes for which hints are stored. ``has_sets`` does not say whose hints have
+        # values, so all of them count. ``node_of`` maps each process of a node to that node's name.
         if self._hints.has_sets and any(
             self._peers.is_up(owner) if without == ALL_ABSENT else node_of(owner) != without
             for owner in self._hints.waiting

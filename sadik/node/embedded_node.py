@@ -140,6 +140,7 @@ class EmbeddedNode(Node):
 
     async def _has_keys(self, bucket: bytes) -> bool:
         keys, cursor = await self._listing.page(bucket, 0, 1, asks_all=True)
+        # A listing that is not finished may have keys on a later page.
         return bool(keys or cursor)
 
     def properties(self, *, bucket: bytes = DEFAULT_BUCKET) -> dict[str, Any]:
@@ -213,6 +214,8 @@ class EmbeddedNode(Node):
     async def _leave_if_removed(self) -> None:
         """End the membership of a removed node, because tombstones accumulate while a member is down."""
         is_removed = self._was_in_layout and self.id not in self.members.state.layout.all_nodes
+        # A node that the cluster has rejected (``fault``) stays a member, and so does one that cannot deliver
+        # its hints in time (``replay.wait``).
         if (
             is_removed
             and not self.members.fault

@@ -67,6 +67,7 @@ def open_hint_engine(
         tables: The number of tables in the engine's index. All hints for one node share the first byte of
             their digest, so it takes many tables to keep each of them short.
     """
+    # Small segments, which still have room for a version set of the maximum size.
     segment_bytes = min(
         config.storage.segment_bytes_max, max(16 << 20, config.limits.set_bytes_max + (2 << 20))
     )

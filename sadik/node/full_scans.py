@@ -42,6 +42,7 @@ class FullScans:
         # The first scan always runs to its end, because expiry waits for it. A later scan is restarted if the
         # trees must be rebuilt.
         restarts_for_trees = trees is not None and trees.scan is None and not collector.is_first_scan
+        # ``is_scanning`` is False once a scan has ended, or a conversion has restarted the first scan.
         if self._scan is None or restarts_for_trees or not collector.is_scanning:
             engine = store.engine
             self._scan = engine.full_scan() if isinstance(engine, LogEngine) else DigestScan(engine)
@@ -49,6 +50,7 @@ class FullScans:
             if trees is not None:
                 trees.begin_scan(self._scan)
         page = store.cold_reads.in_step(partial(self._scan.next_page, _PAGE_KEYS, _PAGE_BYTES))
+        # If the trees were discarded during the first scan, they have missed its start, and await the next.
         if trees is not None and trees.scan is self._scan:
             trees.add_page(page, store.buckets)
         if page is None:
@@ -64,4 +66,5 @@ class FullScans:
     def step_trees(self) -> bool:
         """Do a ``step`` if the Merkle trees need it; False once they are built."""
         trees = self._store.trees
+        # A scan that the trees have not followed can end before they are built, so ask for more steps then.
         return trees is not None and not trees.is_complete and (self.step() or not trees.is_complete)

@@ -120,6 +120,8 @@ class NodeHealth:
         error = self._store.write_error
         if error is None:
             return None
+        # A degraded node may get no further write that would clear the error, so it polls the engine. Each
+        # new error restarts the wait.
         if error is not self._last_disk_error:
             self._last_disk_error, self._disk_checked_ns = error, now_ns
         elif now_ns - self._disk_checked_ns > _DISK_CHECK_NS:

@@ -216,6 +216,7 @@ def read(
         return None
     _check_features(record, features, directory)
     _check_engine(files, directory, record)
+    # ``node_of`` strips the process number from the ID of a multi-process node's further processes.
     if node_id is None and node_of(record.node_id) != record.node_id:
         raise WrongFormat(
             f"{directory} belongs to one process of node {node_of(record.node_id)}: pass its parent "
@@ -308,6 +309,7 @@ def copy_to_engine(files: Files, directory: str, record: IdentityRecord) -> None
     if not files.exists(path) or (record.is_copied and _read_copy(files, directory, record.engine)):
         return
     record = msgspec.structs.replace(record, is_copied=True)
+    # The copy comes first, so that ``is_copied`` in the main record always implies that the copy was written.
     with suppress(StorageFull):
         write(files, path, record)
         write(files, directory, record)

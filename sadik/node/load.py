@@ -110,6 +110,7 @@ class LoadMonitor:
         self._previous_tick_ns, self._was_frozen = then_ns, self.was_frozen()
         self._last, lag_ns = (now_ns, cpu_ns, faults), max(0, now_ns - then_ns - TICK_NS)
         self._lag_seconds.observe(lag_ns / 1e9)
+        # A moving average over about eight ticks. The cap limits the weight of a single long stall.
         self._lag_ns += (min(lag_ns, STALL_NS) - self._lag_ns) // 8
         if self._lag_ns > _BUSY_LAG_NS:
             self._busy_until_ns = now_ns + _BUSY_NS
@@ -129,6 +130,7 @@ class LoadMonitor:
     def was_frozen(self) -> bool:
         """True if the process did not run during its latest stall; False if it ran a slow command."""
         if self._last is None or (gap_ns := self.clock.monotonic_ns() - self._last[0]) <= STALL_NS:
+            # No stall has happened since the latest tick, which has stored the verdict on the previous one.
             return self._was_frozen
         return self._usage()[0] - self._last[1] < _FROZEN_CPU_SHARE * gap_ns
 

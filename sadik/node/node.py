@@ -173,6 +173,7 @@ class Node:
             node=self.id,
             retire=self._retire,
             retiring=self.trees.retiring,
+            # ``Bucket.newest`` covers only this run's writes. This bound covers those of all earlier runs.
             newest=lambda: self.store.bound.at_start,
         )
         self.hybrid = HybridClock(clock, node=self.id, clock_offset_max_ms=offset_max_ms)
@@ -394,7 +395,9 @@ class Node:
             oldest_view=self.batches.oldest_view,
             sync_layout=self.cluster_state.sync_layout,
             live_bytes=lambda: self.engine.statistics().live_bytes,
-            # The only replica of a key purges a tombstone at once, so a late hint would resurrect the value.
+            # The processes of a multi-process node (``config.process`` > 0) keep hints for each other, even
+            # if it is the only node. The only replica of a key purges a tombstone at once, so a late hint
+            # would resurrect the value. The rebalancing therefore ends only once these hints are delivered.
             has_late_writes=lambda: bool(
                 self.config.process and members.view.has_one_node and self.hints.waiting
             ),
@@ -424,6 +427,8 @@ class Node:
             purges=self.purges,
             make_partial=partial(PartialProofs, *records, throttle),
         )
+        # A proof covers all writes below its timestamp, so it must stay below any that a new write can get,
+        # even if that write is backdated on a slow clock.
         margin_ms = self.config.limits.clock_offset_max_ms + self.store.backdating.reach_ms
         self.proof_leader = ProofLeader(self.members, self.proofs, margin_ms)
         self.add_workers(self.proof_leader)
@@ -462,7 +467,8 @@ class Node:
     def _check_disk(self) -> None:
         """Adopt the stored layout, and record whether the disk may lack acknowledged writes."""
         view, is_backup = self.members.view, self._directory.is_from_backup()
-        # If a joining node is already in the layout that its seed has sent, it has lost its disk.
+        # ``view.me`` is -1 for a node outside the layout. If a joining node is already in the layout that its
+        # seed has sent, it has lost its disk.
         is_lost = self._is_joining and view.me >= 0
         self.exchange.is_empty = is_lost or self.cluster_state.stored.get(_REFILL) == b"1"
         self._on_view(view)
@@ -604,7 +610,11 @@ class Node:
         return self.config.limits.request_timeout_ms + self.peers.limits.request_extra_ms
 
     def _tick(self) -> None:
-        """Do the periodic work of all services."""
+        """Do the periodic work of all services.
+
+        The next tick is scheduled first, so that an error does not end the ticks. The measurements (link
+        latency, health and load) are refreshed before the services that read them.
+        """
         self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
         self.resume_guard.on_tick()
         self.peers.limits.refresh()
@@ -621,7 +631,12 @@ class Node:
             feature.on_tick(now_ns)
 
     def _on_view(self, view: View) -> None:
-        """Pass a new view (the layout and the live nodes) to all services."""
+        """Pass a new view (the layout and the live nodes) to all services.
+
+        ``takeover`` comes first, because it installs the routes for the view in ``batches``, where
+        ``readiness`` and the features read them. ``replay``, ``exchange`` and ``moves`` only note the view
+        for their next step, so their order does not matter.
+        """
         self.takeover.on_view(view)
         # Traffic to other sites is compressed. This node's own site has the number 0.
         self.peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
@@ -641,6 +656,7 @@ class Node:
             feature.on_view(view)
 
     def _on_bucket(self, name: bytes) -> None:
+        # ``retiring`` has the flushed spaces that stay readable until the trees have subtracted their keys.
         if self.buckets.retiring and self.buckets.get(name).is_strong:
             # A strongly consistent bucket has no flush timestamp that would hide its flushed records.
             self.trees.retire_all(self.engine)
@@ -656,12 +672,11 @@ class Node:
         self.proofs.suspend()
         if self.store.trees is not None:
             self.trees.add_bucket(self.engine, bucket)
-        is_empty = before.conversion is not None and before.conversion.next_generation == bucket.generation
-        if (
-            bucket.space != before.staged.space
-            and not (is_empty and before.stops_writes)
-            and self.members.view.me >= 0
-        ):
+        # This node lacks nothing if it has switched to its own staged copy. Nor does it if it was paused for
+        # a conversion that copies no keys, which is the only kind that sets ``next_generation``.
+        has_copy = bucket.space == before.staged.space
+        had_no_keys = before.conversion is not None and before.conversion.next_generation == bucket.generation
+        if not has_copy and not (had_no_keys and before.stops_writes) and self.members.view.me >= 0:
             # This node has missed the conversion's copy, so anti-entropy must fetch the bucket's data.
             self.exchange.note_gap(bucket.name)
 
@@ -672,10 +687,13 @@ class Node:
         # Anti-entropy skips nodes with undelivered hints, so these hold the horizon back.
         waiting = not self.hints.waiting.isdisjoint(view.nodes)
         # So does a rebalancing. A former replica that has not dropped its data yet may still have a value
-        # whose tombstone this node would purge.
+        # whose tombstone this node would purge. ``advance`` only checks that all of ``up`` are true, so a
+        # rebalancing stops the horizon, and restarts its catch-up time, exactly as a node that is down does.
         is_rebalanced = self.moves.is_over()
         up = (*view.up, is_rebalanced)
         horizon = self._horizon.advance(up, self.clock.wall_ms(), self.exchange.full_rounds, waiting=waiting)
+        # Record these purges without a proof, so that their versions are not taken for lost ones
+        # (``data/purges.py``). A node that holds its keys alone purges all tombstones at once.
         is_alone, proofs = view.holds_alone and is_rebalanced, self.members.proofs
         proofs.note_alone(is_alone, self.store.bound.written)
         proofs.raise_horizon(self._horizon.rounded_up)

@@ -77,6 +77,7 @@ class AdmissionController:
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         before, self._requests_at_rest = self._requests_at_rest, self._requests()
+        # The time that other background tasks took meanwhile is not client load, so it is subtracted.
         lag_ns = self.clock.monotonic_ns() - due_ns - (self.worked_ns - worked_ns)
         lag_ns = min(max(lag_ns, 0), _LAG_MAX_NS) if self._requests_at_rest != before else 0
         self._lag_ns += (lag_ns - self._lag_ns) * _SAMPLE_WEIGHT
@@ -130,6 +131,7 @@ class Throttle:
         period_ns = worked_ns / min(share_max, max(share_min, self.share_min, self._controller.share))
         if self.bytes_per_second_max:
             period_ns = max(period_ns, bytes_moved * 1e9 / self.bytes_per_second_max)
+        # Without this bound, a task that was idle for long could then run as long without any rest.
         earliest_start_ns = self._controller.clock.monotonic_ns() - worked_ns - _CREDIT_NS
         self._due_ns = max(self._due_ns, earliest_start_ns) + int(period_ns)
 

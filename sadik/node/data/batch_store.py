@@ -73,7 +73,8 @@ class BatchStore(RecordOwner):
             sets were discarded or lost.
         backdating: Limits how far back an update's timestamp may lie (``timestamps.py``, ``fence.py``).
         bound: A persistent upper bound of every timestamp on this disk, including those of earlier runs.
-        applied_at: The wall clock at the latest ``apply``, as a timestamp.
+        applied_at: The wall clock at the latest ``apply``, as a timestamp. By it, read repair recognises this
+            node's writes that came after a read.
         ticket_last: The ticket of the latest write.
         write_error: The error with which the engine rejected the latest write; None if it succeeded.
         memory: Tracks whether the node has memory for more data.
@@ -133,11 +134,13 @@ class BatchStore(RecordOwner):
         spans: list[BatchSpan] = []
         for name, first, stop, writes in batch.buckets():
             bucket = self._by_name.get(name)
+            # ``stored`` means that the bucket is persisted. A client's write recreates a removed bucket.
             if bucket is None or not bucket.stored or bucket.is_removed:
                 bucket = self._new_bucket(name, writes, merging)
             batch.set_bucket(first, stop, bucket.space, bucket.flushed_at, bucket.lww, bucket.ttl_ms)
             spans.append(BatchSpan(first, stop, bucket, writes))
             if bucket.evicts:
+                # A cache chooses the keys to evict by their use.
                 digests = batch.digests[DIGEST_BYTES * first : DIGEST_BYTES * stop]
                 self.buckets.on_use(bucket, digests, writes, merging)
         batch.spans = spans
@@ -309,13 +312,15 @@ class BatchStore(RecordOwner):
         Raises:
             StorageError: Nothing was stored.
         """
-        # With other replicas, leave some timestamps unused, so that their backdated updates fit below.
+        # Either flag implies other replicas. Their updates are backdated to just above the previous write of
+        # a key, and must stay below a SET of this batch even within one millisecond. The gap leaves room.
         gap = GAP if batch.writes and (asks or has_asked) else 0
         timestamp_first, timestamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
         self.applied_at = now_ms << TIMESTAMP_LOGIC_BITS
         timestamp_first, earliest, series_earliest = timestamp_first + gap, 0, 0
         if has_asked or (gap and columns.ADD in batch.kinds):
             # Compute how far back an update, and a new series of increments, may be dated. 0 is not at all.
+            # An increment (ADD) is backdated too, although it runs without a quorum read before it.
             backdating, is_cache = self.backdating, True in [span.bucket.evicts for span in batch.spans]
             series_earliest = backdating.series_earliest(timestamp_first, is_cache)
             earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.timestamp_min)
@@ -332,6 +337,7 @@ class BatchStore(RecordOwner):
             series_earliest,
             partial(self.run_context, self, batch, now_ms) if batch.has_contexts() else None,
         )
+        # The kernel returns the greatest timestamp that it has written, or 0 if it has written nothing.
         if not timestamp_last:
             return 0
         if self.memory.is_full:
@@ -382,6 +388,8 @@ class BatchStore(RecordOwner):
         """Do the work of ``merge`` on a batch whose buckets are resolved."""
         may_be_misplaced = False
         for span in batch.spans:
+            # After a conversion, a late sender may still use the old digests. While this node is sealed, a
+            # sender that has switched already uses the new ones.
             if span.bucket.generation or span.bucket.is_sealed:
                 may_be_misplaced = True
             if span.bucket.is_strong:
@@ -401,6 +409,7 @@ class BatchStore(RecordOwner):
             # The stored version sets, which may be much larger than the incoming ones, exceeded the read
             # limit. So the rest is merged in parts.
             rest = batch.pick(np.arange(done, batch.count, dtype=np.int32).tobytes())
+            # ``link`` chains the operations on the same record, so that each sees the result of the previous.
             rest.link()
             self.lay_out(rest, True)
             stored = self.read(rest)
@@ -447,8 +456,10 @@ class BatchStore(RecordOwner):
         if has_listeners:
             self.changes.prepare(batch)
         try:
+            # The bound is logged before the write, so that a crash cannot keep the write and lose its bound.
             if timestamp_last >= self.bound.stamp:
                 self.bound.cover(timestamp_last)
+            # A flush may discard a bucket's whole space only if its timestamp covers ``newest``.
             for span in batch.spans:
                 if span.writes and timestamp_last > span.bucket.newest:
                     span.bucket.newest = timestamp_last
@@ -471,6 +482,7 @@ class BatchStore(RecordOwner):
         if has_listeners:
             self.changes.notify(batch)
         self.observer.update(batch)
+        # ``due`` has the time at which the garbage collector must look at each record, if there is one.
         if batch.has_due(0, _NEVER_MS):
             self.deadlines.add(batch.count, batch.digests, batch.due)
         if self.trees is not None:
@@ -487,6 +499,7 @@ class BatchStore(RecordOwner):
             if first:
                 digests = memoryview(digests)[DIGEST_BYTES * first :]
                 before, after = memoryview(before)[8 * first :], memoryview(after)[8 * first :]
+            # ``Trees.update`` leaves out the keys that a running scan has yet to count. Without one, skip it.
             if trees.scan is None:
                 forest = trees.forest(span.bucket.n)
                 forest.update_many(span.stop - first, digests, before, after)

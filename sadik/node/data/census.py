@@ -52,6 +52,7 @@ class Census:
         An element also adds its key, whose tombstone would hide it.
         """
         keys = dict.fromkeys(digest[:KEY_DIGEST_BYTES] for digest, _ in records)
+        # A record of unknown space may be an element, so it is entered in both forms.
         elements = [digest for digest, space in records if space & ELEMENTS or not space]
         self.last = records[-1][0]
         self._page_ends.append(self.last)
@@ -65,6 +66,7 @@ class Census:
         """Return True if a record may be in the census. Keys are looked up by half their digest."""
         lookup = digest if key_bytes(name) < len(name) else digest[:KEY_DIGEST_BYTES]
         page = bisect_left(self._page_ends, lookup)
+        # A match that straddles two fingerprints is only one more false positive.
         is_scanned = page < len(self._pages) and _fingerprint(lookup) in self._pages[page]
         return is_scanned or digest in self._pinned
 

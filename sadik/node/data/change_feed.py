@@ -127,6 +127,7 @@ class ChangeFeed:
                 self._read(digest, b"")
         if batch is not None and self._end_listener is not None:
             written = {digest: stored for digest, _, stored in _written(batch, 0, batch.count)}
+            # An eviction ends every key that it writes. Any other write can end only a record with an expiry.
             for digest in written if self.is_evicting else self._expiring(list(written)):
                 self._read(digest, written[digest])
 

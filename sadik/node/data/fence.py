@@ -65,6 +65,8 @@ class FencedBackdating(Backdating):
         # Ignore timestamps beyond the limit, which come from a wrong clock.
         candidates = [self.fence, hybrid.last, hybrid.wall(), *map(timestamp_at, peer_clocks_ms)]
         fence = max(timestamp for timestamp in candidates if timestamp <= limit) + STEP
+        # After two quick changes, the second coordinator's failed update has itself skipped one ``STEP``, so
+        # the third coordinator must skip two.
         self._set_fence(fence, 1 + (self.changes if self._is_recent(self.fence, fence) else 0))
 
     def merge_fence(self, fence: int, changes: int) -> None:
@@ -112,8 +114,10 @@ class FencedBackdating(Backdating):
             actor: This node's actor ID.
         """
         if is_cache:
+            # A cache's updates start above ``evicted`` (``earliest``), so the failed ones may have, too.
             known = max(known, self.evicted)
         if known >= self.fence:
+            # This version was written after the change, so it already outranks the failed updates.
             return known + 1
         if self._skipped.get(digest, self.fence) <= known:
             # The record has skipped before. But a transaction may rerun on newer data, so that skip counts

@@ -1,12 +1,16 @@
 """Encodes the TTL of a hash field, for ``Record.expire_field``.
 
-The TTL is stored in a *head*: a value of the kind HEAD in the field's own version set. Its metadata holds:
+The TTL is stored in a *head*: a value of the kind HEAD in the field's own version set. Its metadata is two
+timestamps and a flag, in one of two forms:
 
-- the timestamp of the value that the head repeats, under which it competes with concurrent writes. For a
-  counter it is the field's clear timestamp instead.
-- the *reach*: only a tombstone above this timestamp wins against the head. For a counter it is the start of
-  the newest series of increments instead.
-- whether the head has a value, which is False for a counter.
+    the field shows                     first timestamp              second timestamp        flag
+    a value, with or without totals     when that value was written  the *reach*             True
+    only totals (no base value)         the field's clear timestamp  newest series' start    False
+
+A head of the first form repeats the value. It competes under the value's old timestamp, so a concurrent HSET
+wins. A concurrent HDEL must win too, but it has not seen the head's dot, so the merge keeps both. Readers
+therefore ignore a head if its set has a tombstone above the head's *reach*. Tombstones up to the reach are
+those that the value has already survived, because they had not seen it (add-wins).
 
 A field's *clear timestamp* hides all its older values. A field that is a counter stores *totals*, each the
 sum of one actor's *series* of increments. ``kernels/reference/typed.py`` has the rules by which such version
@@ -52,6 +56,10 @@ def with_expiry(
         metadata, payload = _METADATA.pack(view.cleared_at, max(map(series_start, totals)), False), b""
     else:
         written, reach, _ = _METADATA.unpack_from(metadata_of(view.value, 0))
+        # The value is live, so it has survived the tombstones within an earlier head's reach, those in its
+        # set (up to ``cleared_at``), and those that were purged here. Another replica may still have one of
+        # the last kind, which would delete the field if it were above the reach. ``timestamp`` caps
+        # ``purged_before``, which is infinite on a single node and would defeat all later deletes.
         reach = max(reach, view.cleared_at, min(purged_before, timestamp))
         metadata, payload = _METADATA.pack(written, reach, True), view.value.payload
     if 0 <= versions.all_gone_at(stored) <= expires_at_ms:
@@ -60,6 +68,7 @@ def with_expiry(
     with_head = versions.replace(stored, actor, timestamp, 0, typed.HEAD, expires_at_ms, metadata, payload)
     if not totals:
         return with_head
+    # ``replace`` has dropped the totals with all other values, so put them back.
     entries, values = versions.decode(with_head)
     clock = dict(entries) | {total.actor: total.stamp for total in totals}
     return versions.encode(sorted(clock.items()), sorted([*values, *totals]))

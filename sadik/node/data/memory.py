@@ -66,6 +66,7 @@ class MemoryLimit:
     def refuse_growth(self, batch: columns.Batch) -> None:
         """Raise ``MemoryFull`` if a batch adds data here. Puts with a context check the limit themselves."""
         for kind, coordination in zip(batch.kinds[: batch.count], batch.routing, strict=False):
+            # HERE marks the operations that this node applies itself, instead of forwarding them.
             if (
                 coordination == columns.HERE
                 and kind & columns.WRITES

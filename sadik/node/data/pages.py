@@ -122,8 +122,10 @@ def as_replacements(batch: columns.Batch, space: int, timestamp_limit: int) -> i
         The greatest timestamp in the batch.
     """
     count = batch.count
+    # The last argument is the flush timestamp. With 0, no value is hidden.
     batch.set_bucket(0, count, space, 0)
-    # A merge into nothing leaves each set as it is, and fills the columns that the engine needs.
+    # A merge into nothing leaves each set as it is, and fills the columns that the engine needs. With
+    # -1 in ``previous``, a set is not merged with an earlier one for the same record either.
     batch.previous[:] = b"\xff" * len(batch.previous)
     nothing = count, bytearray((ABSENT,)) * count, b"", bytearray(8 * (count + 1))
     return replica.merge(batch, nothing, timestamp_limit)[0]

@@ -31,7 +31,7 @@ from sadik.node.data.amounts import series_start
 _FOLD_STEP: Final = 1 << 42
 """A fold ends at a multiple of this many timestamps, which is 18.6 hours."""
 _SERIES_IDLE: Final = 864_000_000 << 16
-"""Ten days in timestamps. A series may be continued for this long after its last increment."""
+"""Ten days in timestamps. ``typed.increment`` continues a series for this long after its last increment."""
 _BACKDATED: Final = 3_600_000 << 16
 """An hour in timestamps. EXPIRE and PERSIST backdate a string by up to this much (``Record.expire``)."""
 
@@ -71,7 +71,9 @@ def collect(
         if winner is not None and (value in live or (value.stamp, value.actor) > winner)
     ]
     pruned = stored if len(kept) == len(values) else versions.encode(entries, kept)
-    # A set with only ephemeral actors (``versions.ephemeral``) vanishes without a tombstone.
+    # A set with only ephemeral actors (``versions.ephemeral``) needs no tombstone, because all that it has
+    # replaced has expired too. With ``lww`` that holds only for a single actor: a merge may have dropped
+    # another actor's concurrent value, which expires later and may still exist on some replica.
     if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(pruned) == 0:
         return b""
     # Flushed values cannot come back, so their clock entries may be dropped.
@@ -93,6 +95,7 @@ def proof_needed(value: versions.Value) -> int:
     """
     expiry = max(value.stamp, value.expires_at_ms << 16)
     if value.kind == typed.EXPIRED:
+        # An expired head's tombstone keeps the expiry. A string's has the result in its metadata instead.
         if value.expires_at_ms >= 0:
             return expiry
         return int.from_bytes(value.metadata, "little") or value.stamp + _BACKDATED
@@ -243,8 +246,10 @@ def prune_key(
         is_deleted = newest.flags & versions.TOMBSTONE
         kept = {newest if is_deleted else _tombstone_of(newest, values)}
         alone = typed.look(_set_of(newest), flushed_at, now_ms)
-        reach = min([view.cleared_at, *(_creation(head)[0] for head in heads if _collection_kind(head))])
-        is_ended_by_write = any(value.stamp >= reach for value in untyped)
+        creations = [_creation(head)[0] for head in heads if _collection_kind(head)]
+        is_ended_by_write = any(value.stamp >= min([view.cleared_at, *creations]) for value in untyped)
+        # A head's tombstone stands only for that head's own expiry. It is not enough if a SET or DEL has
+        # ended the key, or if the head alone would show a collection or hide less than the whole set does.
         if newest.kind == typed.HEAD and (
             is_ended_by_write or alone.kind or alone.cleared_at < view.cleared_at
         ):

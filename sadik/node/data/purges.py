@@ -74,7 +74,8 @@ class Purges:
         whole_record_cutoff = self._store.backdating.evicted if bucket.evicts else 0
         for purged in self.retentions:
             whole_record_cutoff = max(whole_record_cutoff, purged().get(bucket.name, 0))
-        # The current partial proof applies only to records outside its census.
+        # The current partial proof applies only to records outside its census. ``purged_with`` is empty
+        # unless some member has purged by a partial proof since the last full one.
         partial_proof_cutoff = proofs.purged_here if proofs.purged_with else 0
         if partial_proof_cutoff and census is not None and census.has(digest, name):
             whole_record_cutoff = max(whole_record_cutoff, census.purged_before)
@@ -89,6 +90,7 @@ class Purges:
 
     def _with_common_purges(self, bucket: Bucket, cutoff: int) -> int:
         """Raise a cutoff by the purges that apply to all keys of a bucket on all members."""
-        # ``life`` counts how often the bucket has stopped being strongly consistent.
+        # A ``life`` above 0 means that the bucket was once strongly consistent. Its deletes left no
+        # tombstones then, so any version from before its last conversion may be gone.
         converted = timestamp_of(bucket.timestamps, "consistent") if bucket.life else 0
         return max(cutoff, self._proofs.forgotten.stamp, self._proofs.horizon, converted)

@@ -11,10 +11,29 @@ stores it later (``features/transactions/transaction.py``). The terms come from
   delete, overwrite or expiry.
 - A counter is an optional base value plus *totals*, each the running sum of one actor's *series* of
   increments.
-- To *backdate* a write is to give it a timestamp just above what it read, so that a concurrent blind write
-  wins (``timestamps.py``).
+- Each actor has a second, *ephemeral* ID, for writes that expire no earlier than all that they replace. If a
+  set has only such IDs, every older copy on any replica has expired once its last value has. So it is then
+  removed without a tombstone.
 
 This module is compiled (``records.pxd``). Over 600 lines, because a compiled class cannot be split.
+
+**Timestamps.** The greater timestamp decides which of two concurrent writes clients see. Each write first
+draws a ``fresh`` one from the clock, above ``known``, the greatest timestamp that it must supersede. A write
+that depends on what it has read is then *backdated*, to just above ``known``. Otherwise an APPEND could beat
+a concurrent SET that it has missed, and the key would end as if that SET had never happened. The result is
+never above ``fresh``, and the ``RecordOwner`` supplies the limits:
+
+    write                             timestamp                             chosen by
+    blind, such as SET or HSET        shared by its command or transaction  ``timestamp_of_write``
+    update of a string or field       backdated, to ``update_earliest``     ``timestamp_of_write``
+    EXPIRE of a string                backdated, by up to an hour           ``_write``
+    start of a series of increments   backdated, to ``series_earliest``     ``add``
+    dot of an increment               backdated, to ``update_earliest``     ``add``
+    TTL of a counter or field         backdated, to ``series_earliest``     ``_ttl_timestamp``
+    head or delete of a collection    ``fresh``, to be above its elements   ``_write_head``, ``_write``
+
+On a single node and in a strongly consistent bucket no writes are concurrent, so all but the EXPIRE of a
+string keep ``fresh``. ``timestamps.py`` and ``fence.py`` give the reasons for the limits.
 """
 
 from __future__ import annotations
@@ -32,7 +51,10 @@ from sadik.node.data import amounts, field_heads, pruning
 _HIDDEN: Final = (1 << 64) - 1
 """A clear timestamp that hides all values."""
 _HOUR: Final = 3_600_000 << 16
-"""An hour in timestamps. It is far less than the shortest horizon, after which tombstones are purged."""
+"""An hour in timestamps: the most by which EXPIRE backdates a string. It must equal ``pruning._BACKDATED``.
+
+It is far less than the shortest horizon, after which tombstones are purged.
+"""
 SERIES_MAX: Final = 1024
 """The maximum number of totals in a counter. Each restart of a node that coordinates increments adds one."""
 _FEW_TOTALS_BYTES: Final = 1024
@@ -74,7 +96,11 @@ class DotSource:
         collection.expire(now_ms)
 
     def is_unchanged(self, record: Record) -> bool:
-        """Return True if a foreign record adopted by this source would load the same version set now."""
+        """Return True if a *foreign* record, of which this node is no replica, would load the same set now.
+
+        Such a record is read from the hints, so a transaction cannot validate it against the engine. Only
+        ``FallbackCoordinator``, which issues its dots, can tell.
+        """
         return False
 
 
@@ -87,10 +113,10 @@ def draw_actor(entropy: Entropy) -> int:
 
 
 class RecordOwner(DotSource):
-    """The store or transaction that some records belong to (``Record.journal``).
+    """The store or transaction that some records belong to: their ``journal``, and not their ``owner``.
 
     It knows the elements of their collections, chooses the timestamps of their writes, and is notified of
-    each change.
+    each change. The store keeps the defaults for timestamps, and ``Transaction`` overrides them.
     """
 
     def has_elements(self, record: Record) -> bool:
@@ -109,21 +135,33 @@ class RecordOwner(DotSource):
         Args:
             known: The greatest timestamp that the write must supersede.
             fresh: A new timestamp from the clock, which is the greatest possible result.
+            deletes: The write is a tombstone.
             may_repeat: The result may equal ``known``, because that belongs to a change that is not stored
-                yet.
+                yet. So a script that writes a key twice can still give all its writes one timestamp.
         """
         return fresh
 
     def fenced(self, record: Record, known: int, timestamp: int, fresh: int) -> int:
-        """Raise a backdated timestamp above earlier coordinators' failed updates, at most to ``fresh``."""
+        """Raise a backdated timestamp above earlier coordinators' failed updates, at most to ``fresh``.
+
+        An update of the same version that the previous coordinator has stored, but not replicated, could
+        otherwise tie with this one, and replace it later (``fence.py``).
+        """
         return timestamp
 
     def series_earliest(self, record: Record, fresh: int) -> int:
-        """The timestamp to which a new series of increments or a TTL may be backdated; 0 if it may not be."""
+        """The timestamp to which a new series of increments or a TTL may be backdated; 0 if it may not be.
+
+        This limit is tighter than ``update_earliest``. A delete or expiry that this replica does not know
+        would hide a series that starts below it, with all its later increments.
+        """
         return 0
 
     def update_earliest(self) -> int:
-        """The timestamp to which an update may be backdated; 0 if it may not be."""
+        """The timestamp to which an update may be backdated; 0 if it may not be.
+
+        An older write may be purged here and still exist on another replica, where it would hide the update.
+        """
         return 0
 
     def before_change(self, record: Record, ends_key: bool) -> None:
@@ -144,7 +182,8 @@ class Record:
         owner: For an element, the record of its key, which determines whether it is hidden. None for a key.
         stored: The encoded version set, including uncommitted changes; ``b""`` if there is none.
         first: The version set before the transaction's first change.
-        base: The version set that the engine holds, as far as that could be read.
+        base: The version set that the engine holds, as far as that could be read. ``first`` may differ, as
+            it includes what other replicas have returned.
         flushed_at: The bucket's flush timestamp.
         now_ms: The wall clock time against which expiries are checked.
         journal: The transaction or store that the record belongs to. Without one, its collection counts as
@@ -153,7 +192,8 @@ class Record:
         seen_kind, cleared_at: The collection kind and clear timestamp, as of the latest ``_look``.
         changed: ``stored`` has changes that must be written.
         is_current: The transaction need not validate the record against other replicas.
-        is_foreign: This node is not a replica of the record.
+        is_foreign: This node is not a replica of the record, and coordinates it as a fallback.
+        dot_source: Issues the dots of its writes: the journal, or the fallback for a foreign record.
         readable: False if the stored bytes could not be read. Every access to the value then raises
             ``CorruptRecord``.
     """
@@ -382,6 +422,8 @@ class Record:
                 self._write(None, 0, resolved or b"", self._expires_at_ms, self._metadata())
         self._look()
         timestamp = self._timestamp_above(max(versions.timestamp_max(self.stored), self.cleared_at))
+        # Two timestamps are backdated; 0 means not at all. The start of a new series is, so that a concurrent
+        # SET resets it. The increment's dot is, because the next update must rank above that dot.
         earliest = dot_earliest = 0
         if self.journal is not None and (earliest := self.journal.series_earliest(self, timestamp)):
             dot_earliest = self.journal.update_earliest()
@@ -423,6 +465,7 @@ class Record:
         """
         self._look()
         if self.seen_kind == kind:
+            # If all fields of a hash have expired, the new field starts a new hash without the old expiry.
             if self._expires_at_ms != -1 and typed.may_expire_fields(self.stored) and not self._exists():
                 self.expire(expires_at_ms)
             return
@@ -511,7 +554,8 @@ class Record:
         self._look()
         current = self.stored
         clear_timestamp = max(clear_timestamp, self.cleared_at)
-        # Skip the timestamp right above a delete, which ``features/collections/pruning.reopen`` uses.
+        # If elements survive a concurrent delete, replicas revive the collection with a head dated at the
+        # delete plus one (``features/collections/pruning.reopen``). The + 1 makes this head win over that.
         known = max(versions.timestamp_max(current), clear_timestamp) + 1
         timestamp = self._timestamp_above(known) if kind else self._ttl_timestamp(known)
         actor = self.dot_source.actor
@@ -546,9 +590,9 @@ class Record:
     def _ttl_timestamp(self, known: int) -> int:
         """Return the backdated timestamp for the head of a counter or field.
 
-        The next update ranks above the head, and must lose to a blind write that both have missed. The head
-        is backdated only as far as a series of increments, because its timestamp also decides between
-        concurrent TTLs.
+        Suppose that EXPIRE and then APPEND both miss a SET that is in flight. APPEND must rank above the head
+        that it has read, so a head with the current time would make it beat the SET. The head is backdated
+        only as far as a series of increments, because its timestamp also decides between concurrent TTLs.
         """
         fresh = self._timestamp_above(known)
         earliest = 0 if self.journal is None else self.journal.series_earliest(self, fresh)
@@ -608,6 +652,8 @@ class Record:
             early = max(newest + 1, timestamp - min(timestamp, _HOUR))
             timestamp = early if self.journal is None else self.journal.fenced(self, newest, early, timestamp)
         elif self.journal is not None:
+            # Only the timestamp of an uncommitted change may be reused, by a write that replaces that change.
+            # If ``newest`` is a flush or clear timestamp instead, a write with it would be hidden.
             may_repeat = self.changed and covers is None and newest > hidden_through
             timestamp = self.journal.timestamp_of_write(
                 self, max(newest, covered), timestamp, flags == _TOMBSTONE, may_repeat
@@ -618,7 +664,8 @@ class Record:
             # The tombstone may expire with the values that it replaces, since it then has nothing to hide.
             expires_at_ms = gone_at_ms
         if 0 <= gone_at_ms <= expires_at_ms:
-            # All replaced values expire no later than this one, so the set may then vanish without a trace.
+            # All replaced values expire no later than this one. A replica that misses this write cannot bring
+            # one back after this expiry, so the set then needs no tombstone.
             actor = versions.ephemeral(actor)
         if covers is None:
             written = versions.replace(current, actor, timestamp, flags, 0, expires_at_ms, metadata, payload)
@@ -639,12 +686,13 @@ class Record:
         """Return a new timestamp above those of the key and of the write's context.
 
         Args:
-            stored: The greatest timestamp that the key has.
+            stored: A timestamp, and not a version set: the greatest one that the key has.
             known: The greatest timestamp in the write's context.
         """
         try:
             return self.dot_source.timestamp_above(max(stored, known))
         except ClockError:
+            # Reject a context from the future, and a key whose timestamp has no successor in 64 bits.
             if stored < known or stored == _HIDDEN:
                 raise
             # The key was written by a clock that was ahead. Continue from its timestamp, unless this node's
@@ -667,6 +715,7 @@ class Record:
         if covers:
             clock = dict(versions.context(current))
             for actor, seen in covers:
+                # The client has seen a value that this replica lacks, so its expiry is unknown.
                 if seen > clock.get(actor, 0):
                     return -1
         return versions.all_gone_at(current) if current else 0
@@ -683,7 +732,11 @@ def require_values(record: Record) -> None:
 
 
 def _reopen_timestamp(stored: bytes, timestamp: int) -> bytes:
-    """Drop all values, and lower the clock below ``timestamp``, so that a write can reuse that timestamp."""
+    """Drop all values, and lower the clock below ``timestamp``, so that a write can reuse that timestamp.
+
+    ``versions.replace`` needs a timestamp above the whole set. Reusing a dot is safe only under
+    ``may_repeat``: its first value was never stored or sent, so no replica can have it.
+    """
     return versions.encode(
         [(actor, min(seen, timestamp - 1)) for actor, seen in versions.context(stored)], []
     )

@@ -85,7 +85,10 @@ class Store(BatchStore):
         return self.proven if self.census is None else self.census.proven
 
     def proven_for(self, record: Record) -> int:
-        """Return the timestamp below which the tombstones of a record may be purged."""
+        """Return the timestamp below which the tombstones of a record may be purged.
+
+        It is 0 for a record in the census, because an absent member may hold a value that they delete.
+        """
         return 0 if self.is_in_census(record) else self.proven_max
 
     def is_in_census(self, record: Record) -> bool:
@@ -172,6 +175,7 @@ class Store(BatchStore):
                 if stored.status[index] == STORED
                 else b""
             )
+            # The engine may hold siblings in an ``lww`` bucket, but commands see only the newest.
             visible = versions.keep_newest(base) if hashed.bucket.properties.lww else base
             readable = stored.status[index] != ERROR
             record = records[address] = self.record_of(hashed, visible, base=base, readable=readable)
@@ -182,6 +186,7 @@ class Store(BatchStore):
                 record.owner = records[address[:2]]
         if repeats:
             bytes_asked = offsets[-1] + sum(len(records[address].stored) for address in repeats)
+            # The engine returns one record even if it exceeds the limit, so only the repeats are rejected.
             if bytes_asked > max(self.read_bytes_max, offsets[-1]):
                 raise self.read_limit_error()
         return records

@@ -34,7 +34,8 @@ class Backdating:
     have that write, which would hide the update. So nodes purge only what is older than ``earliest``.
 
     Attributes:
-        reach_ms: The maximum age of a write that is still in flight, and so the most that is backdated.
+        reach_ms: The most by which an update is backdated: the request timeout plus the allowed clock offset.
+            An older blind write is no longer in flight, so the update need not stay below it.
         evicted: The tombstones of evicted keys may be purged up to this timestamp.
     """
 
@@ -44,6 +45,7 @@ class Backdating:
 
     def earliest(self, now_ms: int, horizon: int, is_cache: bool) -> int:
         """Return the lowest timestamp that an update may get if it runs now."""
+        # A single node's horizon is the greatest timestamp, so ``min`` keeps the result within 64 bits.
         purged = max(horizon, self.evicted) if is_cache else horizon
         oldest_ms = max(0, now_ms - self.reach_ms)
         return max(oldest_ms << _LOGIC_BITS, min(purged, _TIMESTAMP_MAX - 1) + 1)

@@ -125,7 +125,11 @@ class Trees:
         self.forest(n).update_many(count, digests, before, after)
 
     def prepare_removal(self, n: Copies, digests: bytes, fingerprints: Buffer) -> Callable[[], None]:
-        """Return a function that subtracts some records. Call it once the engine has removed them."""
+        """Return a function that subtracts some records. Call it once the engine has removed them.
+
+        There are two steps, because a running scan can tell whether it has counted a record only while that
+        record exists, and because a removal that fails must leave the trees unchanged.
+        """
         count = len(digests) // DIGEST_BYTES
         counted = self._counted(count, digests, fingerprints)
         return partial(self.forest(n).update_many, count, digests, counted, bytes(8 * count))
@@ -243,6 +247,7 @@ class Trees:
 
         A leaf is wrong after a change that the trees have missed, such as a record that is readable again.
         """
+        # Any digest of the leaf selects it, and the sums stand in for one record's fingerprints.
         _, digest = digest_range(leaf, self.partition_bits + self.leaf_bits)
         self.update(n, 1, digest, array("Q", [old_sum]), array("Q", [new_sum]))
         self._corrected += 1
