@@ -47,6 +47,7 @@ def memory_for(engine: str, records: float, size: float) -> float:
 def shortage_of(capacity: NodeCapacity, records: float, size: float) -> str:
     """Describe the memory or disk that a node lacks for more records; empty if they fit."""
     extra_memory = memory_for(capacity.engine, records, size)
+    # A limit of 0 means none. A node that gets nothing passes, even if it is above its limit already.
     if extra_memory and 0 < capacity.memory_max_bytes < capacity.memory_bytes + extra_memory:
         needed, limit = _mib(capacity.memory_bytes + extra_memory), capacity.memory_max_bytes >> 20
         return f"would need about {needed} MiB of memory, and its --memory-max is {limit} MiB"
@@ -69,6 +70,7 @@ def layout_shortages(
         together: The single-partition buckets, each with its data by process. All data of such a bucket is
             charged to the new replicas of its partition. Other data is estimated from the mean per partition.
     """
+    # Each process's data without the single-partition buckets, which would distort the mean per partition.
     spread = {name: usage.data for name, usage in usages.items()}
     gains: list[_Gain] = []
     for properties, amounts in together:
@@ -78,6 +80,7 @@ def layout_shortages(
             {layout.names[number] for number in owners_of(layout, properties.n)[properties.partition or 0]}
             for layout in (plan.before, plan.after)
         )
+        # Each replica has the whole bucket, so the largest copy is its size.
         records, size = max(amounts.values(), default=Amount(0, 0))
         gains += [(name, _SINGLE_PARTITION_FACTOR * records, size) for name in sorted(after - before)]
     held = dict(zip(plan.before.names, plan.before.held()[0].tolist(), strict=True))
@@ -95,7 +98,7 @@ def bucket_shortages(
     """Describe each node that lacks the capacity for a bucket after its properties change.
 
     Args:
-        usages: By process, with only this bucket's data as ``held``. Missing nodes are not checked.
+        usages: By process, with only this bucket's data as ``data``. Missing nodes are not checked.
         is_copy: The nodes store all keys again, and not only those that they lack.
     """
     held, wanted = _replicas(view, before), _replicas(view, after)

@@ -72,6 +72,7 @@ class ClusterSettings:
     async def change(self, name: str, value: str) -> None:
         """Change a setting here and on all connected nodes. Gossip informs those that do not answer."""
         async with self._node.members.changing(self, name.encode()):
+            # The change must win over the value that it replaces, even if that came from a faster clock.
             changed_ms = max(self._node.clock.wall_ms(), self._settings.get(name, (0, ""))[0] + 1)
             await self._node.sync.secure(self._store(self._settings | {name: (changed_ms, value)}))
 
@@ -91,6 +92,8 @@ class ClusterSettings:
     def merge(self, data: bytes) -> bool:
         """Merge another node's export; True if anything changed. Raises like ``SharedTable.merge``."""
         remote = decode_settings(data)
+        # Equal timestamps are decided by the values, so that all nodes agree. The default of -1 lets a
+        # setting from ``add_missing``, with timestamp 0, count as new.
         newer = {
             name: setting for name, setting in remote.items() if setting > self._settings.get(name, (-1, ""))
         }

@@ -86,6 +86,7 @@ class StrongBatches:
         self._store = store
         self._instruments = instruments
         self._answer = answer
+        # An APPEND with a larger result goes to its handler, which reports it to ``sadik doctor``.
         self._value_bytes_max = min(value_bytes_max, REWRITE_BYTES)
         self._tables: dict[tuple[bytes, bool], tuple[list[PartitionRoute], View, quorum.Table]] = {}
 
@@ -101,6 +102,8 @@ class StrongBatches:
             here = len(view.nodes)
             numbers: dict[PartitionRoute, int] = {node: number for number, node in enumerate(view.nodes)}
             leaders = array("H", map(numbers.get, routes, repeat(here)))
+            # The table has one replica per partition. This node gets the number -1, so the kernel forwards
+            # every operation, and never applies one as in an eventually consistent bucket.
             table = quorum.Table(1, -1, here + 1, view.partition_bits, leaders, leaders, leaders)
             cached = self._tables[name, is_forwarded] = routes, view, table
         return cached[2]
@@ -135,7 +138,8 @@ class StrongBatches:
         for i, error in enumerate(errors):
             refusals.end(sub_batch, i, error)
             self._instruments.refused.value += not isinstance(error, Misrouted)
-        # Mark the batch as slow, so that other clients do not wait for an election.
+        # The batcher does not wait for a batch with this flag before it starts the next. Without it, other
+        # clients would wait for the election while these operations are retried.
         pending.is_cross_site = True
         pending.outstanding += 1
         self._finish(pending, index, sub_batch)
@@ -143,7 +147,9 @@ class StrongBatches:
     def _run_here(self, term: Term, pending: PendingBatch, index: bytes) -> None:
         """Run operations as the leader, and hold their results until a majority has confirmed them."""
         sub_batch = pending.batch.pick(index)
+        # ``link`` chains the operations on each record, and allocates the result columns.
         sub_batch.link()
+        # This keeps the batch alive until ``_finish`` has answered, like a request to another node.
         pending.outstanding += 1
         try:
             self._apply(term, sub_batch)
@@ -167,15 +173,18 @@ class StrongBatches:
         store = self._store
         if not term.is_open:
             raise Misrouted(LEADER_CHANGED)
+        # This fills in the storage space of each operation.
         store.lay_out(sub_batch)
         now_ms = store.clock.wall_ms()
         stored = store.read(sub_batch)
         if expired := _expired(term, sub_batch, stored, now_ms):
             expiry.delete(term, expired)
             stored = store.read(sub_batch)
+        # A read has a size limit, and ``taken`` is the number of operations that it has covered.
         if stored.taken < sub_batch.count:
             refusals.leave_to_slow_path(sub_batch, stored.taken)
         timestamp = term.timestamp_above(0)
+        # The kernel calls this for gets with a context. ``leave_to_handlers`` has removed the puts.
         gets = partial(store.run_context, None, sub_batch, now_ms)
         timestamp = replica.apply(
             sub_batch,
@@ -187,6 +196,7 @@ class StrongBatches:
             self._value_bytes_max,
             run_context=gets,
         )
+        # The kernel returns the greatest timestamp that it has used, or 0 if no operation has written.
         if timestamp:
             try:
                 if store.memory.is_full or term in store.memory.full_terms:
@@ -207,6 +217,7 @@ class StrongBatches:
             write_error, read_error = with_outcome(error, wrote=True), with_outcome(error, wrote=False)
             for i in range(sub_batch.count):
                 if sub_batch.status[i] <= columns.NOTHING:
+                    # Only an operation that has produced a version set may still take effect.
                     refusals.end(sub_batch, i, write_error if sub_batch.set(i) else read_error)
         self._finish(pending, index, sub_batch)
 
@@ -223,6 +234,7 @@ def _expired(term: Term, sub_batch: columns.Batch, stored: ReadBatch, now_ms: in
     next_expiry = versions.next_expiry
     for i, (start, stop) in enumerate(pairwise(offsets[: stored.taken + 1])):
         version_set = data[start:stop]
+        # The earliest expiry, or -1 for none. This cheap test spares most records the exact one.
         if 0 <= next_expiry(version_set, -1) <= now_ms:
             name = sub_batch.name(i)
             if expiry.has_expired(term, name, version_set, now_ms):

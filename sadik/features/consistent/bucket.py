@@ -161,7 +161,7 @@ class StrongBucket:
             term.retire()
 
     def has_leaders(self) -> bool:
-        """Whether this node follows a leader in each of its partitions that can elect one without it."""
+        """Whether this node follows a leader wherever the other live replicas are a majority without it."""
         vacant = {
             self.assigned[partition]
             for partition, role in enumerate(self.roles)
@@ -200,7 +200,10 @@ class StrongBucket:
     # Role transitions.
 
     def on_change(self, partitions: Iterable[int] = (), *, may_help: bool = True) -> None:
-        """Handle a changed link, or changed roles. If ``may_help``, waiting requests are retried."""
+        """Handle a changed link, or changed roles. If ``may_help``, waiting requests are retried.
+
+        A request can be waiting only if it has read the routes since the last retry (``_routes_were_read``).
+        """
         self._routes.on_change(partitions)
         if may_help and self._routes_were_read:
             self._routes_were_read = False
@@ -237,6 +240,7 @@ class StrongBucket:
             self._replicas = replicas
             rows = list(map(tuple, targets.primaries.tolist()))
             rows = with_common_leaders(rows, view.nodes, self.name) if shares_leaders else rows
+            # Replicas in the home site go first. If all nodes are away, the bucket has no home site here.
             rows = rows if all(is_away) else [tuple(sorted(row, key=is_away.__getitem__)) for row in rows]
             self.leader_order = np.array(rows, np.uint16).reshape(targets.primaries.shape)
             self.order_id = self.leader_order.tobytes()
@@ -258,6 +262,7 @@ class StrongBucket:
                 (replicas[:1], frozenset(replicas))
                 for replicas in set(map(self.assigned.__getitem__, term.partitions))
             }
+            # A term has one set of replicas and one preferred leader. Changing either takes an election.
             if current != {(term.assigned[:1], frozenset(term.assigned))}:
                 term.retire()
 
@@ -274,6 +279,7 @@ class StrongBucket:
         if isinstance(role, Term | Following):
             self._schedule.leaderless.difference_update(partitions)
             self._routes.route_via(partitions, None)
+        # Only following gives a new route at once. A term reports its own when it opens.
         self.on_change(partitions, may_help=isinstance(role, Following))
 
     def _release(self, partitions: Iterable[int], reason: str, *, is_outbid: bool = False) -> None:
@@ -337,7 +343,10 @@ class StrongBucket:
                 following.leave(str(error))
 
     def mark_unverified(self, partition: int) -> None:
-        """Mark a partition with an unreadable record as ``UNVERIFIED``, so that another copy replaces it."""
+        """Mark a partition with an unreadable record as ``UNVERIFIED``, so that another copy replaces it.
+
+        A salvaged term continues, because its copy is already the best one that is left.
+        """
         role = self.roles[partition]
         if self.hard_state.conditions[partition] > UNVERIFIED and not (
             isinstance(role, Term) and role.is_salvaged
@@ -386,6 +395,7 @@ class StrongBucket:
         """Return the node whose writes this replica accepts in a role, or the empty id."""
         if isinstance(role, Following):
             return role.leader
+        # A copying candidate reports itself, so that the pre-votes of others do not interrupt its transfer.
         return self.me if isinstance(role, Term) or (role is not None and role.is_copying) else NodeId("")
 
     def on_new(self, session: ReplicaSession, message: Message) -> None:
@@ -447,10 +457,13 @@ class StrongBucket:
         """Send differing records to a candidate, unless this replica's copy has changed since its vote."""
         hard_state, partitions = self.hard_state, [digests.partition for digests in message.ranges]
         self._check_partitions(partitions)
+        # The candidate will store the pages as the position that this replica reported. After a promise to
+        # another node, that node's writes may change the records between two pages.
         if [hard_state.cursors[partition].position for partition in partitions] != message.positions or any(
             hard_state.promised[partition].node != session.node for partition in partitions
         ):
             raise Unavailable("the replica's copy of the partition has changed since its vote")
+        # The candidate is making progress, so hold no election in any partition of its ballot.
         ballot = hard_state.promised[partitions[0]]
         self._schedule.yield_to_candidate(
             [partition for partition, promised in enumerate(hard_state.promised) if promised == ballot],
@@ -489,6 +502,7 @@ class StrongBucket:
 
     def _run_maintenance(self, now_ns: int) -> bool:
         """Run the periodic work that no request waits for. Returns whether any is left."""
+        # The list makes all steps run, even after one has returned True.
         return any(
             [
                 self._routes.end_avoidance(now_ns),

@@ -19,7 +19,10 @@ from sadik.node.ranges import digest_range
 
 
 def spare_copies(bucket: Candidate) -> list[int]:
-    """Return the partitions that this node used to hold, if it reaches a majority of their replicas."""
+    """Return the partitions that this node used to hold, if it reaches a majority of their replicas.
+
+    A replica gets records only after a promise, so a partition with ``NO_BALLOT`` has never had any here.
+    """
     roles, emptied = bucket.roles, bucket.hard_state.emptied
     spare = [
         partition
@@ -52,10 +55,13 @@ async def remove_spare_copies(bucket: Candidate, partitions: list[int]) -> None:
     await poll_replicas(bucket, answers, partitions_by_node, None, lambda: False)
     for partition, copies in answers.items():
         after, last = digest_range(partition, hard_state.partition_bits)
+        # Check before each page, because a new layout or a ``Join`` may give the partition back meanwhile.
         while _is_foreign(bucket, partition) and voting.is_superseded(
             hard_state.cursors[partition].position, copies, bucket.me
         ):
             page, after = page_of(hard_state, after, last, PAGE_RECORDS)
+            # The downgrade is stored with the first removal, so no election can start from a half-deleted
+            # copy.
             hard_state.downgrade([partition], voting.INCOMPLETE)
             try:
                 hard_state.adopt(None, [entry.digest for entry in page], {})

@@ -38,6 +38,8 @@ class LeaderProtocol(BucketProtocol):
         if not span.first:
             # The tally records the batch's source on the first call, so make that call with an empty range.
             pending.tally.route(0, 0, table, 1, 1, 0, 0, source, False)
+        # The numbers are R, W, PR and PW. The source is always ``CLIENT``, because the kernel would refuse to
+        # forward a peer's operations. The table for those has no guessed routes, which prevents loops.
         pending.tally.route(span.first, span.stop, table, 1, 1, 0, 0, quorum.CLIENT, False)
         pending.is_cross_site |= len(view.site_names) > 1
 

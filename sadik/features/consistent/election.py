@@ -110,6 +110,7 @@ async def poll_replicas(
 
     def on_answer(node: NodeId, message: Message) -> None:
         waiting.discard(node)
+        # Any other message is an ``End``: the node has rejected the poll, or its link has broken.
         if isinstance(message, PollReply) and len(message.copies) == len(partitions_by_node[node]):
             bucket.hard_state.note_opened(message.opened)
             for partition, copy in zip(partitions_by_node[node], message.copies, strict=True):
@@ -168,6 +169,7 @@ class Election:
         self._hard_state.save()
         # Persist this node's own promise first, so that any node that polls all members sees this ballot.
         await self._hard_state.durable()
+        # Collect the states afresh. Until a replica has promised, an old leader can still add writes to it.
         promised = self._own_copies(self._still_contested(electable))
         requests = {node: sorted(asked & promised.keys()) for node, asked in self._asked.items()}
         await poll_replicas(
@@ -182,7 +184,10 @@ class Election:
         await self._copy_and_begin(choices)
 
     def _still_contested(self, partitions: Collection[int]) -> list[int]:
-        """Return those of the partitions in which this election is still the node's role."""
+        """Return those of the partitions in which this election is still the node's role.
+
+        During any ``await``, a higher ballot or a leader's ``Join`` may take a partition away.
+        """
         return [partition for partition in partitions if self._bucket.roles[partition] is self]
 
     def _own_copies(self, partitions: Sequence[int]) -> Answers:
@@ -194,7 +199,7 @@ class Election:
         """Poll each partition's replicas, then the voters that they report, and then further nodes.
 
         The further nodes are all members if none is down, and otherwise the nodes that were polled about
-        other partitions.
+        other partitions. Only a salvage needs all members, and it cannot happen while one of them is down.
         """
         bucket, answers = self._bucket, self._own_copies(self.partitions)
         while not self._has_enough_replies(answers):
@@ -247,6 +252,7 @@ class Election:
             return False
         # A voter already has the records. A new replica would have to copy them all while requests wait.
         me = self._me, self._hard_state.incarnation
+        # During a membership change either set will do. A salvage chooses new voters, this node among them.
         return me in choice.voters[0] or me in choice.voters[-1] or choice.is_salvaged
 
     def _choose(self, partition: int, copies: dict[NodeId, Copy]) -> _ChosenCopy | None:
@@ -261,7 +267,10 @@ class Election:
             return None
         source = voting.last_resort(copies, self._me)
         voters = tuple(sorted(Voter(node, copies[node].incarnation) for node in assigned if node in copies))
+        # Without any copy, only ``opened`` tells a new partition from one whose replicas were all wiped.
         is_new = copies[source].position == NO_POSITION and not self._hard_state.has_opened(partition)
+        # A partition that has had data waits even for those members. A new one needs a majority of its
+        # replicas, because the voters are only those that have replied.
         if silent and not (is_new and 2 * len(voters) > len(assigned)):
             return None
         return _ChosenCopy(source, copies[source], (voters,), not is_new)
@@ -286,6 +295,8 @@ class Election:
             pages += 1
             if is_late := pages == wait_pages:
                 wait_pages *= 2
+                # Give each partition that is being copied a transfer of its own, so that a large one does not
+                # hold up those behind it.
                 transfers += [other._replace(receiver=other.receiver.split()) for other in transfers]
             if is_late or (pages > WAIT_PAGES and not transfer.receiver.uncopied):
                 uncopied = {partition for other in transfers for partition in other.receiver.uncopied}
@@ -308,6 +319,7 @@ class Election:
             is_same = voting.is_unchanged(
                 hard_state.cursors[partition].position, copies[partition].position, copies[partition].changed
             )
+            # Positions prove equality only between intact copies, and a salvaged source may not be intact.
             if not is_same or is_salvaged or hard_state.conditions[partition] != INTACT:
                 differing.append(partition)
         return CopyReceiver(hard_state, differing, cursor_of)
@@ -318,6 +330,8 @@ class Election:
         ranges = receiver.next_request()
         positions = [choices[digests.partition].copy.position for digests in ranges]
         answer = await self._ask(source, Compare(self._bucket.name, ranges, positions, is_salvaged))
+        # If this replica has followed another leader meanwhile, the page would overwrite that leader's
+        # writes.
         if len(self._still_contested(receiver.uncopied)) < len(receiver.uncopied):
             raise Unavailable("another replica has a higher ballot")
         receiver.store_reply(answer.ranges)
@@ -356,6 +370,8 @@ class Election:
             groups.setdefault(group, {})[partition] = choice.copy.position
         for bases in groups.values():
             first = choices[next(iter(bases))]
+            # The term issues timestamps from here on. They must exceed those of all stored records even if
+            # this node's clock is behind, or an earlier delete of a collection would hide its new elements.
             timestamp = max(position.stamp for position in bases.values()) + 1
             if first.is_salvaged:
                 self._note_losses(bases)

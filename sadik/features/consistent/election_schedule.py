@@ -92,6 +92,7 @@ class ElectionSchedule:
 
     def on_failed(self, partitions: Collection[int], now_ns: int) -> None:
         """Back off after an election has failed to win some partitions."""
+        # The back-off grows only if all these partitions were leaderless before. A first failure resets it.
         self._failures = self._failures + 1 if self.leaderless.issuperset(partitions) else 0
         self.leaderless.update(partitions)
         self.free(partitions, now_ns + _RETRY_NS + random_uint64(self._entropy) % (2 * _RETRY_NS))
@@ -135,6 +136,7 @@ class ElectionSchedule:
         replicas = list(dict.fromkeys([*assigned, *voters]))
         if bucket.me not in replicas or not assigned:
             return None
+        # A former replica stays eligible as a voter, unless it has no complete copy (``cleanup.py``).
         if bucket.me not in assigned and bucket.hard_state.conditions[partition] == voting.INCOMPLETE:
             return None
         # The voters that this replica knows of may be outdated, so a majority of any one set may suffice.
@@ -143,6 +145,8 @@ class ElectionSchedule:
         ):
             return _CUT_OFF
         live = [node for node in replicas if bucket.is_up(node)]
+        # Voters go first, because only they start a ballot (``election.py``), and among them the healthy
+        # ones. The sort is stable, so the order of preference decides the rest.
         live.sort(key=lambda node: (bool(voters) and node not in voters, node in bucket.degraded))
         return live.index(bucket.me)
 

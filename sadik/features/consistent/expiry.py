@@ -8,6 +8,9 @@ Requests call ``has_expired`` and ``delete`` before they read a record, and the 
 
 A record is either a key or one element of a collection. An element's name begins with its key's name, whose
 length ``key_bytes`` gives. Deleting a key hides its elements (``features/collections/__init__.py``).
+
+The calls of ``typed.look`` pass 0 as the flush timestamp of a key, because these buckets have none. They also
+pass 0 as the time, so that an expired value is still visible with its expiry.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ ENTRY_BYTES_MAX = 64 << 20
 
 def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
     """Whether a key or hash field has expired, but has not been deleted yet."""
+    # The earliest expiry of any value, or -1 for none. This cheap test spares most records the rest.
     if not 0 <= versions.next_expiry(stored, -1) <= now_ms:
         return False
     key = name[: key_bytes(name)]
@@ -36,6 +40,7 @@ def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
         return 0 <= typed.look(stored, 0, 0).expires_at_ms <= now_ms
     # The expiry may belong to a field value that an earlier delete of the key has already hidden.
     (key_set,) = term.hard_state.store.sets([digest_in(term.hard_state.bucket, key)])
+    # If the key's record is unreadable, it is unknown what it hides.
     if key_set is None:
         return False
     return 0 <= typed.look(stored, typed.look(key_set, 0, 0).cleared_at, 0, True).expires_at_ms <= now_ms
@@ -80,7 +85,8 @@ def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes
 def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> None:
     """Delete keys and expired fields in one entry, and also remove the records in ``removed``.
 
-    A key with elements leaves a tombstone, which hides them. Other records are simply removed.
+    A key with elements leaves a tombstone, which hides them. Other records are simply removed: no
+    replica can bring them back, because a state transfer removes the records that its source lacks.
     """
     bucket, store = term.hard_state.bucket, term.hard_state.store
     records: list[Record] = []
@@ -91,6 +97,7 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
             continue
         if not store.may_have_elements(bucket, name):
             to_remove.append(digest)
+        # A key that already is a tombstone stays as it is, until its elements have been collected.
         elif not stored or not versions.is_dead(stored):
             record = Record(
                 bucket=bucket.name,
@@ -122,6 +129,7 @@ def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
         if key == name:
             is_expired = has_expired(term, name, stored, now_ms)
             expired += is_expired
+            # A collection whose last element has been removed.
             is_empty = typed.look(stored, 0, 0).kind and not store.may_have_elements(bucket, name)
             if is_expired or is_empty or versions.is_dead(stored):
                 deletable.append((digest, name, stored))

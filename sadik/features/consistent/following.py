@@ -46,6 +46,8 @@ class Following:
         # A partition needs no state transfer if its copy is intact, and the leader has not changed it since.
         same: list[int] = []
         differing: list[int] = []
+        # This replica may be at a position of the leader's predecessor (``base``), or of this term if it has
+        # followed before.
         for partition, base, changed in join.origins:
             own = positions[hard_state.cursors[partition]]
             is_same = is_unchanged(own, base, changed) or is_unchanged(own, join.position, changed)
@@ -65,6 +67,7 @@ class Following:
 
     def confirm(self) -> None:
         """Acknowledge everything stored so far to the leader, once it is durable. Raises ``StorageError``."""
+        # Persist the promise and the positions first, because the leader counts on them after a crash.
         self._hard_state.save()
         is_full = self._hard_state.store.memory.is_full
         message = Confirm(self._round, self._hard_state.incarnation, not self._receiver.uncopied, is_full)
@@ -94,6 +97,8 @@ class Following:
 
     def _on_round(self, message: Round) -> None:
         """Store a round's entries in order, advance the position, and acknowledge the round."""
+        # After a missed round, the copy would claim a position whose records it lacks. The error ends the
+        # session, and the next ``Join`` starts a state transfer.
         if message.number != self._round + 1:
             raise ProtocolError(
                 f"replication round {message.number} arrived out of order, after round {self._round}"

@@ -115,6 +115,8 @@ def _cursors_of(table: _StateTable, name: bytes, stored: Mapping[bytes, bytes]) 
         serial, timestamp = _TIMESTAMP.unpack(
             stored.get(b"%b:%d" % (name, cursor.slot), bytes(_TIMESTAMP.size))
         )
+        # A later term with the same first partition reuses the slot. Its timestamp must not advance an older
+        # cursor that other partitions still have, or they would claim writes that they lack.
         if serial == cursor.serial:
             cursor.stamp = max(cursor.stamp, timestamp)
     return cursors
@@ -206,6 +208,7 @@ class HardState:
         cursors = _cursors_of(table, self._name, stored)
         for row in table.rows:
             cursor = cursors[row.serial]
+            # ``changed`` is not stored. Assuming the latest possible time costs only needless comparisons.
             self.changed[row.partitions] = cursor.stamp
             for partition in row.partitions:
                 self.promised[partition], self.cursors[partition] = row.promised, cursor
@@ -265,7 +268,10 @@ class HardState:
         self._is_saved = False
 
     def downgrade(self, partitions: Iterable[int], condition: int) -> None:
-        """Downgrade the condition of some partitions. Their positions still count in elections."""
+        """Downgrade the condition of some partitions. Their positions still count in elections.
+
+        The copy can no longer be a source, but its position still rules out the copies that are behind it.
+        """
         for partition in partitions:
             if self.conditions[partition] > condition:
                 self.conditions[partition] = condition
@@ -320,7 +326,11 @@ class HardState:
         removed: Sequence[bytes],
         voters: Voters | None,
     ) -> None:
-        """Store an entry of a term, and advance the term's cursor."""
+        """Store an entry of a term, and advance the term's cursor.
+
+        Records and timestamp are one step. Otherwise a crash between them would leave a replica that votes
+        with a position whose records it lacks.
+        """
         before = cursor.voters
         if voters is not None:
             cursor.voters, self._is_saved = voters, False
@@ -339,7 +349,11 @@ class HardState:
     def adopt(
         self, batch: columns.Batch | None, removed: Sequence[bytes], cursors: Mapping[int, TermCursor]
     ) -> None:
-        """Store records copied from another replica, and give finished partitions their ``cursors``."""
+        """Store records copied from another replica, and give finished partitions their ``cursors``.
+
+        Without records or removals, no step is written. The new positions then wait for the next step or
+        ``save``.
+        """
         before = [(partition, self.cursors[partition], self.conditions[partition]) for partition in cursors]
         for partition, cursor in cursors.items():
             self.mark_intact([partition], cursor)
@@ -398,6 +412,8 @@ class HardState:
         if not any(given):
             return None
         batch = packets.decode_sets(list(given))[0]
+        # ``is_overfull`` is 10% above the limit. At the limit itself (``is_full``) a follower only tells its
+        # leader, and still stores entries, because rejecting one ends its session.
         if self.store.memory.is_overfull and growing_sets(self.store.engine, batch):
             raise self.store.memory.error()
         as_replacements(batch, self.bucket.space, TIMESTAMP_LIMIT)
@@ -424,6 +440,7 @@ def store_step(
         store.changes.notify(batch)
     if batch is not None:
         store.write_error = None
+        # The observer is the collection cache, and ``deadlines`` schedules the removal of expiring records.
         store.observer.update(batch)
         store.deadlines.add(batch.count, batch.digests, batch.due)
     store.observer.remove(removed)

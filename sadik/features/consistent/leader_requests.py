@@ -67,7 +67,10 @@ READ_ONLY_COPY: Final = _CopyDotSource(STRONG_ACTOR, 0)
 
 
 class _LeaderRequest(Packed, array_like=True, frozen=True):
-    """A request for the leader of a partition."""
+    """A request for the leader of a partition.
+
+    Callers pass 0 as ``timeout_ms``. The node that forwards the request fills in the time that is left.
+    """
 
     bucket: BucketName
     partition: Unsigned
@@ -166,6 +169,8 @@ class LeaderRequests:
         while True:
             before_ms = store.clock.wall_ms()
             records = store.records(wanted)
+            # The records have read the clock in between. Even if it was set back, each key that they show as
+            # expired must be deleted below.
             now_ms = max(before_ms, store.clock.wall_ms())
             expired: list[Item] = []
             for record in records.values():
@@ -198,6 +203,8 @@ class LeaderRequests:
     ) -> kernel.CollectionIndex | None:
         """Load this node's copy of a collection. Raises ``Misrouted`` if the term ends meanwhile."""
         loaded: kernel.CollectionIndex | None = None
+        # A load only fills the cache. The key is read again afterwards, because it may have changed
+        # meanwhile.
         while term is None or term.is_open:
             (record,) = self._records(term, [(hashed_key.bucket.name, hashed_key.key)]).values()
             if record.kind != kind:
@@ -227,6 +234,7 @@ class LeaderRequests:
                     self.ask(Clear(name, partition, 0), self.deadline_ns(options)) for partition in partitions
                 )
         except SadikError as error:
+            # Drop the outcome of the one request from its message, because other partitions may be cleared.
             why = str(error).rpartition("; ")[0] or str(error)
             raise Unavailable(
                 f"{why}; part of the flush may have been applied", maybe_applied=True
@@ -290,13 +298,14 @@ class LeaderRequests:
         left_ms = max(1, (deadline_ns - self._now_ns()) // 1_000_000)
         payload = encode(msgspec.structs.replace(request, timeout_ms=left_ms))
         try:
+            # The deadline already allows for slow links, so no round trips are added.
             call = self._peers.call(route, Kind.OWNER, payload, timeout_ms=left_ms, round_trips=0)
             return decoded(await call, LeaderReply)
         except Unavailable as error:
             # A late ``Clear`` would delete keys that were written after the flush was acknowledged.
             if not error.maybe_applied or isinstance(request, Clear):
                 raise
-            # A read is safe to repeat, so retry it at the next leader.
+            # A read is safe to repeat, and so is a restore, which skips existing keys. ``ask`` retries them.
             raise Misrouted(f"{str(error).partition('; ')[0]}; nothing was read") from None
 
     async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
@@ -306,6 +315,8 @@ class LeaderRequests:
             raise Misrouted(
                 "the node has not yet learned that the bucket is strongly consistent; nothing was done"
             )
+        # The request may have waited while this process was suspended. Its sender may have completed the
+        # flush at another leader since, and running it now would delete later writes.
         if isinstance(request, Clear) and self._is_stale(peer):
             raise Misrouted("the node was paused; nothing was done")
         if request.partition >= len(self._buckets[request.bucket].roles):

@@ -1,6 +1,6 @@
 """The messages between the replicas of strongly consistent buckets.
 
-Ask -> Copies           candidate to replica: pre-vote, or a request for a promise
+Poll -> PollReply       candidate to replica: pre-vote, or a request for a promise; also a plain query
 Join, Round -> Confirm  leader to follower: invitation, then replication and acknowledgement
 Compare -> Differences  candidate or follower to the source of a state transfer
 NoLeader                replica to non-replica: route requests via another replica
@@ -47,7 +47,10 @@ class PollReply(_StrongMessage, tag=2, frozen=True):
 
 
 class Origin(NamedTuple):
-    """The position from which a leader continued a partition, and the timestamp of its last change."""
+    """The position from which a leader continued a partition, and the timestamp of its last change.
+
+    The follower passes both to ``voting.is_unchanged``, to find out whether it needs a state transfer.
+    """
 
     partition: int
     base: Position
@@ -67,6 +70,7 @@ class Entry(NamedTuple):
     """One atomic change of a term's partitions, like an entry of Raft's log.
 
     Attributes:
+        stamp: The timestamp of the term's position after this entry.
         packet: The version sets that replace the stored ones (``kernels.packets``); empty for none.
         removed: The digests of the records to remove.
         voters: The voters from this entry on; None if they do not change.
@@ -126,7 +130,10 @@ class Compare(_StrongMessage, tag=6, frozen=True):
 
 
 class Difference(NamedTuple):
-    """The writes and removals that make a range equal to the source's, up to the digest ``reached``."""
+    """The writes and removals that make a range equal to the source's, up to the digest ``reached``.
+
+    ``reached`` is below the range's ``last`` if the source's page ended first. The rest is asked for again.
+    """
 
     reached: bytes
     items: list[Item]

@@ -39,6 +39,7 @@ class OpenedPartitions:
             session = self._sessions[node] = bucket.sessions.begin(
                 node, partial(self._on_answer, node, opened)
             )
+            # A poll must name a partition. Without a ballot it changes nothing but the receiver's bitmap.
             session.send(Poll(bucket.name, [0], None, opened))
         return bool(unaware)
 

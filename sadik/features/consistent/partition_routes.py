@@ -49,6 +49,7 @@ class PartitionRoutes:
         # By partition: the routes that follow from this node's roles, and the same completed with guesses.
         self._known: list[PartitionRoute] = [None] * len(bucket.roles)
         self._guessed = self._known
+        # The partitions whose routes must be recomputed.
         self._stale: set[int] = set()
         self._must_check_guesses = False
         # By replica: its partitions that this node does not hold, and its (serves, degraded) at the last
@@ -129,6 +130,7 @@ class PartitionRoutes:
             if route is None:
                 route = self._via.get(partition)
                 if route is None or not self._serves(route):
+                    # A candidate, or a leader whose term is not open, lets requests wait for its own outcome.
                     route = self._guess(partition, guesses) if role is None else None
             guessed[partition] = route
         self._stale.clear()
@@ -139,6 +141,7 @@ class PartitionRoutes:
     def _guess(self, partition: int, guesses: dict[object, NodeId | None]) -> NodeId | None:
         """Return the best replica to forward to. ``guesses`` caches results, as many partitions are alike."""
         bucket, assigned = self._bucket, self._bucket.assigned[partition]
+        # A replica does not guess. It finds a leader through a ``Join`` or its own election.
         if bucket.me in assigned:
             return None
         avoided = tuple([node for node, times in self._avoided.items() if partition in times])

@@ -36,5 +36,6 @@ def with_common_leaders(rows: Sequence[Replicas], nodes: Sequence[NodeId], bucke
     for replicas, size in sizes.most_common():
         order = orders[replicas] = tuple(sorted(replicas, key=lambda number: (loads[number], ranks[number])))
         for number in order:
+            # The leader takes over the shares of the other replicas.
             loads[number] += size * (len(order) - 1) if number == order[0] else -size
     return [orders[replicas] for replicas in sets]

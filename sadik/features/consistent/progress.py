@@ -51,6 +51,9 @@ def division_of(
 
     The majority is completed with the followers that have the fewest partitions left to copy. The result is
     empty if no division would help.
+
+    The one being copied is a group of its own because it is probably large. Its group has a separate
+    transfer, so the rest need not wait behind it.
     """
     agreed, lacking = caught_up_voters(followers), dict[int, None]()
     copying = [(node, follower) for node, follower in followers.items() if follower.uncopied]

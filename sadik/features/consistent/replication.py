@@ -108,6 +108,7 @@ class StrongReplication(Feature):
     ) -> NodeId | None:
         """Return the partition's leader, unless this node leads or may serve a stale read (R=1)."""
         strong_bucket, partition = self._buckets[bucket.name], self._partition_of(bucket, key)
+        # The needs are ordered (``transactions/interface.py``), and those above ``LIST_READER`` are updates.
         if need == THIS_NODE or (
             need <= LIST_READER and _allows_stale_read(strong_bucket, partition, options)
         ):
@@ -169,7 +170,17 @@ class StrongReplication(Feature):
     def _prepare(
         self, strong_bucket: StrongBucket, options: RequestOptions, transaction: Transaction, record: Record
     ) -> None:
-        """Attach a record to its partition's term, or mark it as a copy. Raises ``Misrouted``."""
+        """Attach a record to its partition's term, or mark it as a copy. Raises ``Misrouted``.
+
+        The transaction calls this for each record that it opens. There are three outcomes:
+
+        - ``dot_source`` is a ``Term``: this node leads, and the record can be written.
+        - It is ``READ_ONLY_COPY``, and ``is_foreign`` is set: the record is a copy from the leader.
+        - It is ``READ_ONLY_COPY`` without ``is_foreign``: the local record serves a stale read (R=1).
+
+        An element follows the record of its key (``owner``). A record that an earlier run has fetched stays a
+        copy, even if this node has become its leader since.
+        """
         if record.owner is not None:
             record.dot_source, record.is_foreign = record.owner.dot_source, record.owner.is_foreign
         else:
@@ -190,6 +201,8 @@ class StrongReplication(Feature):
         if not record.readable:
             self._records.mark_unverified(term, record.bucket, record.digest)
         elif term and expiry.has_expired(term, record.name, record.stored, record.now_ms):
+            # Delete the key through the term before a command sees it as missing. If it were only hidden, a
+            # next leader with a slower clock would show it again.
             expiry.delete(term, [(record.digest, record.name, record.stored)])
             record.base = self._store.engine.get(record.digest) or b""
             record.begin_with(record.base)
@@ -349,9 +362,12 @@ class StrongReplication(Feature):
                 outcome.of_writes.update(by_key(records, failure))
                 outcome.of_reads.update(by_key(records, StorageError(f"{failure}; nothing was read")))
         seen: dict[Term, list[Record]] = {}
+        # Reads need a round too, because this node may have been deposed, or have read unconfirmed writes.
+        # Only a transaction that has R=1 and writes nothing accepts that.
         for record in transaction.used if changes or options.r != 1 else ():
             if isinstance(record.dot_source, Term):
                 seen.setdefault(record.dot_source, []).append(record)
+        # The extra count is for the last call below, which completes a commit that has no term to wait for.
         outstanding, began_ns = len(seen) + 1, self._now_ns()
 
         def count(records: list[Record], writes: int, error: Unavailable | None) -> None:
@@ -395,6 +411,8 @@ def _make_copy(transaction: Transaction, record: Record) -> None:
     copies = transaction.copies
     record.is_current = record.digest in copies.confirmed_records
     record.begin_with(copies.sets.get(record.digest, b""))
+    # Expiry is judged by the leader's clock. The leader also says whether a collection has any element,
+    # because this node may have none of them.
     if record.owner is not None:
         record.now_ms = record.owner.now_ms
     elif metadata := copies.leader_metadata.get(record.digest):

@@ -97,6 +97,7 @@ def summarize_roles(bucket: StrongBucket) -> RoleSummary:
     """Summarize this node's roles in a bucket. Cost: 0.4 ms for 1024 partitions."""
     served = owned = leaderless = behind = 0
     conditions = bucket.hard_state.conditions
+    # The routes for forwarded requests have only the leaders that this node is or follows.
     for partition, (known, guessed) in enumerate(
         zip(bucket.routes(is_forwarded=True), bucket.routes(), strict=True)
     ):
@@ -129,7 +130,11 @@ def without_majority(summaries: Iterable[RoleSummary], partitions: int) -> dict[
 
 
 def unready_partition(bucket: StrongBucket) -> int | None:
-    """Return a partition in which this node should be a voter with an intact copy but is not, or None."""
+    """Return a partition in which this node should be a voter with an intact copy but is not, or None.
+
+    Rebalancing waits for such a partition. Its membership change is not finished, so it still depends on the
+    old replicas.
+    """
     for partition, assigned in enumerate(bucket.assigned):
         voters = bucket.hard_state.cursors[partition].voters
         # Requests cannot reach a leader that has left the layout.

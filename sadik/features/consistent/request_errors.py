@@ -20,6 +20,8 @@ LEADER_CHANGED: Final = "the partition's leader has just changed; nothing was do
 def _missing_majority_error(bucket: StrongBucket, partition: int) -> QuorumMissed | None:
     """Return a quorum error if too few replicas are reachable to elect a leader, or else None."""
     cursor = bucket.hard_state.cursors[partition]
+    # A voter knows whose votes an election needs. Any other node may know outdated voters, or none, and goes
+    # by the layout.
     is_voter = (
         bucket.me in voting.nodes_of(cursor.voters) and bucket.hard_state.conditions[partition] > INCOMPLETE
     )

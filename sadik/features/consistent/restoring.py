@@ -105,11 +105,13 @@ async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], R
         Misrouted: The term has ended. The same pieces can be sent to the next leader.
         StorageError: The engine rejected a write.
     """
+    # In a record's name, the key follows the bucket's prefix and two bytes of length.
     start = len(term.hard_state.bucket.prefix) + 2
     buffered: list[Item] = []
     kept = 0
     for number, piece in enumerate(pieces, 1):
         key = piece.key[1][start:]
+        # A flush yields to clients, so the key is read again after each one.
         while _remove_hidden_records(term, record := read(key), piece):
             await _flush(term, buffered)
         if _continues_collection(record, piece):
@@ -117,6 +119,7 @@ async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], R
         elif not record.exists:
             buffered += piece.records
         elif not _is_unfinished(piece.key[2]):
+            # The key exists, and stays. Only its last piece is compared, so that it counts once.
             kept += record.stored != piece.key[2] or any(_differing(term, piece))
         if len(buffered) >= _ENTRY_RECORDS or not number % _ENTRY_RECORDS:
             await _flush(term, buffered)
@@ -152,12 +155,14 @@ def _continues_collection(record: Record, piece: Piece) -> bool:
 
 def _creation(stored: bytes) -> set[bytes]:
     """Return a collection's identity: its creation timestamp and kind, as encoded by ``typed``."""
+    # The first 8 bytes are the clear timestamp, which is not part of the identity.
     return {value.payload[8:] for value in versions.decode(stored)[1] if value.kind == typed.HEAD}
 
 
 def _missing_records(term: Term, record: Record, piece: Piece) -> list[Item]:
     """Return the records that a piece adds to its unfinished collection."""
     local_sets = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
+    # An element that is already stored stays, because a client may have written it between two pieces.
     items = [item for item, stored in zip(piece.elements, local_sets, strict=True) if stored == b""]
     if not _is_unfinished(piece.key[2]):
         items.append((record.digest, record.name, marked(record.stored, is_unfinished=False)))
@@ -182,6 +187,7 @@ def _remove_hidden_records(term: Term, record: Record, piece: Piece) -> bool:
     after, last = range_of(record.digest)
     gone: list[bytes] = []
     while not gone and (page := engine.scan(after, last, _PAGE_RECORDS, _PAGE_BYTES, space)):
+        # Another key may share this digest range, so check the names. An unreadable record may have none.
         gone = [entry.digest for entry in page if entry.value is None or entry.name.startswith(record.name)]
         after = page[-1].digest
     if not gone and not record.stored:

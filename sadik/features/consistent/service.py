@@ -101,10 +101,13 @@ class StrongService(Feature):
     def on_bucket(self, name: bytes) -> None:
         """Open, close or update a bucket whose properties have changed."""
         current = self._store.buckets.get(name)
+        # A strongly consistent bucket keeps its space even in a flush. Only a conversion or removal changes
+        # it.
         if name in self.buckets and self._spaces[name] != current.space:
             self._close(name)
         if current.staged.space > current.space and not current.staged.stamp:
-            # A conversion was cancelled, so the hard state of its staged copy is garbage.
+            # The staged copy has ended (its stamp is 0), but the bucket has not switched to its space. So the
+            # conversion was cancelled, and the hard state from ``prepare`` is garbage.
             self._remove_hard_state(current.staged.space)
         if not current.properties.consistent:
             return
@@ -124,10 +127,13 @@ class StrongService(Feature):
                 counts=self.counts,
             )
             self.buckets[name].degraded = self._degraded
+            # This process is seeing the bucket become strongly consistent. Members that took no part, and
+            # have not been linked since, cannot have a copy. After a restart that is unknown.
             if self._is_running and current.conversion and current.stops_writes:
                 self.buckets[name].hard_state.absent_since_creation = {
                     *current.conversion.absent
                 } & self._members.absent()
+            # Drop the collection cache, which may hold collections of the bucket's previous form.
             self._store.observer.clear()
         self.buckets[name].on_view(self._view)
         if current.conversion is not None:
@@ -241,6 +247,7 @@ class StrongService(Feature):
         """Run ``expiry.collect`` on the records that belong to open terms. Raises ``StorageError``."""
         by_term: dict[Term, list[Entry]] = {}
         for entry in entries:
+            # A record's name begins with the length of its bucket's name, and that name.
             bucket = self.buckets[entry.name[1 : 1 + entry.name[0]]]
             if isinstance(route := bucket.routes()[bucket.hard_state.partition_of(entry.digest)], Term):
                 by_term.setdefault(route, []).append(entry)
@@ -252,7 +259,9 @@ class StrongService(Feature):
         """Store the initial hard state of a bucket that is being converted to strong consistency.
 
         The replicas of the staged copy become the voters of its first position. They all have the same
-        records, so the first election copies none. Raises ``StorageError``.
+        records, so the first election copies none. All of them get the same ``incarnation`` and ``timestamp``
+        from the conversion, so each computes the same position without a message. Its ballot has the number
+        0, which any election outbids. Raises ``StorageError``.
         """
         hard_state, view = self._hard_state_of(staged), self._view
         hard_state.incarnation, ballot = incarnation, Ballot(0, NodeId(""), incarnation)
@@ -278,6 +287,7 @@ class StrongService(Feature):
 
         def is_current() -> bool:
             copies = zip(partitions, bucket.copies_of(partitions), strict=True)
+            # This replica would qualify as the source of an election, so a majority is not ahead of it.
             return all(source_of(answers[partition] | {me: own}, me) == me for partition, own in copies)
 
         return await until(is_current, _CURRENT_MS + bucket.limits.extra_ms(2))
@@ -291,6 +301,7 @@ class StrongService(Feature):
         """Mark an unreadable record's partition as ``UNVERIFIED`` in each bucket that it may belong to."""
         for entry in self._store.engine.entries(digest) if self.buckets else ():
             for bucket in self.buckets.values():
+                # The space is 0 if the record is too damaged to tell its bucket.
                 if entry.value is None and (not entry.space or bucket.hard_state.bucket.has(entry.space)):
                     bucket.mark_unverified(bucket.hard_state.partition_of(digest))
 
@@ -303,7 +314,8 @@ class StrongService(Feature):
     def _is_unverified(self) -> bool:
         """Whether the engine may have lost any record. If so, renew and persist the incarnations.
 
-        The node takes no part in the protocol until the engine has accepted the loss.
+        The node takes no part in the protocol until the engine has accepted the loss. Under its old
+        incarnation, it could form a majority with a lagging replica, and drop a confirmed write.
         """
         in_doubt = self._store.engine.in_doubt
         if in_doubt and not self._was_unverified:

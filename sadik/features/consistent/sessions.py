@@ -91,6 +91,7 @@ class ReplicaSessions:
                     if isinstance(message, End):
                         del self.open[node, frame.request]
                     handler(message)
+                # An ``End`` of an unknown session is ignored. Rejecting it would send ``End`` back and forth.
                 elif not isinstance(message, End):
                     self._on_new(ReplicaSession(self, node, frame.request), message)
             except (SadikError, *DECODE_ERRORS) as error:

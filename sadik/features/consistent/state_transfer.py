@@ -56,6 +56,8 @@ def page_of(hard_state: HardState, after: bytes, last: bytes, count: int) -> tup
     entries: list[Entry] = []
     for space in (hard_state.bucket.space, hard_state.bucket.space | ELEMENTS):
         page = hard_state.store.engine.scan(after, last, count, PAGE_BYTES, space)
+        # Keys and elements are in separate spaces. If one has more records, the page of both ends here, or
+        # the caller would take the records that were left out for absent.
         if page and hard_state.store.engine.scan(page[-1].digest, last, 1, 1, space):
             last = page[-1].digest
         entries += page
@@ -67,6 +69,7 @@ def _hash_of(entry: Entry) -> bytes:
 
     A version set's fingerprint would not do, because two leaders may use the same timestamp.
     """
+    # An unreadable record gets zeros, which match no hash, so the source sends its version.
     return entry.digest + (bytes(DIGEST_BYTES) if entry.value is None else hashing.digest(entry.value)[:16])
 
 
@@ -96,6 +99,7 @@ def differences(
         removed_digests = {hashed[:DIGEST_BYTES] for hashed in remote_hashes} - {
             entry.digest for entry in page
         }
+        # Beyond ``reached`` the source has not looked, so a digest there may well exist.
         result.append(
             Difference(reached, items, sorted(digest for digest in removed_digests if digest <= reached))
         )
@@ -159,6 +163,8 @@ class CopyReceiver:
         cursors: dict[int, TermCursor] = {}
         for asked, (reached, items, removed) in zip(self._asked, answer, strict=False):
             is_last = reached == digest_range(asked.partition, self._hard_state.partition_bits)[1]
+            # Store the finished partitions before the buffer gets a part of the next one, which must stay
+            # unchanged until it is complete.
             if not is_last and cursors:
                 self._store(cursors)
                 cursors = {}
@@ -194,7 +200,11 @@ class CopyReceiver:
         self._buffer_bytes += sum(len(stored) for _, _, stored in items) + DIGEST_BYTES * len(removed)
 
     def _spill(self) -> None:
-        """Store the buffer early if it exceeds ``BUFFER_BYTES_MAX``, which makes the partition ``MIXED``."""
+        """Store the buffer early if it exceeds ``BUFFER_BYTES_MAX``, which makes the partition ``MIXED``.
+
+        The downgrade must come first, so that it is in the same atomic write as the records. Otherwise the
+        replica could offer a half-updated copy to a candidate as intact.
+        """
         if self._buffer_bytes > BUFFER_BYTES_MAX:
             self._hard_state.downgrade([self.uncopied[0]], MIXED)
             self._store({})

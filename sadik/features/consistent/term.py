@@ -131,6 +131,7 @@ class Term(DotSource):
         is_salvaged: bool,
         wait_pages: int = WAIT_PAGES,
     ) -> None:
+        # All leaders write as one actor, so a write always replaces the previous one, and leaves no sibling.
         super().__init__(STRONG_ACTOR, 0)
         self.partitions = sorted(bases)
         self.assigned = assigned
@@ -145,7 +146,9 @@ class Term(DotSource):
         self._followers = {node: Follower() for node in (*assigned, *nodes_of(position.voters))}
         self._followers[host.me] = self._own
         self._last_issued = position.stamp
-        # Round 1 is the invitation of the followers. The voters change only after a confirmed round.
+        # Round 1 is the invitation of the followers. ``_voters_round`` is the round that carries the current
+        # voters. As in Raft, they change again only once it is confirmed: otherwise the old and the new set
+        # could each elect a leader.
         self._round = self._voters_round = 1
         # The last round that a majority has confirmed, and the last one that ``flush`` has sent.
         self._confirmed = self._flushed = 0
@@ -213,6 +216,8 @@ class Term(DotSource):
         if self.is_closed:
             done(self._quorum_error("the leader has changed"))
             return
+        # A round that is already in flight will not do, even for a read. The followers may have acknowledged
+        # it before they elected another leader, whose writes the read would miss.
         self._waiters.append(_RoundWaiter(self._round + 1, deadline_ns, done, used))
         self._flush_soon()
 
@@ -256,6 +261,7 @@ class Term(DotSource):
             if is_free and sessions.peers.is_up(node) and not self.is_closed:
                 has_invited = True
                 if self._entries:
+                    # The position in ``Join`` includes the queued entries, so they must not follow it.
                     self._send_round()
                 bases = [self._bases[partition] for partition in self.partitions]
                 changed = self.hard_state.changed[self.partitions].tolist()
@@ -281,8 +287,11 @@ class Term(DotSource):
         """Handle a follower's acknowledgement, its request for a page, or the end of its session."""
         if isinstance(message, Confirm):
             follower.answered, follower.silent_since_ns = message.round, 0
+            # With a new incarnation, the replica may have lost data. Its earlier acknowledgements are void,
+            # and the voters must be reviewed to admit it again.
             if message.incarnation != follower.incarnation:
                 follower.incarnation, follower.confirmed, self._review_ns = message.incarnation, 0, 0
+            # A follower that is still copying could not give a write to the next leader, so it confirms none.
             if message.is_caught_up:
                 if not follower.is_caught_up or follower.is_full != message.is_full:
                     follower.is_caught_up, follower.is_full, follower.uncopied = True, message.is_full, ()
@@ -291,6 +300,7 @@ class Term(DotSource):
         elif isinstance(message, Compare):
             self._compare(follower, message)
         elif isinstance(message, End):
+            # The session is already over, so ``_drop`` must not send another ``End``.
             follower.session = None
             self._drop(follower, message.reason)
             if message.is_outbid:
@@ -303,6 +313,7 @@ class Term(DotSource):
             # The follower must get all entries that the page reflects before it gets the page.
             self._send_round()
         follower.uncopied = message.uncopied
+        # Count only the pages that requests wait for. An open term has its majority without this follower.
         self._pages = 0 if self.is_open else self._pages + 1
         if (
             self._pages > self._wait_pages
@@ -321,6 +332,7 @@ class Term(DotSource):
 
     def _divide(self, groups: list[list[int]]) -> None:
         """Replace this term with one term per group. They keep the ballot, so no election is needed."""
+        # Take the waiters before ``close`` fails them. The parts confirm them instead.
         waiters, self._waiters = self._waiters, deque()
         position = self.cursor.position._replace(stamp=self.timestamp_above(0))
         self.close("the leader is splitting its term")
@@ -350,6 +362,8 @@ class Term(DotSource):
         with_capacity = [
             voter for voter in caught_up_voters(self._followers) if not self._followers[voter.node].is_full
         ]
+        # A term in ``full_terms`` rejects writes that add data. An entry that no majority can store would
+        # block all later rounds, and so the reads too.
         if is_open and not is_majority(self.cursor.voters, with_capacity):
             self.hard_state.store.memory.full_terms.add(self)
         else:
@@ -372,6 +386,7 @@ class Term(DotSource):
                     for node, incarnation in voters
                 ]
             )
+            # More than half of the sorted values are at or above the lower median.
             reached = min(reached, rounds[(len(rounds) - 1) // 2])
         if self._confirmed < self._timed_round <= reached:
             self._is_round_fast = self._host.clock.monotonic_ns() - self._timed_ns < _FAST_ROUND_NS
@@ -404,6 +419,8 @@ class Term(DotSource):
     def wake(self) -> None:
         """Make an idle term get ticks again."""
         if self.is_idle:
+            # An idle term had its majority, but no ticks to record that. The old time would make it step down
+            # at the first loss of a follower.
             self.is_idle, self._majority_seen_ns = False, self._host.clock.monotonic_ns()
             self._host.due_ns = 0
 
@@ -434,6 +451,7 @@ class Term(DotSource):
         if self.is_open and self._confirmed >= self._voters_round:
             if now_ns >= self._review_ns:
                 self._review_leadership(now_ns, degraded)
+            # Ticks must continue while a follower has to be invited, or may have to be dropped as silent.
             if self._review_ns == NEVER_NS and not (self._waiters or self._is_round_due):
                 self.is_idle = self.is_complete() and all(
                     follower.answered == self._round
@@ -482,7 +500,8 @@ class Term(DotSource):
         """Take the next step of a membership change (Raft's joint consensus). False if there is none.
 
         The voters go from the old set to both sets, and then to the new set. A new voter first copies all
-        records.
+        records. The change begins only if a majority of the new set follows, because from then on each round
+        needs that majority too, and the term would close without it.
         """
         voters, caught_up, assigned = (
             self.cursor.voters,
@@ -509,6 +528,7 @@ class Term(DotSource):
 
     def _has_successor(self, degraded: Collection[NodeId]) -> bool:
         """Whether the preferred replica can take over, or any can if this node is degraded or no replica."""
+        # Finish the membership change first, because a replica that is not a voter starts no ballot.
         if self.cursor.voters != (self._assigned_voters(),) or self._confirmed < self._voters_round:
             return False
         caught_up = dict(caught_up_voters(self._followers))
@@ -519,7 +539,10 @@ class Term(DotSource):
     # Ending the term.
 
     def retire(self) -> None:
-        """Accept no more requests, and close once those in flight are confirmed."""
+        """Accept no more requests, and close once those in flight are confirmed.
+
+        No request runs from here on, so the one round that this waits for covers all of them.
+        """
         if self.is_retiring:
             return
         self.is_retiring = True

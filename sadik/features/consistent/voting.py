@@ -141,6 +141,9 @@ def _source_among(states: tuple[tuple[NodeId, int, Position, bool], ...], me: No
         return None
     source = max(eligible, key=lambda node: (eligible[node], node == me))
     best = eligible[source]
+    # Each confirmed write is at a majority, so a voter of any other majority has it. A voter that is ahead of
+    # the source does not count, even if its own copy is damaged, because its later writes may be confirmed
+    # ones. A wiped replica does not count either: its new incarnation is not among the voters.
     agreed = [Voter(node, incarnation) for node, incarnation, position, _ in states if position <= best]
     return source if is_majority(best.voters, agreed) else None
 
@@ -164,6 +167,9 @@ def is_superseded(own: Position, copies: Mapping[NodeId, Copy], me: NodeId) -> b
 
     The node must no longer be a voter, and a majority of the voters must have intact copies at that position
     or a later one.
+
+    Otherwise this copy or its vote may be needed in the next election. Only replicas that report the same
+    voters count together, because a position's majority is defined by its own voters.
     """
     intact = {
         node: copy for node, copy in copies.items() if copy.condition == INTACT and copy.position >= own
@@ -185,7 +191,11 @@ def is_superseded(own: Position, copies: Mapping[NodeId, Copy], me: NodeId) -> b
 def is_unchanged(position: Position, base: Position, changed: int) -> bool:
     """Whether an intact copy at ``position`` equals a second copy that has passed through ``base``.
 
-    If so, it needs no state transfer.
+    If so, it needs no state transfer. Each of the three conditions excludes a way in which they can differ:
+
+    - Under another ballot, the first copy may have unconfirmed writes of a deposed leader.
+    - Before ``changed``, it lacks the last change of the second copy.
+    - After ``base``, it may have writes that the second copy never received.
 
     Args:
         changed: The timestamp of the last change in the second copy.

@@ -81,10 +81,13 @@ class ExpiryChecks(Feature):
         def check_again(is_same: bool) -> None:
             asyncio.get_running_loop().call_soon(self._check, bucket, options, records, copies, deadline_ns)
 
+        # None means unknown, which is the result after an error or too many reads.
         results: list[bool | None] = [None] * len(records)
         with contextlib.suppress(SadikError):
             with contextlib.closing(self._replication.begin(bucket, options, copies)) as transaction:
                 verdicts = [_is_gone(transaction, record) for record in records]
+            # The verdicts count only once a quorum has confirmed each record. Until then they rest on the
+            # local replica. ``ask`` collects the replies in ``copies`` for the next run.
             if not transaction.unconfirmed_records:
                 results = verdicts
             elif copies.read_rounds < _READS_MAX:

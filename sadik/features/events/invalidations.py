@@ -71,7 +71,9 @@ class ChangeNotices(Feature):
         # For each connected node, the buckets for which it has acknowledged this node's FOLLOW.
         self._confirmed: dict[NodeId, frozenset[bytes]] = {}
         self._followers: dict[bytes, list[NodeId]] = {}
+        # For each followed bucket, its last ``_state_of``.
         self._states: dict[bytes, object] = {}
+        # The followers that have missed a notice of a bucket, and get a gap on the next tick.
         self._gaps: set[tuple[NodeId, bytes]] = set()
         peers.on_batch(Kind.CHANGED, self._on_changed)
         peers.watch(lambda peer: self._on_link_up(peer.node), self._on_link_down)
@@ -101,6 +103,8 @@ class ChangeNotices(Feature):
     def _on_answer(self, node: NodeId, request: FollowRequest, outcome: Exception | None) -> None:
         """Record a replica's reply to FOLLOW. The new buckets had no notices so far, so they get a gap."""
         requested, before = frozenset(request.buckets), self._confirmed[node]
+        # After a failure the replica may have either list, so only the buckets in both are certain. The gap
+        # is needed even then: the clients may have cached keys whose changes the replica has not reported.
         self._confirmed[node] = requested if outcome is None else requested & before
         self._note_gaps(requested - before)
 
@@ -152,6 +156,9 @@ class ChangeNotices(Feature):
     def _state_of(self, name: bytes) -> object:
         """Return the bucket metadata whose change alters the results of reads without any write."""
         bucket = self._store.buckets.get(name)
+        # A conversion or removal replaces the records without reporting each one. It shows in ``generation``
+        # (new digests), ``is_strong``, or ``life`` (the times that the bucket stopped being strongly
+        # consistent).
         return bucket.flushed_at, bucket.life, bucket.generation, bucket.is_strong, bucket.properties.resolver
 
     def on_bucket(self, name: bytes) -> None:
@@ -163,6 +170,8 @@ class ChangeNotices(Feature):
     def report(self, bucket: bytes, items: Sequence[Item], author: int = 0) -> None:
         """Notify the followers of a bucket that some records were stored."""
         keys: dict[bytes, list[int]] = {}
+        # A name has one byte of length, the bucket, two bytes of length, and the key. An element's name
+        # continues after that, and is reported as a change of its key.
         start = len(bucket) + 3
         for digest, name, stored in items:
             keys.setdefault(name[start : key_bytes(name)], []).append(versions.fingerprint(digest, stored))

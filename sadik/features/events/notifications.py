@@ -97,6 +97,7 @@ class KeyEvents:
 
     def announce(self, bucket: bytes, key: bytes, event: str, removal: EventId | None = None) -> None:
         """Publish an event, if its class is switched on."""
+        # A spare bucket is a temporary copy that older versions make in a conversion. Clients never use it.
         if _CLASS_OF.get(event) not in self.classes or bucket.startswith(SPARE_PREFIX):
             return
         if "K" in self.classes:
@@ -105,7 +106,7 @@ class KeyEvents:
             self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket, key, removal)
 
     def _before_removal(self, entry: Entry, replacement: bytes) -> Callable[[], None] | None:
-        """Inspect a record that a write is about to replace or remove (``feed.EndListener``).
+        """Inspect a record that a write is about to replace or remove (``change_feed.EndListener``).
 
         Args:
             replacement: The version set that the key will have; empty if the record is removed.
@@ -114,14 +115,20 @@ class KeyEvents:
         """
         stored, is_evicting = entry.value or b"", self._store.changes.is_evicting
         now_ms = self._store.clock.wall_ms()
+        # ``next_expiry`` is the earliest expiry of any value in the record, or -1 for none.
         if not (is_evicting or 0 <= versions.next_expiry(stored, -1) <= now_ms):
             return None
         bucket, key_end = self._store.buckets.of(entry.name), key_bytes(entry.name)
         key = entry.name[len(bucket.prefix) + 2 : key_end]
+        # A record in another space was flushed, or belongs to a conversion's copy, so no client sees it end.
+        # In a strongly consistent bucket only the leader expires keys, and followers merely store its
+        # deletes.
         if not bucket.has(entry.space) or (bucket.is_strong and not self.announcer.coordinates(bucket, key)):
             return None
+        # An element's name continues after that of its key.
         if key_end < len(entry.name):
             return self._before_field_removal(bucket, key, entry, replacement)
+        # If the key has not expired, only an eviction that leaves it without a value causes an event.
         if has_value(typed.look(stored, bucket.flushed_at, now_ms)):
             is_gone = is_evicting and not has_value(typed.look(replacement, bucket.flushed_at, now_ms))
             return partial(self._on_eviction, bucket, key, stored, replacement) if is_gone else None
@@ -152,6 +159,8 @@ class KeyEvents:
             self._store.clock.wall_ms(),
         )
         head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.flushed_at, now_ms)
+        # The field has expired if it has a value as of time 0, but none now. The key's own record (``head``)
+        # tells whether the hash still exists, and which fields an earlier delete has hidden.
         before, now = (typed.look(stored, head.cleared_at, at_ms, True) for at_ms in (0, now_ms))
         if head.kind != typed.HASH or has_value(now) or not has_value(before):
             return None
@@ -165,6 +174,7 @@ class KeyEvents:
             # One write may expire several fields. Only the last one is announced, so that ``del`` comes once.
             if self._last_fields.get(head_digest) == this_field:
                 del self._last_fields[head_digest]
+                # The byte after the key's name is the element's kind.
                 field = entry.name[key_bytes(entry.name) + 1 :]
                 # Check for remaining fields now, because later writes may expire them before this one is
                 # announced.
@@ -194,6 +204,8 @@ class KeyEvents:
         ):
             announce()
         else:
+            # The quorum read must not take the eviction's own tombstone for a newer write, so the removal
+            # gets the tombstone's timestamp.
             event, newest = (
                 event_id(bucket.name, key, "evicted", timestamp),
                 versions.timestamp_max(replacement),
@@ -206,7 +218,8 @@ class KeyEvents:
         """Announce an expiry at once, after a quorum read, or after waiting for a report.
 
         The event of a record that a new write has replaced cannot wait, because the event of that write must
-        follow it.
+        follow it. So the coordinator announces it without a quorum read, and other replicas drop it. A leader
+        and a single node need no read either, because they cannot have missed a TTL extension.
         """
         is_replaced = versions.timestamp_max(replacement) > removal.timestamp
         if removal.bucket.is_strong or self._view().alone:
@@ -226,12 +239,14 @@ class KeyEvents:
     def _is_written_by(self, stored: bytes, *others: int) -> bool:
         """Whether the newest write of a version set is by this node or by one of the actors ``others``."""
         writer = max(versions.context(stored), key=lambda entry: entry[1])[0]
+        # An actor writes expiring values under a second, ephemeral id.
         return any(writer in (actor, versions.ephemeral(actor)) for actor in (self._store.actor, *others))
 
     def _stores_fields(self, bucket: Bucket, head_digest: bytes, cleared_at: int) -> bool:
         """Whether a hash has a field that is live, or whose expiry is still to be announced."""
         (after, last), engine = range_of(head_digest), self._store.engine
         while after < last:
+            # The scan leaves out keys and dead records. The look at time 0 counts expired fields too.
             page = engine.scan_packed(after, last, _PAGE_FIELDS, _PAGE_BYTES, (bucket.space,), dead=False)
             for entry in engine.entries(bytes(page.digests)):
                 if has_value(typed.look(entry.value or b"", cleared_at, 0, True)):
@@ -244,7 +259,9 @@ class KeyEvents:
     ) -> bool:
         """Whether a record really lasted until its expiry, and no other node has announced that before.
 
-        Other replicas are assumed to have announced the expiries from before this node's start.
+        Other replicas are assumed to have announced the expiries from before this node's start. That does
+        not hold for a sole replica, or in a strongly consistent bucket, whose leader announces an expiry when
+        it deletes the key for all replicas.
         """
         is_earlier = (
             versions.timestamp_max(stored)

@@ -55,7 +55,10 @@ _WAIT_ROUND_TRIPS: Final = 2
 _LONG_WAIT_MS: Final = 30_000
 """The wait without a change of coordinator, which is then busy or has never had the key."""
 _KEPT_MS: Final = GRACE_MS // 2
-"""Every replica keeps an expired record for this long, even if its clock is ahead."""
+"""Every replica keeps an expired record for this long, even if its clock is ahead.
+
+So a quorum read is sure to see a TTL extension only if that has expired less than this long ago.
+"""
 _EVENTS_MAX: Final = 65_536
 """The maximum length of each queue of waiting events, and the minimum number of remembered ids."""
 _REPORTED_AGAIN_MAX: Final = 8192
@@ -114,6 +117,7 @@ class RemovalAnnouncer(Feature):
         self.is_on = False
         # The actor id with which each connected node has started.
         self._linked: dict[NodeId, int] = {}
+        # The nodes that have reported on their current link, so that their subscriptions are known.
         self._reports_received_from: set[NodeId] = set()
         # When this node reconnected to a majority. It is None once checks are no longer deferred.
         self._deferring_since_ns: int | None = None
@@ -125,7 +129,9 @@ class RemovalAnnouncer(Feature):
         self._known: dict[int, tuple[int, NodeId]] = {}
         self._known_previous: dict[int, tuple[int, NodeId]] = {}
         self._known_since_ms = self._forgotten_ms = self._rerouted_ms = 0
+        # The last inputs of routing. At ``_rerouted_ms`` they changed, and perhaps the coordinators too.
         self._routed_by: object = None
+        # This node's events of the current turn, and its latest reported ones, which a new link gets again.
         self._unreported: list[EventId] = []
         self._reported: deque[EventId] = deque(maxlen=_REPORTED_AGAIN_MAX)
         # Removals that wait for a report, each with the monotonic time at which its wait began. After the
@@ -145,6 +151,7 @@ class RemovalAnnouncer(Feature):
     def note(self, node: NodeId, event: EventId) -> bool:
         """Record that a node has announced an event. Returns False if another node announced it first."""
         if (announcer := self._announcer(event)) is not None:
+            # One event can arrive several times from its announcer, for example on both of its channels.
             return announcer == node
         self._known[event[0]] = event[1], node
         if len(self._known) >= _EVENTS_MAX:
@@ -206,7 +213,11 @@ class RemovalAnnouncer(Feature):
         return self._has_majority(bucket) and self._routing.route(bucket.name, key, single=True) is None
 
     def is_per_site(self, bucket: Bucket) -> bool:
-        """Return True if each site has its own coordinator for a key."""
+        """Return True if each site has its own coordinator for a key.
+
+        ``for_bucket`` returns the site's own routes for a bucket with ``w=local``. With a home site, such a
+        bucket still has only one coordinator per key.
+        """
         return (
             self._batches.routes.for_bucket(bucket) is not self._batches.routes and not bucket.properties.home
         )
@@ -221,7 +232,8 @@ class RemovalAnnouncer(Feature):
     def _has_majority(self, bucket: Bucket) -> bool:
         """Whether this node reaches enough nodes to announce. An isolated one may have a stale expiry.
 
-        A site with its own quorums continues alone.
+        The live nodes must number at least half of the bucket's N. A site with its own quorums (``w=local``)
+        continues alone.
         """
         view, routes = self._batches.view, self._batches.routes
         return (
@@ -232,6 +244,7 @@ class RemovalAnnouncer(Feature):
     def defers_to_other_replica(self, bucket: Bucket, key: bytes) -> bool:
         """Whether another replica must announce a key's event, because this node lacks connections."""
         view, routes = self._batches.view, self._batches.routes
+        # Indirect nodes are running, but this node reaches them only through another one.
         if not routes.indirect or bucket.is_strong:
             return False
         targets = view.targets(bucket.properties.n, bucket.name)
@@ -271,7 +284,8 @@ class RemovalAnnouncer(Feature):
         """Announce a confirmed removal, and claim the key's expiries up to ``removed_ms`` too.
 
         The event then also covers TTL extensions that this node missed, and whose records the replicas have
-        since removed.
+        since removed. Otherwise this node would announce its outdated expiry, and a replica that had the
+        extension would later announce the true one as a second event.
         """
         removal.announce()
         if removal.field is None:
@@ -312,11 +326,14 @@ class RemovalAnnouncer(Feature):
             return
         for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):
             since_ns, removal = self._waiting_long[0]
+            # If routing has changed since the removal, its old and new coordinator may each have left it to
+            # the other, so the short wait suffices. Otherwise the coordinator gets the long wait.
             is_due = removal.time_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
-            if (is_open := self._is_unannounced(removal)) and not (
+            # Drop the announced removals, and stop at the first other one that cannot be checked yet.
+            if (is_unannounced := self._is_unannounced(removal)) and not (
                 is_due and self._has_majority(removal.bucket)
             ):
                 break
             self._waiting_long.popleft()
-            if is_open:
+            if is_unannounced:
                 self.check(removal)

@@ -129,6 +129,7 @@ class Administration:
         plan = self._require_replicas(await self._plan(), names_buckets=names_buckets)
         largest_transfer = plan.partition_bytes * max(plan.receives.values(), default=0)
         buckets = at_risk(self._buckets)
+        # A strongly consistent bucket is scattered in any layout, so the plan changes nothing for it.
         broken = [
             bucket
             for bucket in buckets
@@ -173,6 +174,7 @@ class Administration:
             self._members.stage(LayoutChange.of_placement(self._placement(change)))
             return await self.plan()
         try:
+            # ``LayoutChange`` is decoded from an array: action, node, capacity, host, zone and other node.
             staged = msgspec.convert(
                 (
                     change.get("action"),
@@ -204,6 +206,7 @@ class Administration:
             return 1
         node, count = change.other or change.node, 1
         states = {member["node"]: member["state"] for member in self._members.members()}
+        # Count the consecutive processes that are members in the same state as the first one.
         while node in states and states.get(process_name(node, count + 1)) == states[node]:
             count += 1
         return count
@@ -217,6 +220,7 @@ class Administration:
             QuorumMissed, Unavailable: As ``commit``.
         """
         members = self._members
+        # Without ``force``, one call does only one of the two, so dropping changes never ends a rebalancing.
         abandons = force or not members.state.staged
         if members.state.staged:
             members.revert()
@@ -252,6 +256,8 @@ class Administration:
             raise InvalidRequest(refusal)
         if plan.shortages and not force:
             raise InvalidRequest(f"{plan.shortages[0]}: {_SHORTAGE_ADVICE}")
+        # Cross-partition transactions are isolated only while one node holds all keys of their bucket.
+        # Refuse a layout that ends this (``keyspace/scattering.py``).
         for bucket in (
             () if force or not plan.changes else not_yet_scattered(self._buckets, self._members.state.layout)
         ):
@@ -306,9 +312,11 @@ class Administration:
                 down.setdefault(other, refusals.get(other, f"{other} is starting or stopping"))
         # Buckets with the same properties have the same quorums, so check one of each kind.
         buckets = {bucket: kind for kind, bucket in sample_buckets(self._buckets).items()}
+        # A bucket whose N is being changed has its own replicas in the layout, so it is checked by name.
         buckets |= {
             resized.bucket: self._buckets.get(resized.bucket).properties for resized in layout.resized
         }
+        # Without any bucket, check the one that a first write would create.
         buckets = buckets or {b"0": BucketProperties()}
         up, broken = present - down.keys(), topology.broken
         find_losses = partial(
@@ -333,6 +341,8 @@ class Administration:
         if not layout.is_settled:
             causes.append("rebalancing is in progress")
         running = [NodeId(member["node"]) for member in members if member["state"] == "alive"]
+        # If the whole cluster is shutting down, no node will come back, so waiting would only delay each
+        # stop.
         if is_shutdown := terminating_nodes(overview).issuperset(
             map(node_of, [*running, *topology.indirect])
         ):
@@ -424,10 +434,12 @@ class Administration:
         """
         view, remaining = self._members.view, {node.zone for node in plan.after.nodes}
         zones = view.layout.zones
+        # The sites that have nodes now, or with ``force`` live ones. ``remaining`` are those after the plan.
         present = {zones[node] for node, up in zip(view.nodes, view.up, strict=True) if up or not force}
         if plan.refusal or present <= remaining:
             return plan
         for properties, bucket in sample_buckets(self._buckets).items():
+            # Only an N that is given per site, as a string, ties a bucket to sites.
             sites = {*sites_of(properties.n)} if isinstance(properties.n, str) else set()
             if sites & present and not sites & remaining:
                 subject = f"{self._named(bucket)} (n={properties.n})" if names_buckets else "a bucket"

@@ -68,7 +68,7 @@ class BucketChanges(PropertyChanges):
         """
         for name in buckets:
             await pauses.wait_for_switch(self._buckets, name)
-        # If one bucket would be refused, none is flushed.
+        # If one bucket would be refused, none is flushed. ``writing`` raises if a conversion has paused one.
         with self._pauses.writing(buckets):
             for bucket in buckets:
                 self._flusher.check_quorum(bucket)
@@ -90,6 +90,7 @@ class BucketChanges(PropertyChanges):
 
     async def _flush_one(self, bucket: bytes) -> None:
         if self._buckets.get(bucket).is_strong:
+            # A conversion must wait for these deletes, or its copy could keep keys that they remove.
             with self._pauses.writing([bucket]):
                 await self._strong.clear(bucket, RequestOptions())
         else:
@@ -117,6 +118,7 @@ class BucketChanges(PropertyChanges):
             return
         self._check(known, properties)
         self._check_conversion(bucket, becomes_strong=bool(properties.consistent) and not known.is_strong)
+        # If N changes too, that comes first, and the conversion waits until the new replicas have their data.
         async with self._resizing(known, properties.n) as is_resized:
             if is_resized:
                 await self._conversions.wait_for_rebalancing()
@@ -147,8 +149,10 @@ class BucketChanges(PropertyChanges):
 
     async def _remove(self, bucket: bytes) -> bool:
         known = self._buckets.get(bucket)
+        # A bucket that this node does not list may still have keys at other nodes.
         if bucket not in self._buckets.listed() and not await self._requests.count(bucket):
             return False
+        # A spare bucket is the temporary copy that an older version makes in a conversion.
         if bucket.startswith(SPARE_PREFIX):
             await self._conversions.remove_unused(bucket)
             return True
@@ -216,4 +220,5 @@ def _least_used(view: View, properties: BucketProperties, others: Iterable[Bucke
         ((holds + 1) / shares)[primaries].sum(axis=1),
         ((leads + 1) / shares)[primaries[:, 0]],
     )
+    # The last array is the primary sort key.
     return int(np.lexsort((taken, by_holds, by_leads))[0])

@@ -12,6 +12,7 @@ from sadik.storage.engine import Engine
 
 def sample_buckets(buckets: BucketRegistry) -> dict[BucketProperties, bytes]:
     """The name of one bucket for each distinct set of properties. Cost: O(buckets)."""
+    # The reversed order makes the first bucket of each kind win.
     return {_kind_of(bucket): name for name, bucket in reversed(buckets.by_name.items())}
 
 

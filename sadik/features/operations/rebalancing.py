@@ -115,6 +115,7 @@ class RebalancingOverview:
         parts = [part for part in answers.values() if part is not None]
         fastest_rate = max((part.bytes_per_second for part in parts), default=0)
         limit = self._rebalancing.bytes_per_second_max
+        # Remember the rate for ``takes_ms``. A limited rate says nothing about what the nodes can do.
         if fastest_rate and not limit:
             self._bytes_per_second = fastest_rate
         bytes_left = max((part.bytes_total - part.bytes for part in parts), default=0)
@@ -127,6 +128,7 @@ class RebalancingOverview:
             "version": layout.version,
             "base_version": layout.before.version if layout.before is not None else layout.version,
             "step": STEP_NAMES[layout.step],
+            # After the layout has settled, nodes still delete their surplus partitions.
             "running": is_moving or any(part.surplus for part in parts),
             "waits_for": waits if is_moving else "",
             "partitions_total": sum(part.partitions_total for part in parts),

@@ -40,6 +40,7 @@ class StatusDocuments:
             "members": gossip.members,
             "live_members": gossip.live,
             "layout_version": node.members.view.layout.version,
+            # A node outside the layout has a negative node number.
             "in_layout": node.members.view.me >= 0,
             "hints": node.hints.statistics().present,
             "in_flight": len(node.batches),
@@ -94,6 +95,7 @@ class StatusDocuments:
         bucket_state, routes = self._node.buckets.get(bucket), self._node.batches.routes
         view = routes.view
         down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        # The mark identifies the layout's version and step, and the first site of a view is this node's own.
         inputs = (
             self._node.identity.cluster_id,
             view.layout.mark,

@@ -145,14 +145,18 @@ def losses(
         5 nodes) and 0.1 ms for each bucket.
     """
     stopping = {name for name in layout.all_nodes if node in (name, node_of(name))}
-    # Counting the others as down already would hide a loss that they cause together with this node.
+    # ``gone`` are the processes that count as stopped afterwards. A node that is already down changes nothing
+    # by stopping. Otherwise the others stop with it: counting them as down beforehand would hide a loss that
+    # they cause together with this node.
     gone = stopping if stopping.isdisjoint(up) else stopping.union(also_stopping)
     # For each remaining node, the nodes that it has a working link to.
     reachable = [
         frozenset(up).difference(*(ends - {name} for ends in broken if name in ends))
         for name in sorted({*up} - gone)
     ]
+    # A bucket is removed from this once it has been yielded, so that it is reported only once.
     unharmed = dict(buckets)
+    # The counts if all other nodes were up and up to date. Waiting cannot improve on them.
     at_best = dict(
         _quorums(stopping, layout, layout.all_nodes, (), unharmed.items() if only_temporary else ())
     )
@@ -190,9 +194,11 @@ def _quorums(
             continue
         quorum_sizes = quorum_sizes_of(properties, None, after.n)
         needs, sites = (quorum_sizes.r, quorum_sizes.w), len(set(view_before.sites))
+        # R and W are numbers or these two symbols. ``LOCAL`` stands for a majority in the largest site.
         by_name = {quorum.LOCAL: int(_by_site(after, True).max()) // 2 + 1, quorum.EACH: after.n // 2 + 1}
         replicas_needed = max(by_name.get(need, need) for need in needs)
         copies = current_before[before.primaries].sum(axis=1), current_after[after.primaries].sum(axis=1)
+        # A requirement that does not apply to this bucket needs 0, and so is always met.
         requirements = [
             _Quorum(_answering(before), _answering(after), replicas_needed, "live replica"),
             _Quorum(
@@ -245,6 +251,7 @@ def _sites_with_majority(targets: Targets) -> _Counts:
         selection.sites_of(targets, nodes) for nodes in (targets.primaries, selection.reachable(targets))
     )
     copies = _by_site(targets, True)
+    # A primary counts if it answers itself, or if a fallback in the same site does.
     count: _Counts = (_by_site(targets, held == answering) >= copies // 2 + (copies > 0)).sum(axis=0)
     return count
 

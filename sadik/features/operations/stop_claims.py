@@ -91,6 +91,7 @@ class StopClaims:
         # This holds the claim even if the lease expires, or a second hook withdraws it, during the check.
         self._checks_in_flight += 1
         try:
+            # Claim before asking. Of two hooks that run at once, at least one then sees the other's claim.
             await self._set(StopState.CLAIMED)
             refusal = check(await self.stopping(terminating))
             await self._set(StopState.CLAIMED if refusal and not refusal.is_permanent else StopState.CLEARED)
@@ -115,6 +116,7 @@ class StopClaims:
                 if node in terminating:
                     reasons[node] = f"{node} is terminating"
             elif isinstance(reply, SadikError):
+                # It may have a claim or a clearance that this node cannot see, so it counts as stopping.
                 silent[name] = f"{name} does not answer"
             elif reply.state == StopState.CLEARED:
                 reasons[node] = f"{node} has been cleared to stop"
@@ -133,6 +135,8 @@ class StopClaims:
         now_ns = self._clock.monotonic_ns()
         if request.state is not None and node_of(sender) == node_of(self._me):
             self._claimed_until_ns = now_ns + _CLAIM_NS if request.state == StopState.CLAIMED else now_ns
+            # No later state withdraws a clearance, because the hook that got it has ended, and SIGTERM may
+            # follow.
             if request.state == StopState.CLEARED:
                 self._cleared_until_ns = now_ns + _CLEARANCE_NS
         if now_ns < self._cleared_until_ns:

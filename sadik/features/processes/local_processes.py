@@ -94,6 +94,7 @@ class LocalProcesses:
         Raises:
             SadikError: The error of the command, or of the connection.
         """
+        # The first process has the name of the node.
         first, request = node_of(self.me), ProcessRequest(name, arguments)
         if first == self.me or not self._peers.is_up(first):
             return await self._run_handler(request)

@@ -54,7 +54,7 @@ def found_in(files: Files, root: str) -> list[int]:
 
 
 def has_identity(files: Files, directory: str, engine: str) -> bool:
-    """Whether a directory has an identity record, or the copy of one."""
+    """Whether a directory has an identity record, or the copy of one in the engine's subdirectory."""
     return any(files.exists(f"{path}/{identity.FILE_NAME}") for path in (directory, f"{directory}/{engine}"))
 
 

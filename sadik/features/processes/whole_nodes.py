@@ -55,12 +55,14 @@ def members(entries: Parts) -> list[Document]:
     """
     nodes = []
     for node, group in by_node(entries).items():
+        # Processes that have left are hidden, unless the whole node has left.
         present = [process for process in group if process["state"] != "left"] or group[:1]
         if len(present) == 1 and present[0]["node"] == node:
             nodes.append(dict(present[0]))
             continue
         states = {process["state"] for process in present}
-        # Prefer a live process, because one that is down may have the addresses of an earlier start.
+        # Only the additional processes report the shared addresses. Prefer a live one, because one that is
+        # down may have the addresses of an earlier start.
         with_addresses = sorted(
             (process for process in present if "shared_resp" in process),
             key=lambda process: process["state"] != "alive",
