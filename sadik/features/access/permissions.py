@@ -4,8 +4,9 @@ A user is granted a ``Level`` per bucket name or prefix (``users.py``). Each com
 ``Permission``. The node that the client is connected to checks it with ``User.may``, in
 ``commands/execution/admission.py`` and ``api/http/application.py``.
 
-A spare bucket is an internal bucket that holds the keys of another bucket during a conversion
-(``features/conversions``). No client may access one.
+A spare bucket is an internal bucket that holds keys of another bucket during or after a conversion
+(``features/conversions``). No client may access one, because a pattern that matches its name says nothing
+about the bucket that the keys belong to.
 """
 
 from __future__ import annotations
@@ -74,6 +75,7 @@ class User:
             levels = self._prefixes if pattern.endswith(b"*") else self._names
             name_or_prefix = pattern.removesuffix(b"*")
             levels[name_or_prefix] = max(level, levels.get(name_or_prefix, Level.NONE))
+        # The pattern `*` is the empty prefix.
         self.everywhere = self._prefixes.get(b"", Level.NONE)
 
     def level(self, bucket: bytes) -> Level:

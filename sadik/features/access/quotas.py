@@ -127,8 +127,10 @@ class Quota:
         self.buckets: dict[bytes, None] = {}
         self.share = self.wanted = 0.0
         self.asked = self.held = 0
+        # The token bucket starts full, because `left` caps this at its capacity.
         self._tokens = math.inf
         self._refilled_ns = now_ns
+        # Set when the tokens run out. Requests then wait until `_REFILL_S` worth of them is back.
         self._is_exhausted = False
 
     @property
@@ -318,7 +320,10 @@ class Quotas:
         self._node.background.start(BackgroundJob("quotas", self.exchange, EXCHANGE_S, throttle))
 
     def exchange(self) -> bool:
-        """Send this node's usage to the others, and recompute its shares. Runs as a background job."""
+        """Send this node's usage to the others, and recompute its shares.
+
+        This is the step of a background job. It returns False, so that the job then waits ``EXCHANGE_S``.
+        """
         changed = self._apply_limits()
         if self._quotas:
             now_ns = self._clock.monotonic_ns()
@@ -355,6 +360,7 @@ class Quotas:
                 )
                 changed |= quota.slack != slack
                 quota.buckets[name], quota.slack = None, slack
+        # A new bucket may match the patterns of a user whose own record has not changed.
         for quota in self._quotas.values():
             if quota.what == "user" and quota.bytes_max:
                 self._add_buckets(quota, names)
@@ -379,6 +385,7 @@ class Quotas:
             return True
         if quota is None:
             quota = self._quotas[key] = Quota(key, self._clock.monotonic_ns())
+        # The node has the whole rate until `_compute_shares` divides it.
         quota.requests_max, quota.bytes_max, quota.share = requests_max, bytes_max, float(requests_max)
         return True
 
@@ -429,6 +436,7 @@ class Quotas:
         view, changed = self._node.members.view, False
         # Leave out new replicas during rebalancing, because they have only a part of their data.
         holders = {view.nodes[number]: number for number in view.holders}
+        # Forget the reports of nodes that no longer hold data, whose bytes now count at other nodes.
         for node in self._stored_bytes.keys() - {*holders, self._me}:
             del self._stored_bytes[node]
         for key, quota in self._quotas.items():

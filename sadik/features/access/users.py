@@ -271,7 +271,10 @@ class UserRegistry:
 
 
 def _row(account: Account) -> tuple[object, ...]:
-    """Return the fields that gossip compares by digest. Older versions omit unset limits, too."""
+    """Return the fields that gossip compares by digest. Older versions omit unset limits, too.
+
+    Nodes of both versions must compute the same digest for the same user.
+    """
     row = astuple(account)
     return row if any(row[-len(_LIMITS) :]) else row[: -len(_LIMITS)]
 
@@ -287,7 +290,11 @@ def _version_of(account: Account, timestamps: FieldTimestamps) -> RecordVersion:
 
 
 def _limit_grants(values: dict[str, Any]) -> list[str]:
-    """Revoke the highest permissions while concurrent changes together exceed ``GRANTS_MAX``."""
+    """Revoke the highest permissions while concurrent changes together exceed ``GRANTS_MAX``.
+
+    Each change was within the limit, but ``check_account`` would reject their merge on every other node, and
+    at the next start. Returns the names of the fields that were emptied.
+    """
     revoked = []
     for name in ("admin", "write"):
         if values[name] and len(values["read"] + values["write"] + values["admin"]) > GRANTS_MAX:

@@ -65,7 +65,9 @@ class _PinnedCheckpoint:
     Attributes:
         part: The name of the log's directory.
         path: The directory to which all file names are relative.
-        conversions: The value of ``WritePauses.conversion_tag`` when the checkpoint began.
+        conversions: The value of ``WritePauses.conversion_tag`` when the checkpoint began. ``sadik backup``
+            compares the tags of a node's checkpoints, to detect that a conversion gave keys new digests in
+            between.
         contents: The small files, by name. It is empty while the checkpoint is pending.
         files: The files that the backup must download with ``read``, by name.
         used_ns: The time of the last request, from which the lease runs.
@@ -179,6 +181,7 @@ class Checkpoints:
         copy = pinned.checkpoint
         if isinstance(copy, engine_copy.EngineCopy) and not pinned.contents:
             await asyncio.wait([copy.done], timeout=_WAIT_S)
+            # This raises if the checkpoint was released during the wait.
             self._find(checkpoint)
             if copy.done.done():
                 if isinstance(result := copy.done.result(), str):
@@ -196,6 +199,7 @@ class Checkpoints:
         checkpoint = engine.checkpoint()
         pinned = _PinnedCheckpoint(checkpoint, part, self._directory)
         try:
+            # The checkpoint covers the writes so far, and can list its files only once these are synced.
             while not checkpoint.is_durable:
                 if engine.refuses_writes:
                     raise StorageFailed("cannot back up this node: its disk has failed")
@@ -223,6 +227,8 @@ class Checkpoints:
         for name in (BIRTH, f"{part}/{BIRTH}", f"{part}/{FORMAT_FILE}"):
             if self._files.exists(f"{pinned.path}/{name}"):
                 contents[name] = self._read_file(f"{pinned.path}/{name}")
+        # The extra file makes a node that starts on these files check that they were not copied over a newer
+        # directory (`node/backup_mark.py`).
         pinned.contents = contents | {FROM_BACKUP: MARK_TEXT}
         pinned.files = {f"{part}/{file.name}": file for file in files}
 
@@ -283,6 +289,8 @@ class Checkpoints:
         now_ns = self._clock.monotonic_ns()
         for name, pinned in list(self._pinned.items()):
             is_idle = now_ns - pinned.used_ns > LEASE_S * 1e9
+            # A released checkpoint keeps its entry while the backup asks for it, so that `_find` can give the
+            # reason.
             if pinned.lost and is_idle:
                 del self._pinned[name]
             elif not pinned.lost and (is_full or is_idle):
@@ -303,6 +311,8 @@ class Checkpoints:
             if isinstance(writer, LogEngine | engine_copy.EngineCopy)
         ]
         try:
+            # A log refuses writes when only its reserve is free. Twice that leaves time to release the
+            # checkpoints first.
             return self._files.free_bytes(self._directory) < 2 * max(reserves, default=0)
         except OSError:
             return False

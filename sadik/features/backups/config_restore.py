@@ -71,6 +71,7 @@ class ConfigRestorer:
             values = {name: value for name, (_, value) in decode_settings(settings).items()}
         except ProtocolError as error:
             raise InvalidRequest(str(error)) from None
+        # Learn of all users first, so that none that was added or removed on another node counts as unknown.
         await self._members.gossip_with_all()
         own_users = [
             account.name
@@ -82,6 +83,7 @@ class ConfigRestorer:
         removed = [name for name in known if self._users.account(name) is None]
         obstacle = self._obstacle(adds_users, has_own=bool(own_users))
         if unknown and not obstacle:
+            # Each `put` returns a ticket, and the sync of the last one covers all.
             await self._sync.secure(max(map(self._users.put, unknown)))
         settings_added = await self._settings.add_missing(values)
         await self._members.gossip_with_all()

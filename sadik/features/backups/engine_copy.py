@@ -2,6 +2,8 @@
 
 Such an engine has no segment files to pin, so ``checkpoints.py`` has its records copied into a temporary log
 in a directory of its own (``storage/log_copy.py``). The backup then downloads that log's files.
+
+``Files`` cannot remove a directory, so the copies are deleted with ``shutil``, directly on the real disk.
 """
 
 from __future__ import annotations
@@ -75,6 +77,10 @@ class EngineCopy:
         self._released.set()
 
     async def _run(self) -> None:
+        """Make the copy, keep it until it is released or has failed, and delete it.
+
+        If the task is cancelled, the directory stays, and ``Checkpoints`` removes it at the next start.
+        """
         try:
             self.done.set_result(await self._make())
         except (SadikError, OSError) as error:
@@ -88,6 +94,8 @@ class EngineCopy:
     async def _make(self) -> tuple[Manifest, list[CheckpointFile]] | str:
         while not self._released.is_set():
             began_ns = self._clock.monotonic_ns()
+            # A step of 0 bytes means that everything is copied. `detach` stops following the writes of the
+            # engine, so that the copy can be finished in a thread.
             if not (size := self._copy.step()):
                 self._copy.detach()
                 return await computed(self._worker.compute, self._copy.finish)

@@ -28,6 +28,7 @@ def live_keys(batch: columns.Batch, indexes: Iterable[int], now_ms: int) -> Iter
     elements: list[tuple[bytes, int]] = []
     for i in indexes:
         name, stored = batch.name(i), batch.payload(i)
+        # An element's name is its key's name, followed by the collection's kind and the element.
         if key_bytes(name) < len(name):
             elements.append((name, i))
             continue
@@ -36,6 +37,7 @@ def live_keys(batch: columns.Batch, indexes: Iterable[int], now_ms: int) -> Iter
             view = None if versions.is_lasting_value(stored, 0) else typed.look(stored, 0, now_ms)
         except CorruptRecord:
             continue
+        # `view` is None for a plain value without a TTL, which is live. `kind` is set for a collection.
         if view is not None and view.kind:
             heads[name + bytes((view.kind,))] = i, view
         elif view is None or has_value(view):
@@ -54,9 +56,11 @@ def completes_live_key(piece: Piece, now_ms: int) -> bool:
     stored = piece.key[2]
     if not (view := typed.look(stored, 0, now_ms)).kind:
         return has_value(view)
+    # All pieces of a collection but the last have its key marked as unfinished.
     is_last = marked(stored, is_unfinished=False) == stored
     return is_last and any(_is_live_element(element, view, now_ms) for _, _, element in piece.elements)
 
 
 def _is_live_element(stored: bytes, head: typed.View, now_ms: int) -> bool:
+    """Whether an element has a value that the last delete of its key (``cleared_at``) does not hide."""
     return has_value(typed.look(stored, head.cleared_at, now_ms, True))

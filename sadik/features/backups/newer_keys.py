@@ -47,6 +47,7 @@ class NewerKeys:
 
     def _answer(self, sender: NodeId, keys: BackedUpKeys) -> int:
         digests, stamps = split_digests(keys.digests), list[int]()
+        # `sets` may return fewer than it was asked for, to stay within `_READ_BYTES`.
         while len(stamps) < len(digests):
             version_sets = self._store.sets(digests[len(stamps) :], _READ_BYTES)
             stamps += [versions.timestamp_max(stored) if stored else 0 for stored in version_sets]

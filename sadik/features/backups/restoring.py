@@ -72,7 +72,8 @@ class RestoreService:
     Args:
         me: This node.
         view: Returns the current layout and the set of live nodes.
-        writing: ``WritePauses.writing``.
+        writing: ``WritePauses.writing``. It makes the pause of a conversion wait for a packet in progress,
+            whose records the copy would otherwise lack, and refuses packets during that pause.
     """
 
     def __init__(
@@ -144,12 +145,17 @@ class RestoreService:
         batch, buckets = self._decode(packet)
         decoding_ns = self._store.clock.monotonic_ns() - began_ns
         with self._writing(buckets):
+            # This also suspends the purging of tombstones on all members, so that none is purged while an
+            # older record that it supersedes is on its way.
             is_outdated = await self._proofs.outdated_since(made_ms)
+            # The throttle must count the decoding as work, but not the wait for the other members.
             began_ns = self._store.clock.monotonic_ns() - decoding_ns
             wanted = {name: self._after_flush(batch, name, indexes) for name, indexes in buckets.items()}
             left_out: dict[str, Any] = {"hidden": batch.count - _count(wanted)}
             if flushed := [name for name, indexes in wanted.items() if len(indexes) < len(buckets[name])]:
                 left_out["flushed"] = [name.decode(errors="replace") for name in flushed[:REASONS_KEPT]]
+            # Only for its own backup can the cluster conclude that a missing old record was deleted. The
+            # records of another cluster may never have been here.
             if cluster_id == self._cluster_id:
                 wanted = {
                     name: [i for i in indexes if not is_outdated(_item(batch, i))]
@@ -195,6 +201,7 @@ class RestoreService:
         for (node, sent), statuses in zip(shares.items(), await wait_all(merges), strict=True):
             # A node that cannot decode a packet returns one status, which applies to all its version sets.
             for i, status in zip(sent, cycle(statuses)) if max(statuses, default=0) > replica.KNOWN else ():
+                # MERGED and KNOWN mean success, and all higher statuses are rejections.
                 if status > replica.KNOWN:
                     live.discard(i)
                     refused.setdefault(batch.name(i), f"node {node} {_REFUSALS.get(status, 'refuses it')}")
@@ -309,6 +316,7 @@ class RestoreService:
                 raise Unavailable(
                     f"too few replicas of partition {partition} are up: {unreachable} cannot be reached"
                 )
+        # During a rebalancing, `also` has the second set of replicas, which need the records too.
         replicas = np.hstack(
             [placement.primaries for placement in (targets, targets.also) if placement is not None]
         )
@@ -344,5 +352,6 @@ def _format_bucket(name: bytes) -> str:
 
 def _format_key(name: bytes) -> str:
     """Format a key and its bucket for a message."""
+    # A name is a length byte, the bucket, the key's length in two bytes, the key, and any element.
     bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : key_bytes(name)]
     return f"key {key[:100]!r} of bucket {bucket!r}".replace(" b'", " '")

@@ -6,7 +6,8 @@ clients write. A short pause follows, for the last changes and a two-phase commi
 
 Messages: the driver sends all members CONVERT steps (``messages.py``), which ``participant.py`` executes. It
 sends them the phase in PAUSE calls (``node/keyspace/pauses.py``). Their replies say whether they have records
-or hints of the bucket, and bring any later phase that they know. Gossip also spreads the phase.
+of the bucket, or hints of any bucket, and bring any later phase that they know. Gossip also spreads the
+phase. It keeps the greater of two states, so a member cancels a conversion by storing the phase OVER.
 
 States: the phase is stored in the bucket's metadata (``Conversion``). ``service.py`` recovers from each.
 
@@ -24,8 +25,9 @@ Invariants:
 - The driver switches only after every participating member has confirmed PREPARED.
 - No hint holds a write of the bucket when the copy is sealed, because the copy would lack that write.
 
-An empty bucket needs no copy, and neither does a removal. Only these two can proceed while members are down
-(``late_writes.py``). A *spare* bucket holds the keys of a conversion that an earlier version of Sadik began.
+An empty bucket needs no copy, and neither does a removal. They go through PAUSED, PREPARED, FILLING and OVER,
+without any steps. Only these two can proceed while members are down (``late_writes.py``). A *spare* bucket
+holds the keys of a conversion that an earlier version of Sadik began.
 """
 
 from __future__ import annotations
@@ -139,6 +141,8 @@ class ConversionDriver:
             replies = await self._pauses.hold(name, self.require_all_members(absent))
             if self._buckets.get(name).is_converting:
                 raise being_converted(name)
+            # A removal has no `target`, and copies nothing. Once an attempt has found keys, all later ones
+            # copy.
             copies |= bool(target) and any(reply.has_records for reply in replies.values())
             try:
                 return await self._attempt(name, target, named, copies=copies, absent=absent)
@@ -167,6 +171,8 @@ class ConversionDriver:
             _Outdated: The caller should make another attempt, with a copy.
         """
         bucket = self._buckets.get(name)
+        # Gossip keeps the conversion with the greater timestamp, so this one must exceed its predecessor,
+        # even if that came from a faster clock.
         timestamp = max(
             self._store.timestamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0
         )
@@ -175,6 +181,8 @@ class ConversionDriver:
         )
         if bucket.conversion:
             conversion = replace(conversion, uncopied=bucket.conversion.uncopied)
+        # The generation rises although nothing is copied, so that replicas reject what the absent members
+        # later send under the old digests.
         if absent and not copies:
             conversion = replace(conversion, absent=absent, next_generation=bucket.generation + 1)
         if copies:
@@ -187,6 +195,7 @@ class ConversionDriver:
                 self._copy(name, conversion, flushed_at) if copies else self._pause_empty(name, conversion)
             )
         except SadikError as error:
+            # Leave the state alone if a rival conversion has replaced this one, or it is already cancelled.
             if (
                 known := self.conversion_of(name)
             ).stamp != timestamp or known.phase > ConversionPhase.PREPARED:
@@ -205,9 +214,13 @@ class ConversionDriver:
         await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
         replies = await self._propose_phase(name, conversion)
+        # A write may have arrived before the pause, or as a hint during it. Only now have all members drained
+        # both, so only these replies prove that the bucket is empty.
         if conversion.target and any(reply.has_records for reply in replies.values()):
             raise _Outdated("the bucket was written to during the conversion and is no longer empty")
         bucket, uncopied = self._buckets.get(name), conversion.uncopied
+        # Tell the absent members to keep their late writes (`late_writes.py`). A removal does not, so that
+        # they discard them.
         if conversion.target and conversion.absent:
             uncopied = uncopied.extended(bucket.generation, bucket.flushed_at, conversion.absent)
         return self._advance(name, conversion, ConversionPhase.FILLING, uncopied=uncopied)
@@ -217,6 +230,8 @@ class ConversionDriver:
         bucket, target = self._buckets.get(name), conversion.properties
         assert target is not None
         replies = await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
+        # The senders and the new replicas are chosen once, from one layout. So it must be settled, and each
+        # step fails if it has changed.
         if not await until(lambda: self._members.view.layout.is_settled, 1000 + self._limits.extra_ms(2)):
             raise InvalidRequest("rebalancing is still in progress: check it with `sadik moves`")
         self._check_capacity(name, target, replies)
@@ -231,6 +246,7 @@ class ConversionDriver:
 
         # COPYING: send all pages, and then the changes, until little is left for the pause.
         await ask(Action.STAGE)
+        # The number of records on all replicas. It serves only for the progress report.
         held = sum(reply.usage.data.records for reply in replies.values() if reply.usage)
         await self._copy_pages(name, ask, held / self._members.view.effective_n(bucket.properties.n))
         await self._wait_for_hints(name, conversion, _HINTS_ROUNDS)
@@ -240,17 +256,21 @@ class ConversionDriver:
             if self._now_ns() - began_ns < _CAUGHT_UP_NS + self._limits.extra_ns(2):
                 break
 
-        # PAUSED: stop the clients' requests, and send the last changes.
+        # PAUSED: stop the clients' requests, and send the last changes. The hold comes first, so that
+        # multi-step commands can finish.
         await self._pauses.hold(name, self.require_all_members())
         conversion = self._advance(name, conversion, ConversionPhase.PAUSED)
         await self._propose_phase(name, conversion)
         await self._wait_for_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
+        # These are two rounds, because a sender's last changes must include what the other replicas push to
+        # it during SEAL.
         await ask(Action.SEAL)
         timestamp = max(reply.stamp for reply in await ask(Action.FINISH))
         conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
         await ask(Action.PREPARE, timestamp)
-        # The commit point: this node stores the new properties together with the phase SWITCHED.
 
+        # The commit point: this node stores the new properties together with the phase SWITCHED. A strongly
+        # consistent bucket has no flush timestamp, so the senders have left the flushed values out.
         conversion, flushed_at = (
             replace(conversion, phase=ConversionPhase.SWITCHED),
             0 if target.consistent else flushed_at,
@@ -304,7 +324,8 @@ class ConversionDriver:
         and nothing is cancelled.
         """
         others = self._members.present() - {conversion.driver, self._me}
-        # A node that has just joined may only lack its link to the driver.
+        # A node that has just joined, and is not in the layout yet (`me` is negative), may only lack its link
+        # to the driver. It waits unless the driver has left the cluster.
         if self._members.view.me >= 0 or conversion.driver not in self._members.present():
             await self._pauses.sync_metadata(name, others)
             if self.conversion_of(name) == conversion:
@@ -335,6 +356,8 @@ class ConversionDriver:
         buckets, timestamp = self._buckets, partial(self._store.timestamp_above, 0)
         metadata = {"generation": conversion.next_generation} if conversion.absent else {}
         if (target := conversion.properties) is not None:
+            # A strongly consistent bucket has no flush timestamp. The registry resets it on a change of
+            # consistency, but not if the generation changes too.
             if conversion.absent and target.consistent:
                 metadata["flushed_at"] = 0
             buckets.set_properties(name, target, timestamp(), conversion.named or None, **metadata)
@@ -354,6 +377,7 @@ class ConversionDriver:
         if conversion.is_switching:
             # A member that misses the switch is sealed and runs no commands, so the others can continue.
             await self.announce(name)
+        # Another member may have ended the conversion meanwhile, or begun a new one.
         if self.conversion_of(name) == conversion:
             self._advance(name, conversion, ConversionPhase.OVER)
         await self.announce(name)
@@ -376,6 +400,7 @@ class ConversionDriver:
         absent = tuple(sorted(members.absent()))
         if not absent or not members.view.layout.is_settled or not members.has_level(levels.ABSENCES):
             return ()
+        # `node_of` counts the processes of a multi-process node once.
         down, targets = len({*map(node_of, absent)}), members.view.targets(bucket.properties.n, name)
         # A majority of the nodes, and of each partition's primaries, must be up.
         if (

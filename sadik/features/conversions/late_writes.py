@@ -36,22 +36,30 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
     """Store a bucket's late writes durably as hints. After a ``StorageError``, the call may be repeated.
 
-    ``before`` and ``after`` are the bucket before and after the conversions that this node has missed.
+    Each node calls this just before it changes a bucket's generation, whether or not it was absent.
+    ``before`` and ``after`` are the bucket before and after that change, which may span several conversions.
 
     Cost: blocks the event loop for all records that were not flushed, so that no write slips in.
     """
     if before.is_strong or after.conversion is None:
         return
     uncopied = after.conversion.uncopied
-    # Late writes exist only if every conversion that this node has missed copied no keys.
+    # The generations from `first` to `last` were reached by converting an empty bucket while members were
+    # absent. All generations that this node skips must lie in that range. Any other one came from a copy,
+    # which includes the writes of all members, or from a removal, whose keys must stay gone.
     if not uncopied.first <= before.generation < after.generation <= uncopied.last:
         return
+    # A flush during the absence discards the late writes. `uncopied` remembers it even if the bucket has
+    # become strongly consistent since, which resets its own flush timestamp to 0.
     flushed_at, now_ms = max(before.flushed_at, uncopied.flushed_at, after.flushed_at), core.clock.wall_ms()
     target, count = after, 0
+    # An absent member may have acknowledged writes as a fallback, which are only in its hints. The driver has
+    # waited for the other members to deliver theirs to all live nodes.
     for page in _pages(core, before, flushed_at, with_hints=core.id in uncopied.absent):
         if not (items := [item for item in page if not is_flushed_or_expired(item[2], flushed_at, now_ms)]):
             continue
-        # The bucket cannot merge the records if it is now strongly consistent, or was removed and recreated.
+        # The bucket cannot merge the records if it is strongly consistent, or has been so in between, which
+        # raises `life`. The separate bucket has no flush timestamp, so `above` strips the flushed values.
         if after.properties.consistent or after.life != before.life:
             target = _late_bucket(core, after)
             items = [
@@ -60,8 +68,10 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
         _add_hints(core, target, items)
         count += len(items)
     if count:
+        # The switch discards the old records, so the hints must be on disk before it.
         core.hint_sync.sync_now()
-        # A further write by the same actor would supersede the records that have left the data log.
+        # After the switch, this node no longer stores its late writes. If the same actor wrote to such a key
+        # again, its vector clock entry would cover the late write, and the merge would drop that.
         core.store.redraw_actor()
         log.warning(
             "moving %d records that were missed by a conversion to bucket %s", count, repr(target.name)[1:]
@@ -70,6 +80,8 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
 
 def _pages(core: Node, bucket: Bucket, flushed_at: int, *, with_hints: bool) -> Iterator[list[Item]]:
     """Yield the records that this node holds as a primary, and then those that it holds as a fallback."""
+    # Skip the scan if the flush hides everything. The two values bound the timestamps that this node has
+    # written since its start, and before it.
     is_flushed = flushed_at >= max(bucket.newest, core.buckets.newest())
     for space in () if is_flushed else (bucket.space, bucket.space | ELEMENTS):
         after = b""
@@ -77,6 +89,7 @@ def _pages(core: Node, bucket: Bucket, flushed_at: int, *, with_hints: bool) -> 
             after = page[-1].digest
             yield [(entry.digest, entry.name, entry.value) for entry in page if entry.value]
     for hinted in core.hints.sets_with_prefix(bucket.prefix) if with_hints else ():
+        # Skip hints with the digests of another generation, such as those that `_add_hints` has just stored.
         yield [item for item in hinted if item[0] == digest_in(bucket, item[1])]
 
 
@@ -84,6 +97,8 @@ def _late_bucket(core: Node, bucket: Bucket) -> Bucket:
     """Return the bucket for this node's late writes. It has the same N, so the data stays in its sites."""
     # The name is unique, because the removal of an earlier bucket would hide these records.
     late = core.buckets.for_merge(b"%b%b.%x" % (LATE_PREFIX, bucket.name[:_NAME_BYTES_MAX], core.store.actor))
+    # A new bucket has `stamp` 0, which stands for the default properties. 1 is the lowest timestamp of a
+    # change, so the later pages leave the bucket as it is.
     if not late.stamp:
         core.buckets.update(late, properties=BucketProperties(n=bucket.n), stamp=1)
     return late
@@ -94,9 +109,11 @@ def _add_hints(core: Node, target: Bucket, items: list[Item]) -> None:
     view = core.members.view
     by_primary: defaultdict[NodeId, list[Item]] = defaultdict(list)
     for _, old_name, stored in items:
+        # Replace the old prefix, which is a length byte and the bucket's name.
         name = target.prefix + old_name[1 + old_name[0] :]
         digest = digest_in(target, name)
         for primary in view.owners(view.partition_of(digest), target.n, target.name):
             by_primary[primary].append((digest, name, stored))
     for primary, share in by_primary.items():
+        # `is_only_copy` makes the hint store accept them even if it is full.
         core.hints.add_sets(primary, share, is_only_copy=True)

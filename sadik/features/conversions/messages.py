@@ -38,7 +38,8 @@ class Step(Packed, frozen=True, tag=0):
     Attributes:
         layout, flushed_at: ``Layout.mark`` and the source bucket's flush timestamp, which must match on all
             members.
-        stamp: For PREPARE, the greatest timestamp in the copy.
+        stamp: For PREPARE, the greatest timestamp in the copy. A strongly consistent bucket's leaders
+            continue above it.
     """
 
     action: Action
@@ -79,7 +80,8 @@ class Fetch(Packed, frozen=True, tag=3):
 
     Attributes:
         ranges: For each range, the digest before it and its last digest.
-        known: The hash of the fingerprints of the sender's records in these ranges.
+        known: The hash of the fingerprints of the sender's records in these ranges. If it is empty, the
+            replica always sends its page.
     """
 
     ranges: list[tuple[bytes, bytes]]

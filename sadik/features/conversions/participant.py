@@ -56,7 +56,8 @@ class _ActiveCopy:
 
     Attributes:
         timestamp: The timestamp that identifies its conversion.
-        losses: ``Engine.losses`` when the copy began.
+        losses: ``Engine.losses`` when the copy began. If that count rises, the source or the copy may lack
+            records.
     """
 
     timestamp: int
@@ -121,7 +122,9 @@ class ConversionParticipant:
             reply = copy.sender.page_for(order)
         else:
             reply = self._check(order) if isinstance(order, Check) else self._save(copy, order)
-        # Never throttle a page of the source, because a barrier waits only for values that were sent.
+        # Never delay a page of the source. A barrier waits only for values that were sent, so a tombstone
+        # could be purged meanwhile, and the page would bring the deleted value back. Changed records are not
+        # throttled either, because clients may be waiting for them.
         if reply.packet or (isinstance(order, Records) and not order.is_paced):
             return reply
         self._throttle.count(self._store.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
@@ -156,6 +159,8 @@ class ConversionParticipant:
         copy = self._copy_of(request)
         sender = copy.sender
         self._check_layout(step)
+        # A flush removes no single records, so nothing would take its keys out of the copy. The driver starts
+        # again.
         if copy.source.flushed_at != step.flushed_at:
             raise Unavailable("the bucket was flushed during the copy")
         match step.action:
@@ -163,6 +168,7 @@ class ConversionParticipant:
                 is_copied = await sender.copy(_PROGRESS_S)
             case Action.CATCH_UP:
                 await sender.catch_up()
+                # Sync while clients still write, so that little is left for the sync of PREPARE.
                 await self._sync.on_disk(self._store.ticket_last)
             case Action.SEAL:
                 self._buckets.get(name).is_sealed = True
@@ -218,6 +224,9 @@ class ConversionParticipant:
     async def _finish(self, copy: _ActiveCopy) -> None:
         """Send the last changes. A strongly consistent source must first have all confirmed writes here."""
         name, partitions = copy.source.name, copy.sender.partitions if copy.source.is_strong else []
+        # The sender may be a follower that lags behind its leader. It must catch up before the last changes
+        # are sent, or the copy would lack acknowledged writes. `is_intact` then rules out that it has lost
+        # any.
         is_current = not partitions or await self._strong.wait_until_current(name, partitions)
         await copy.sender.catch_up(is_last=True)
         if not is_current or (partitions and not self._strong.is_intact(name, partitions)):
@@ -232,11 +241,14 @@ class ConversionParticipant:
             if store.memory.is_full:
                 raise LimitReached(f"node {self._peers.node} does not have enough memory to copy the bucket")
             batch = packets.decode_sets([records.packet])[0]
-            # Eventually consistent replicas would never repair or rebalance a record with a future timestamp.
+            # A strongly consistent bucket may have timestamps ahead of any clock. Eventually consistent
+            # replicas would never repair or rebalance such a record, so this direction has the limit of the
+            # clock.
             is_bound = copy.source.is_strong and not copy.target.is_strong
             timestamp = pages.as_replacements(
                 batch, copy.target.space, store.hybrid.limit() if is_bound else TIMESTAMP_LIMIT
             )
+            # The status of a record is CLOCK if it exceeds that limit, and MERGED if it can be stored.
             if replica.CLOCK in batch.status[: batch.count]:
                 raise InvalidRequest(
                     "some keys have timestamps in the future, so the bucket cannot become "
@@ -253,6 +265,7 @@ class ConversionParticipant:
         status = self._store.compare(
             len(check.digests) // DIGEST_BYTES, check.digests, check.fingerprints
         ).status
+        # There is one status byte per record. Count the leading ones that are SAME.
         same = len(status) - len(status.lstrip(bytes((replica.SAME,))))
         return ConvertReply(differing=same if same < len(status) else None)
 
@@ -268,6 +281,7 @@ def _store_staged(
 ) -> None:
     """Write to the staged copy of a bucket. ``timestamp`` is the greatest timestamp in the batch."""
     if target.is_strong:
+        # The engine requires that the keys of a strongly consistent bucket are written only in steps.
         store.ticket_last = store.engine.write_step(batch, removed, ())
     elif batch is None:
         store.ticket_last = store.engine.remove_many(removed)
@@ -277,6 +291,8 @@ def _store_staged(
             store.hybrid.advance(timestamp)
         if timestamp >= store.bound.stamp:
             store.bound.cover(timestamp)
+        # `target` is a temporary object, so raise the bound of the real bucket, which gets these records at
+        # the switch.
         bucket = store.bucket(target.name)
         bucket.newest = max(bucket.newest, timestamp)
         names = batch.count, batch.digests, batch.data, batch.name_starts, batch.name_lengths
@@ -284,4 +300,5 @@ def _store_staged(
             *names, batch.sets, batch.set_offsets, batch.spaces, batch.flags
         )
     if batch is not None:
+        # Schedule the expiry of the records that have a TTL.
         store.deadlines.add(batch.count, batch.digests, batch.due)

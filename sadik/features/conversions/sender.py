@@ -111,9 +111,11 @@ class CopySender:
         self._resolve = partial(store.buckets.resolvers.resolve_or_none, source)
         # Both passes must choose the same sibling, so they use the same time for expiry.
         self._now_ms = store.clock.wall_ms()
-        # By digest, the names of the changed records that are not sent yet.
+        # By digest, the names of the changed records that are not sent yet. The store adds each write and
+        # removal to this very dict (`changes.track`), so it must never be replaced.
         self._changed: dict[bytes, bytes] = {}
         self._page_calls, self._change_calls = _Window(), _Window()
+        # Only one `_send_changes` may run, because it takes entries out of `_changed` across awaits.
         self._sending = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_tracking = True
@@ -140,6 +142,7 @@ class CopySender:
                 asyncio.create_task(self._copy_pages()),
                 asyncio.create_task(self._stream_changes()),
             ]
+        # `_stream_changes` runs until the last step, so a task that ends without an error is `_copy_pages`.
         done, _ = await asyncio.wait(self._tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         self._raise_failure()
         return bool(done)
@@ -165,7 +168,11 @@ class CopySender:
     # Pages.
 
     def page_for(self, fetch: Fetch) -> ConvertReply:
-        """Serve the ``Fetch`` of a partition's sender. The larger page allows for more garbage here."""
+        """Serve the ``Fetch`` of a partition's sender. The reply has no records if the sender has the same.
+
+        The hashes can match only if one page covers the ranges. So this page may be four times as large as
+        the sender's, which allows for more garbage on this replica.
+        """
         page = self._read(fetch.ranges, 4)
         is_known = not page.last and _hash_of(page) == fetch.known
         return ConvertReply(packet=b"" if is_known else packets.join_sets([page], EXCHANGE), last=page.last)
@@ -178,6 +185,8 @@ class CopySender:
             await self._walk(
                 [partition for partition in self._source_partitions if is_foreign[partition]], self._note_page
             )
+        # A page must not span partitions with different replicas, because `_send_page` fetches all its ranges
+        # from the replicas of the first one.
         groups: dict[frozenset[int], list[int]] = {}
         for partition in self.partitions:
             groups.setdefault(frozenset(self._old[partition].tolist()), []).append(partition)
@@ -197,6 +206,7 @@ class CopySender:
             self._throttle.count(now_ns() - began_ns, size, share_min=SHARE_MIN)
             await self._throttle.rest()
             await self._page_calls.wait(_CALLS_MAX)
+            # Clients change records faster than they are sent, so the pages wait for that backlog.
             if len(self._changed) > _CALLS_MAX * PAGE_KEYS:
                 await self.catch_up()
 
@@ -240,6 +250,7 @@ class CopySender:
             if reply.packet:
                 batch = packets.decode_sets([reply.packet])[0]
                 self._store.merge(batch)
+                # A status above KNOWN is a rejection. The copy would lack that record.
                 if max(batch.status[: batch.count]) > replica.KNOWN:
                     raise Unavailable(f"node {self._peers.node} rejected a record from node {node}")
             fetch = Fetch(_split(fetch.ranges, reply.last)[1], b"")
@@ -287,6 +298,8 @@ class CopySender:
                 shares[number].append((record_digest, self._changed.pop(record_digest), stored))
             if own := shares.pop(self._view.me, None):
                 self._send_items(own)
+            # The sender of a strongly consistent partition gets all writes from its leader, so the other
+            # replicas push nothing.
             for number, items in () if self._source.is_strong else shares.items():
                 size = sum([len(stored) for _, _, stored in items])
                 self._change_calls.add(self._push_to_sender(self._view.nodes[number], items), size)
@@ -294,6 +307,8 @@ class CopySender:
 
     async def _push_to_sender(self, sender: NodeId, items: list[Item]) -> None:
         """Have a partition's sender merge records that have changed on this replica."""
+        # Leave out removals, which have an empty version set. They are this replica's own garbage collection,
+        # and only those of the sender reach the copy. A client's delete is a tombstone, and is pushed.
         items = [item for item in items if item[2]]
         if items and any(await push(self._peers, sender, items, "conversion")):
             raise Unavailable(f"node {sender} rejected a record from node {self._peers.node}")

@@ -11,6 +11,11 @@ COPYING, PAUSED    cancel                   cancel              cancel
 PREPARED           cancel                   wait                the member with the lowest name takes over
 FILLING            finish                   wait                the member with the lowest name takes over
 SWITCHED           finish                   finish              finish
+
+As in any two-phase commit, a member in PREPARED must wait, because the driver may already have switched. A
+driver that finds itself in PREPARED may cancel, once all members confirm that they have seen no switch. In
+FILLING only the driver applies the new properties. In SWITCHED they are already part of the metadata, which
+any member can announce.
 """
 
 from __future__ import annotations
@@ -87,6 +92,8 @@ class Conversions(Feature):
         self._driver = ConversionDriver(members, store, pauses, participant, flusher, strong, peers)
         self._is_up, self._limits = peers.is_up, peers.limits
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
+        # An ordered set. It starts with finished conversions too, because a spare bucket may remain to be
+        # removed.
         self._unfinished = {name: None for name, bucket in self._buckets.by_name.items() if bucket.conversion}
         self._retry_ns = 0
         participant.on_cancel.subscribe(self._cancel_here)
@@ -125,6 +132,8 @@ class Conversions(Feature):
             InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is unchanged.
             Unavailable: A node has failed. The error says whether the conversion will continue later.
         """
+        # An earlier task may be about to publish its conversion, or still be cleaning up after one. Wait for
+        # it, because a bucket has only one task. If its conversion is in progress, `check` refuses.
         while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converting:
             await asyncio.wait([earlier])
         self.check(name, removes=target is None)
@@ -154,6 +163,7 @@ class Conversions(Feature):
     def _cancel_here(self, name: bytes) -> None:
         """Handle an operator's CANCEL step, as the driver."""
         conversion = self._buckets.get(name).conversion
+        # COPYING stops writes only if the keys are in a spare bucket, from which they must be copied back.
         if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
             raise InvalidRequest("cannot cancel the conversion: the copy phase has already finished")
         self._buckets.convert(name, conversion.cancelled())
@@ -168,6 +178,8 @@ class Conversions(Feature):
     async def remove_unused(self, spare: bytes) -> None:
         """Remove a spare bucket that no conversion uses. Raises ``Unavailable``."""
         self._driver.require_all_members()
+        # This raises if a conversion has paused the bucket that the spare belongs to, and so may still need
+        # its keys.
         with self._pauses.writing([name for name in self._buckets.paused if spare_of(name) == spare]):
             await self._driver.remove_spare(spare)
 
@@ -200,7 +212,10 @@ class Conversions(Feature):
             else:
                 del self._unfinished[name]
         elif conversion.phase <= ConversionPhase.PAUSED:
-            # Cancelling is safe: the driver switches only after this node has confirmed a later phase.
+            # Cancelling is safe if the driver needs this node to confirm a later phase before it switches.
+            # That is so without a copy (`generation` is 0), or if this node has staged a part of it. A node
+            # that has joined since is not asked, so the driver may have switched without it, and it must ask
+            # the others first. A member in `absent` is not asked either, and never cancels.
             has_vote = not conversion.generation or self._buckets.get(name).has_staged(conversion.stamp)
             is_orphaned = not self._is_up(conversion.driver) and self._me not in conversion.absent
             if is_own or (is_orphaned and has_vote):
@@ -214,6 +229,7 @@ class Conversions(Feature):
         elif conversion.driver not in members and self._me == min(
             members - {*conversion.absent} or members, default=None
         ):
+            # Prefer a member that has taken part. The higher `takeovers` makes the new driver win in gossip.
             self._buckets.convert(
                 name, replace(conversion, takeovers=conversion.takeovers + 1, driver=self._me)
             )
@@ -237,7 +253,12 @@ class Conversions(Feature):
             log.warning("the conversion of bucket %s is blocked: %s", repr(name)[1:], reason)
 
     async def yield_to_driver(self, name: bytes) -> None:
-        """End this node's work on a bucket before another driver begins."""
+        """End this node's work on a bucket before another driver begins.
+
+        ``WritePauses`` awaits this before it confirms a phase. If two nodes begin a conversion at the same
+        time, gossip keeps one of them, and the other node's task must not go on changing the bucket. A task
+        that only announces a switch may continue, because any member may do that.
+        """
         conversion = self._driver.conversion_of(name)
         if conversion.driver != self._me and not conversion.is_switching and (task := self._tasks.get(name)):
             task.cancel()

@@ -42,6 +42,7 @@ def page_in_strong_form(page: PackedScan, flushed_at: int, now_ms: int, resolve:
 def in_strong_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) -> bytes:
     """Rewrite a version set for a strongly consistent bucket; ``b""`` if it has no value left."""
     _, name, stored = item
+    # The usual case is one plain value that is neither flushed nor expiring.
     if not stored or versions.is_lasting_value(stored, flushed_at):
         return stored
     stored = above(stored, flushed_at)
@@ -55,9 +56,13 @@ def in_strong_form(item: Item, flushed_at: int, now_ms: int, resolve: Resolve) -
         max(untyped, key=lambda value: (value.stamp, value.actor)),
         versions.siblings(stored, 0, now_ms),
     )
+    # `living` has the siblings that are neither deleted nor expired, newest first. If the key has a head or a
+    # total, the newest value stays even if it is a tombstone, because it hides the counters and collections
+    # that began before it.
     if living and len(untyped) == len(values):
         if kept.flags == versions.TOMBSTONE and kept.kind != typed.EXPIRED:
-            # A concurrent delete is the newest sibling, but a value has survived it.
+            # A concurrent delete is the newest sibling, but a value has survived it. An expired value
+            # (EXPIRED) is different: it hides the older siblings, so it is kept.
             kept = living[0]
         elif len(living) > 1 and kept == living[0]:
             kept = kept._replace(payload=_resolved_payload([sibling.payload for sibling in living], resolve))
@@ -86,7 +91,12 @@ def above(stored: bytes, flushed_at: int) -> bytes:
 
 
 def _first_timestamp(value: versions.Value) -> int:
-    """The timestamp at which a value began. Counter totals and collection heads hold it in the payload."""
+    """The timestamp at which a value began. Counter totals and collection heads hold it in the payload.
+
+    A flush hides a series of increments or a collection that began before it, even if it was written again
+    later. A total's payload begins with the start of its series. A head's has the clear timestamp first, and
+    then the creation timestamp (``kernels/reference/typed.py``).
+    """
     if (of_field := field_heads.first_timestamp(value)) is not None:
         return of_field
     if value.kind == typed.TOTAL:

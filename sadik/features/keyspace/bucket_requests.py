@@ -114,6 +114,8 @@ class BucketRequests:
         replicas = await self._replicas(roles, request)
         leadership = None
         if bucket_state.is_strong:
+            # A replica of an earlier layout may still vote. Only the replies name the voters, so this takes a
+            # second round.
             former = [node for node in nodes_of(_leadership(replicas).voters) if node not in roles]
             replicas += await self._replicas(dict.fromkeys(former, "former"), request)
             leadership = _leadership(replicas)
@@ -171,6 +173,7 @@ class BucketRequests:
         if not record.readable:
             return ExplainReply("error", [], 0, 0)
         if record.stored:
+            # `kind` is set for a collection, which counts as one value.
             count = int(record.exists) if record.kind else len(record.siblings())
             return ExplainReply("stored", record.context(), count, len(record.stored), _type_name(record))
         (hinted,) = self._hints.sets_for([record.digest])

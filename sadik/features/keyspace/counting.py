@@ -76,6 +76,7 @@ class KeyCounter:
         """Count a bucket in a cluster of several nodes, as the module's docstring describes."""
         bucket = self._buckets.get(name)
         targets, used = view.targets(bucket.properties.n, name), partitions_of_bucket(bucket, view)
+        # By node number, how many of the partitions in use have that node as a primary.
         partition_counts = np.bincount(targets.primaries[used].ravel()).tolist()
         live = {
             view.nodes[number]: number
@@ -84,6 +85,8 @@ class KeyCounter:
         }
         replies = replies_in(await self._endpoint.ask_all(live, CountRequest(name)))
         totals = {live[node]: reply.keys for node, reply in replies.items() if reply.is_complete}
+        # A node with all partitions needs no weights. Of several, take the highest, because a replica may lag
+        # behind on new keys.
         if full_totals := [keys for number, keys in totals.items() if partition_counts[number] == used.sum()]:
             return max(full_totals)
         if (lost := used & (targets.primaries_among([live[node] for node in replies]) == 0)).any():
@@ -100,6 +103,8 @@ class KeyCounter:
 
     def _has_other_keys(self, view: View, targets: Targets, number: int) -> bool:
         """Return True if a node's total may include partitions that it is fetching or has handed over."""
+        # After a rebalancing, a node reports `is_whole` once it has all its partitions and no others. During
+        # one, `also` has the second set of replicas, whose extra partitions it may hold in part.
         if view.layout.is_settled:
             return not self._reports.is_whole(view.nodes[number], view.layout.mark)
         moving = targets.also or targets

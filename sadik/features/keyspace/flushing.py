@@ -109,6 +109,8 @@ class BucketFlusher:
             Unavailable: Nothing was done, because there is no quorum, a live node did not answer, or its
                 clock is too far behind. Or the outcome is unknown, because a node did not confirm.
         """
+        # A single node needs no holds. A linked node outside the layout, such as a joining one, may have
+        # clients, and so must take part.
         if self._members.view.alone and not self._members.linked():
             if self._buckets.get(name).stored:
                 with self._pauses.writing([name]):
@@ -135,6 +137,7 @@ class BucketFlusher:
                 if self._store.clock.monotonic_ns() - began_ns < self._pauses.lease_ms * 1_000_000 // 2:
                     break
             self.check_quorum(name)
+            # A conversion has finished since the caller chose this protocol.
             if self._buckets.get(name).is_strong:
                 raise being_converted(name)
             with self._pauses.writing([name]):
@@ -163,6 +166,8 @@ class BucketFlusher:
         flushed_at = store.timestamp_above(
             max((timestamp for timestamp, limit in reported if timestamp <= limit), default=0)
         )
+        # A node's `limit` is the highest timestamp that it accepts. It rises with that node's clock, so add
+        # the time since the query.
         elapsed = timestamp_at((store.clock.monotonic_ns() - asked_ns) // 1_000_000 + 1)
         for node, reply in replies.items():
             # That node could not write until its clock has reached the flush timestamp.
@@ -172,6 +177,7 @@ class BucketFlusher:
                 )
         flushed_at = max(flushed_at, *(timestamp + 1 for timestamp, _ in reported))
         if others:
+            # Include the nodes that have connected since the query.
             await self._send_flush_timestamp(
                 sorted({*others, *self._members.linked()}), TruncateRequest(name, flushed_at)
             )
@@ -205,6 +211,7 @@ class BucketFlusher:
     async def _highest_timestamp(self, name: bytes) -> int:
         """An upper bound of the timestamps that this node has in a bucket."""
         store = self._store
+        # `at_start` is the stored bound of all timestamps from before this start.
         if store.timestamp_above(0) <= store.bound.at_start:
             # An earlier run of this node may have issued higher timestamps, if it has just restarted or the
             # wall clock went back. So scan the stored timestamps. Jumping ahead to the bound instead would
@@ -232,7 +239,8 @@ class BucketFlusher:
             # beyond the clock's limit does not advance the clock, and applies to this bucket alone.
             if timestamp <= store.hybrid.limit():
                 store.hybrid.observe(timestamp)
-            # Gossip may have brought the flush timestamp already, without waiting for fsync.
+            # Gossip may have brought the flush timestamp already, without waiting for fsync. There is no
+            # ticket then, so store the bucket again to get one.
             buckets = self._buckets
             store.ticket_last = buckets.advance_flushed_at(name, timestamp) or buckets.store(
                 buckets.get(name)
@@ -251,7 +259,7 @@ def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
 
 
 def highest_timestamps(engine: Engine, bucket: Bucket) -> Iterator[int]:
-    """Scan a whole bucket, and yield the highest timestamp of each page."""
+    """Scan the keys of a bucket, without their elements, and yield the highest timestamp of each page."""
     after = b""
     while bucket.stored and (page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space)):
         after = page[-1].digest

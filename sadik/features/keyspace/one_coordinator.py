@@ -43,6 +43,8 @@ class OneCoordinator:
         """Whether ``switch`` must be called before a transaction on these keys."""
         if not bucket.is_undecided or _share_partition(bucket, keys, self._members.view.partition_bits):
             return False
+        # The caller switches and then asks again. So the answer must be False while `switch` can do nothing,
+        # or the transaction would never run.
         return not bucket.stops_writes and self._now_ns() >= self._unable_until_ns
 
     def switch(self, name: bytes) -> None:

@@ -40,6 +40,7 @@ class KeySampler:
     async def random_key(self, name: bytes) -> bytes | None:
         """Return a random key, or None if the bucket is empty. Raises as ``BucketLister.page``."""
         bucket = self._buckets.get(name)
+        # The first draw has a prefix of 0 bits, and so covers all positions.
         keys = await self._following(bucket, 0, 0)
         for bits in self._shared_bits(bucket):
             if len(keys) < _CHOICES:
@@ -74,6 +75,7 @@ class KeySampler:
                 while cursor < stop and len(keys) < _CHOICES:
                     page = await self._page(bucket.name, cursor, _CHOICES - len(keys), partitions)
                     keys += [key for key in page.keys if position_of(digest_in_bucket(bucket, key)) < stop]
+                    # A cursor of 0 means that no keys follow.
                     cursor = page.cursor or stop
         except Unavailable:
             if not keys:

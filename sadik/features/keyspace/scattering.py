@@ -28,7 +28,9 @@ def at_risk(buckets: BucketRegistry) -> list[Bucket]:
 
 def is_scattered(bucket: Bucket, layout: Layout) -> bool:
     """Return True if no node coordinates all keys of a bucket in a layout."""
-    # ``order_by`` also returns the effective N. Each node holds all keys only if that is the number of nodes.
+    # A strongly consistent bucket has a leader per partition. Otherwise each node holds all keys only if the
+    # effective N, the second result of `order_by`, is the number of nodes. In the step COPYING, the new
+    # layout is the second one (`then`).
     return bucket.is_strong or order_by(layout, bucket.properties.n, then=layout.step == COPYING)[1] < len(
         layout.names
     )

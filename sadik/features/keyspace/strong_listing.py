@@ -66,6 +66,7 @@ class StrongLister(BucketLister):
             return await super()._list_local(request)
         hard_state, routes = bucket.hard_state, bucket.routes(is_forwarded=True)
         first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
+        # The partitions by the node to ask; None stands for those that this node leads.
         by_node: dict[NodeId | None, list[int]] = {}
         terms: dict[Term, None] = {}
         for partition in unpack(request.partitions, 2) or range(
@@ -93,6 +94,8 @@ class StrongLister(BucketLister):
                 )
             found |= keys
             ends += [end] if end else []
+        # Confirm after reading. A leader that was deposed meanwhile could have listed keys that its successor
+        # has deleted, or have missed new ones.
         deadline_ns = self._batches.deadline_ns()
         try:
             await asyncio.gather(

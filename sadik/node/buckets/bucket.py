@@ -30,7 +30,11 @@ from sadik.node.buckets.properties import DEFAULTS, BucketProperties, check_prop
 ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""
 SPARE_PREFIX: Final = b"sadik.spare."
-"""The name prefix of spare buckets, in which older versions keep a bucket's keys during its conversion."""
+"""The name prefix of *spare* buckets, which are internal and hidden from clients.
+
+Older versions keep a bucket's keys in one during its conversion. This version uses them only for writes that
+missed a conversion (``features/conversions/late_writes.py``).
+"""
 _COMPARED_FIELDS: Final = 7
 """The fields of a ``Conversion`` that version 0.4 knows. The later ones are the same in all phases."""
 
@@ -39,7 +43,12 @@ _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class ConversionPhase(IntEnum):
-    """The progress of a conversion (``features/conversions/driver.py``)."""
+    """The progress of a conversion (``features/conversions/driver.py``).
+
+    With a copy, the phases are COPYING, PAUSED, PREPARED, SWITCHED and OVER. Without one, they are PAUSED,
+    PREPARED, FILLING and OVER. A cancellation jumps to OVER. Phases only rise, and the code compares their
+    numbers: a phase above PREPARED means that the outcome is final.
+    """
 
     COPYING = 0
     """The keys are copied while clients read and write. In later phases clients wait, until it is over."""
@@ -58,6 +67,9 @@ class ConversionPhase(IntEnum):
 class MissedConversions(NamedTuple):
     """Consecutive conversions of an empty bucket that some members missed, whose records are still valid.
 
+    A returning member uses this to tell whether its old records may be the only copy of some writes
+    (``features/conversions/late_writes.py``).
+
     Attributes:
         first, last: The generations before and after these conversions.
         flushed_at: The latest flush timestamp before any of them. A strongly consistent bucket does not keep
@@ -72,6 +84,8 @@ class MissedConversions(NamedTuple):
 
     def extended(self, generation: int, flushed_at: int, absent: tuple[NodeId, ...]) -> MissedConversions:
         """Add a conversion from ``generation``. After a copy or a removal, the sequence starts afresh."""
+        # Only this method raises `last`. So a different value means that a copy or a removal has raised the
+        # generation since.
         series = self if self.last == generation else MissedConversions(generation)
         return MissedConversions(
             series.first,
@@ -84,6 +98,8 @@ class MissedConversions(NamedTuple):
 class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_defaults=True):
     """The state of a bucket's latest conversion. Gossip merges two of these by keeping the greater one.
 
+    They compare field by field. So a later conversion wins, then a later phase, and then a later driver.
+
     Attributes:
         stamp: The timestamp that identifies the conversion.
         takeovers: How often the driver has been replaced.
@@ -91,11 +107,13 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
         has_spare: An older Sadik version has copied the keys into a spare bucket. That version empties the
             original bucket in the phase FILLING.
         target: The new properties, as JSON. Empty if the bucket is being removed.
-        generation: The generation of the staged copy; 0 if there is none.
+        generation: The generation of the staged copy. It is 0 if no keys are copied, because the bucket is
+            empty or is being removed.
         absent: The members that take no part. That is possible only if no keys are copied.
         next_generation: The generation that the bucket gets if members are absent, so that replicas reject
             the old digests of those members.
-        uncopied: Inherited by each conversion, because a member may miss several.
+        uncopied: The latest conversions that went ahead without some members. Each conversion inherits this
+            from the previous one, because a member may miss several.
         named: The properties that the change sets. The others keep the values that they have at the switch.
             Empty if an older version began the conversion, which then replaces all properties.
     """
@@ -115,11 +133,14 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
     @property
     def are_keys_in_spare(self) -> bool:
         """Whether an older version's conversion has left the bucket's keys only in the spare bucket."""
+        # The older version left the keys there in FILLING. This version then copies them back with a new
+        # conversion that has a staged copy, and they stay in the spare bucket until its switch.
         is_refilled = bool(self.generation) and self.phase < ConversionPhase.FILLING
         return self.has_spare and bool(self.target) and (is_refilled or self.phase == ConversionPhase.FILLING)
 
     @property
     def stops_writes(self) -> bool:
+        """Whether client writes must wait: from PAUSED until OVER, and while the keys are in the spare."""
         return self.are_keys_in_spare or ConversionPhase.COPYING < self.phase < ConversionPhase.OVER
 
     @property
@@ -129,10 +150,14 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
 
     @property
     def is_switching(self) -> bool:
+        """Whether the switch to a staged copy is committed, but some members may not know it yet."""
         return self.phase == ConversionPhase.SWITCHED and bool(self.generation)
 
     def is_ahead_at(self, node: NodeId) -> bool:
-        """Whether a node may have the new properties a round trip before the others."""
+        """Whether a node may have the new properties a round trip before the others.
+
+        In FILLING, the driver applies the properties first, and then announces them.
+        """
         return self.is_switching or (self.phase == ConversionPhase.FILLING and node == self.driver)
 
     def cancelled(self) -> Conversion:
@@ -175,6 +200,7 @@ class Bucket:
         timestamps: The timestamps of the individual properties (``merging.py``).
         resized: ``Layout.mark`` of the layout that last changed N; 0 if none has.
         newest: An upper bound of the timestamps that this node has written to it since its start.
+            ``BucketRegistry.newest`` bounds the earlier ones.
         rule: The encoded placement of its keys (``KeyPlacement.rule``).
         hasher: The cluster's hash function; None for BLAKE3.
         is_strong: It is strongly consistent (the property ``consistent``). Its space then never changes, and
@@ -183,14 +209,18 @@ class Bucket:
             strongly consistent side wins a merge.
         is_removed: It was removed, and no client has written to it since.
         conversion: Its latest conversion, which may be over.
-        generation: The number of conversions that have copied its keys. Each generation has other digests.
-        is_sealed: A conversion has copied its last changes, so even forwarded commands wait.
+        generation: The number of conversions that have copied its keys, or have gone ahead without some
+            members. Each generation has other digests.
+        staged: This node's staged copy. If there is none, its ``stamp`` is 0.
+        is_sealed: A conversion is copying its last changes, or has done so. Even forwarded commands wait,
+            because the copy would lack their writes.
         is_held: This node has briefly paused the writes of its clients.
         is_write_throttled: It is a cache, and this node evicts more slowly than clients write.
         is_paused: Client writes wait, because of ``is_held``, ``is_write_throttled``, or the end of a
             conversion.
-        is_undecided: No property fixes its coordinators yet, so a transaction on keys of several partitions
-            gives it ``updates=one``.
+        is_undecided: It has none of ``updates``, ``together`` and ``w=local``, which determine who
+            coordinates its updates. So a transaction on keys of several partitions gives it ``updates=one``.
+            This is unrelated to the quorum of an operation.
         n, lww, ttl_ms, evicts: Copies of properties, which compiled modules read without a lookup. ``ttl_ms``
             is -1 for none.
         hits, misses: The numbers of keys that reads at this node have found, and have not found.
@@ -349,7 +379,11 @@ def gossiped_metadata(bucket: Bucket) -> GossipedBucket:
 
 
 def compared_metadata(bucket: Bucket) -> bytes:
-    """Encode a bucket's metadata for the gossip digest. A finished conversion is left out."""
+    """Encode a bucket's metadata for the gossip digest. A finished conversion is left out.
+
+    Nodes of all versions must compute the same digest for the same state, or their gossip would never find
+    them in agreement. So the digest leaves out the fields that older versions do not know.
+    """
     gossiped = gossiped_metadata(bucket)
     compared = ComparedMetadata(
         gossiped.name, gossiped.flushed_at, gossiped.stamp, gossiped.properties, gossiped.resized
@@ -362,6 +396,8 @@ def compared_metadata(bucket: Bucket) -> bytes:
 def rank_of(gossiped: GossipedBucket) -> tuple[object, ...]:
     """Return the rank of a bucket's whole metadata. In a merge with an older node, the greater rank wins."""
     properties = gossiped.properties or DEFAULTS
+    # The changes that move data come before the timestamp. Otherwise a later edit on a node that has missed a
+    # conversion or a new N would bring back properties that no longer match the stored records.
     precedence = (
         gossiped.generation,
         gossiped.life,
@@ -386,6 +422,7 @@ def check_gossiped(entry: GossipedBucket) -> None:
 
 def stored_metadata(bucket: Bucket) -> StoredBucket:
     properties, updates = split_updates(bucket.properties)
+    # Each switch sets `staged.space` (`BucketRegistry.update`), so a generation above 0 is always stored.
     space = (bucket.space, bucket.generation, bucket.staged) if bucket.staged.space else bucket.space
     newer_fields = (
         updates,

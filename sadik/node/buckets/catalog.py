@@ -65,6 +65,9 @@ class BucketCatalog:
     def get(self, name: bytes) -> Bucket:
         """Return a bucket by its name. An unknown one has the default properties, and is not stored.
 
+        An unknown bucket is a temporary object with space 0, and changes to it are lost. To write to a
+        bucket, get it from ``BucketRegistry.for_write`` or ``for_merge``.
+
         Raises:
             InvalidRequest: A name that is not 1 to 255 bytes.
         """
@@ -102,7 +105,7 @@ class BucketCatalog:
         return sorted(self.by_name)
 
     def listed(self) -> list[bytes]:
-        """``names`` without removed buckets and spare ones."""
+        """``names`` without removed buckets, and without the internal ones of conversions (*spares*)."""
         return [
             name
             for name in self.names()
@@ -122,7 +125,10 @@ class BucketCatalog:
         return {properties.n for properties in self.distinct_properties()} | {DEFAULTS.n}
 
     def staged_form(self, name: bytes) -> Bucket:
-        """Return a bucket as it will be after the switch to its conversion's staged copy."""
+        """Return a bucket as it will be after the switch to its conversion's staged copy.
+
+        The result is a separate object, which is in no index. It gives the digests and the space of the copy.
+        """
         bucket = self.by_name[name]
         target = bucket.conversion.properties if bucket.conversion else None
         assert target is not None
@@ -137,7 +143,11 @@ class BucketCatalog:
         return [staged.space | part for staged in copies for part in (0, ELEMENTS)]
 
     def update_pause(self, bucket: Bucket) -> None:
-        """Pause or resume the writes of clients, after ``is_held`` or ``is_write_throttled`` has changed."""
+        """Pause or resume the writes of clients, after ``is_held`` or ``is_write_throttled`` has changed.
+
+        ``is_held`` is a short lease, as for a flush. ``is_write_throttled`` means that eviction has fallen
+        behind. ``stops_writes`` is the final part of a conversion (``node/keyspace/pauses.py``).
+        """
         bucket.is_paused = bucket.is_held or bucket.is_write_throttled or bucket.stops_writes
         _set_indexed(self.paused, bucket, belongs=bucket.is_paused)
         _set_indexed(
@@ -151,11 +161,18 @@ class BucketCatalog:
         self._by_space[bucket.space] = bucket
         properties = bucket.properties
         bucket.is_strong = bool(properties.consistent)
+        # No property says who coordinates its updates, so a cross-partition transaction may still choose
+        # `updates=one` (`features/keyspace/one_coordinator.py`).
         bucket.is_undecided = not (properties.updates or properties.together or properties.w == "local")
         bucket.rule = self._placement.rule(bucket.prefix, properties, bucket.generation)
+        # A sealed bucket runs no commands, because its staged copy would miss their writes. The SEAL step of
+        # a conversion sets the flag in memory only, and it stays set while that copy exists (`stamp` is not
+        # 0). A prepared copy is on disk, so it seals the bucket after a restart too: the other nodes may have
+        # switched to the new digests by then.
         bucket.is_sealed = bucket.staged.is_prepared or (bucket.is_sealed and bool(bucket.staged.stamp))
         if self._placement.note(bucket.prefix, properties, bucket.generation):
             self.placement_rules = self._placement.rules()
+        # This only adds. `BucketRegistry.update` discards the cache when properties are replaced.
         if self._distinct_properties is not None:
             self._distinct_properties.add(bucket.properties)
         _set_indexed(self.converting, bucket, belongs=bucket.is_converting)

@@ -62,6 +62,8 @@ class KeyPlacement:
         for method, entry in entries:
             lists[method].append(entry)
         _, tags, slots, together, rest = map(b"".join, lists)
+        # Build from the end, so that a separator is written only if something follows it. `rest` starts as
+        # the generations.
         for earlier in (together, slots):
             rest = earlier + (rest and b"\0" + rest)
         return tags + (rest and self._head + rest)

@@ -41,8 +41,11 @@ def recover_lost_flushes(
         if not name or space not in orphans:
             continue
         known = bucket_of(name)
+        # Spaces are allocated in ascending order, so only a space above those in the stored entry can come
+        # from a lost entry. A lower one is left over from an earlier flush or a cancelled copy.
         if space > max(known.space, known.staged.space):
-            # Skip a conversion's staged copy, which may have values from after the flush.
+            # Skip a conversion's staged copy, which may have values from after the flush. After a switch,
+            # `staged.space` may be the bucket's own space, which does count.
             older = [
                 number for number in numbers[:-1] if number == known.space or number != known.staged.space
             ]

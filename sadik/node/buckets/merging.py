@@ -5,9 +5,12 @@ timestamp. Two fields need more, because changing them moves data. They have an 
 precedence over the timestamp:
 
 - The placement properties form a single field, because a conversion changes them together. Its epoch is the
-  bucket's ``generation`` (the conversions that copied its keys) and ``life`` (how often it has stopped being
-  strongly consistent).
+  bucket's ``generation`` (how often its keys got new digests) and ``life`` (how often it has stopped being
+  strongly consistent). If these are equal, the strongly consistent side wins.
 - The epoch of N is the layout that last changed it.
+
+With timestamps alone, a later change on a node that has missed the conversion or the layout could win. The
+properties would then point to digests or replicas that no longer hold the data.
 """
 
 from __future__ import annotations
@@ -65,6 +68,7 @@ def completed(known: BucketProperties, properties: BucketProperties) -> BucketPr
     kept["partition"] = known.partition
     missing = {field: value for field, value in kept.items() if getattr(properties, field) is msgspec.UNSET}
     properties = replace(properties, **missing)
+    # Defaults are stored as unset, because older versions reject properties that they do not know.
     if properties.resolver in (None, resolvers.DEFAULT):
         properties = replace(properties, resolver=msgspec.UNSET)
     if properties.eviction in (None, "allkeys-lru"):
@@ -122,6 +126,7 @@ def merged_attributes(local: GossipedBucket, remote: GossipedBucket) -> dict[str
         "properties": _properties_of(values),
         "is_removed": values[_REMOVED],
         "resized": max(local.resized, remote.resized),
+        # The generation comes first, as in the epoch of the placement.
         "life": max((side.generation, side.life) for side in (local, remote))[1],
     }
     return {} if attributes == _attributes_of(local) else attributes

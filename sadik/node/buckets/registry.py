@@ -146,6 +146,8 @@ class BucketRegistry(BucketCatalog):
                 "cannot replay a flush lost in a power failure; flushed keys remain visible: %s", error
             )
         else:
+            # The remaining orphans hold flushed data. After an error they all stay live instead, so that
+            # compaction keeps their records until a later start can store the entries.
             orphans = set()
         live = [*(bucket.space for bucket in self.by_name.values()), *orphans, *self.staged_spaces()]
         engine.declare_spaces([*live, *(space | ELEMENTS for space in live)])
@@ -155,6 +157,8 @@ class BucketRegistry(BucketCatalog):
         live = {bucket.space for bucket in self.by_name.values()}
         known = {space & ~ELEMENTS for space in self._engine.spaces()}
         self._space_last = max([self._space_last, *known])
+        # Spaces are allocated in ascending order, so one below all live spaces counts as flushed. The result
+        # may still include flushed spaces, which `recover_lost_flushes` tells apart.
         oldest = min(live, default=0)
         return {space for space in known if space > oldest and space not in live}
 
@@ -169,6 +173,8 @@ class BucketRegistry(BucketCatalog):
         self.check_bucket_limit(name)
         bucket = self.for_merge(name)
         if bucket.is_removed:
+            # The write lists the bucket again. The timestamps rise only just above the removal, so that any
+            # later change or removal on another node wins over this.
             timestamps = bucket.timestamps.with_change(["is_removed"], 0)
             self.update(bucket, stamp=bucket.stamp + 1, timestamps=timestamps, is_removed=False)
         return bucket
@@ -179,7 +185,10 @@ class BucketRegistry(BucketCatalog):
             raise LimitReached(f"cannot create a bucket: the limit of {BUCKETS_MAX} buckets is reached")
 
     def for_merge(self, name: bytes) -> Bucket:
-        """Like ``for_write``, for data from another node, which has checked the limit of buckets."""
+        """Like ``for_write``, for data from another node, which has checked the limit of buckets.
+
+        A removed bucket stays removed, because the data may be a repair from before the removal.
+        """
         bucket = self.by_name.get(name)
         if bucket is not None and bucket.stored:
             return bucket
@@ -233,6 +242,7 @@ class BucketRegistry(BucketCatalog):
         bucket = self.get(name)
         if timestamp <= bucket.flushed_at or bucket.is_strong:
             return 0
+        # These two bound the timestamps written since this start, and those written before it.
         if not bucket.stored or timestamp >= max(bucket.newest, self.newest()):
             return self.truncate(name, timestamp)
         previous = bucket.flushed_at
@@ -273,6 +283,8 @@ class BucketRegistry(BucketCatalog):
             merging.overlaid(bucket.properties, properties, fields)
         )
         attributes["timestamps"] = bucket.timestamps.with_change(fields, timestamp).with_overruled(overruled)
+        # A merge prefers the strongly consistent side at equal `life`. So without this increment, gossip
+        # would undo a change back to eventual consistency.
         attributes["life"] = bucket.life + (bucket.is_strong and not properties.consistent)
         return self.update(
             bucket, properties=properties, stamp=max(timestamp, bucket.stamp + 1), **attributes
@@ -306,6 +318,7 @@ class BucketRegistry(BucketCatalog):
             StorageError: The change cannot be persisted.
         """
         bucket = self.for_merge(name)
+        # Gossip may already have brought the N of this layout, or of a later one.
         if bucket.resized >= mark:
             return
         properties, overruled = merging.without_conflicts(msgspec.structs.replace(bucket.properties, n=n))
@@ -324,6 +337,8 @@ class BucketRegistry(BucketCatalog):
         """
         before = copy(bucket)
         if is_switched := attributes.get("generation", bucket.generation) != bucket.generation:
+            # The listener runs while the old records are still readable, so that it can save the writes that
+            # only this node has (`features/conversions/late_writes.py`).
             after = _set_attributes(copy(bucket), attributes)
             after.rule = self._placement.rule(after.prefix, after.properties, after.generation)
             self.before_switch(before, after)
@@ -332,11 +347,17 @@ class BucketRegistry(BucketCatalog):
         is_strong = bool(properties.consistent)
         conversion, staged = bucket.conversion, before.staged
         if is_switched:
+            # A node that has missed the copy, or a further conversion, has no records with the new digests.
+            # It starts with an empty space, and is repaired from the other replicas.
             is_complete = staged.is_prepared and bucket.generation == before.generation + 1
             bucket.space = staged.space if is_complete else self.next_space()
+            # This is no copy, only a record of the highest space so far. It must not be 0, because
+            # `stored_metadata` would then leave out the generation.
             bucket.staged = StagedCopy(self._space_last)
         elif is_strong != before.is_strong or (is_strong and bucket.life != before.life):
-            # A new space hides earlier writes, because all replicas must start the new mode without records.
+            # The consistency mode has changed without a copy, or this node has missed a change to eventual
+            # consistency and back. A new space hides earlier writes, because all replicas must start the new
+            # mode without records.
             bucket.space, bucket.flushed_at = self.next_space(), 0
         # A staged copy ends with the switch, or when its conversion is cancelled or replaced.
         if conversion and (
@@ -349,6 +370,8 @@ class BucketRegistry(BucketCatalog):
             for name in (*attributes, "space", "flushed_at", "staged"):
                 setattr(bucket, name, getattr(before, name))
             raise
+        # Discard a staged copy that has ended without becoming the bucket. Spaces are retired only after the
+        # metadata is stored, because that cannot be rolled back.
         if staged.stamp and not bucket.has_staged(staged.stamp) and bucket.space != staged.space:
             self._engine.retire(staged.space)
             self._engine.retire(staged.space | ELEMENTS)
@@ -405,6 +428,8 @@ class BucketRegistry(BucketCatalog):
         changed = not self.get(entry.name).stored
         bucket = self.for_merge(entry.name)
         attributes = merging.merged_attributes(gossiped_metadata(bucket), entry)
+        # A new generation replaces the flush timestamp, and may lower it: a bucket that has become strongly
+        # consistent has 0. For the same reason, the flush timestamp of an older generation is ignored below.
         if entry.generation > bucket.generation:
             attributes |= {"generation": entry.generation, "flushed_at": entry.flushed_at}
         if entry.conversion is not None and (

@@ -19,6 +19,8 @@ class SkippedSpaces:
 
     def for_copies(self, n: Copies) -> list[int]:
         """Return the spaces to skip: other N, strongly consistent buckets, flushed data and staged copies."""
+        # `retiring` has the spaces of flushed buckets that the engine still holds. These two lists can change
+        # while the gossip digest stays the same, so they are not cached.
         unused = [*self.buckets.retiring, *self.buckets.staged_spaces()]
         if all(
             properties.n == n and not properties.consistent

@@ -84,8 +84,11 @@ class Failback(BackgroundWorker):
         for name, holders in self._site_failover.by_bucket().items():
             bucket = self._buckets.get(name)
             returning = sorted(ready.intersection(node for nodes in holders.values() for node in nodes))
+            # Only the first returning node runs the hand-over, for all of them.
             if returning[:1] == [self._batches.node] and not bucket.is_converting:
-                # Without a home, the clients of other sites keep their coordinators, and need no pause.
+                # With a home, the coordinators change for the clients of all sites. Without one, only the
+                # sites that hold marks need the pause, because the clients of other sites keep their
+                # coordinators.
                 sites = {*zones.values()} if bucket.properties.home else {*map(zones.get, holders)}
                 spared = tuple(node for node, site in zones.items() if site not in sites)
                 due.append(PauseRequest(name, returning=tuple(returning), spared=spared))

@@ -41,6 +41,7 @@ class FallbackSiteRepair(BackgroundWorker):
                 if not await self._exchange.compare_with_live(_ROUND_MS):
                     failures += 1
                     await asyncio.sleep(_RETRIES.after(failures) / 1000)
+                # A node that became available during the round was not compared, and may have more writes.
                 elif not self._changed.is_set():
                     self._takeover.note_anti_entropy()
             await self._changed.wait()

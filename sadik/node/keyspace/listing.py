@@ -149,7 +149,8 @@ class BucketLister:
         await wait_for_switch(self._buckets, bucket)
         position = position_in(self._buckets.get(bucket), cursor)
         keys, following = await self.page_at(bucket, position, count, only, asks_all=asks_all)
-        # A conversion may have made the cursor stale meanwhile.
+        # This raises if a conversion has reordered the keys meanwhile, because the position would then skip
+        # or repeat keys.
         position_in(current := self._buckets.get(bucket), cursor)
         return BucketPage(keys, cursor_at(current, following))
 
@@ -203,6 +204,8 @@ class BucketLister:
                     break
                 raise Unavailable(f"no replica of partition {position >> shift} can be reached")
             read = partial(self._round, view, bucket, position, count - len(keys))
+            # Ask one replica of each partition first, and all of them if it may lack keys. `asks_all` skips
+            # the first step, except in a strongly consistent bucket, whose leaders have all keys.
             listed = None if asks_all and not self._buckets.is_strong(bucket) else await read(shares)
             if listed is None or any(listed.gaps.values()):
                 listed = await read(shares := self._all_replicas(view, bucket, shares))
@@ -215,6 +218,7 @@ class BucketLister:
                 return BucketPage(keys, 0)
             if len(keys) >= count or size >= PAGE_BYTES or (keys and not is_exhausted):
                 break
+            # These partitions had too few keys for the page, so the next round asks for twice as many.
             if is_exhausted:
                 width *= 2
         return BucketPage(keys, position)
@@ -278,12 +282,15 @@ class BucketLister:
         next_position = end
         lists = [await calls[0]] if len(calls) == 1 else await asyncio.gather(*calls)
         gaps = {number: listing.gaps for number, listing in zip(shares, lists, strict=True)}
+        # A node that has stopped early may have more keys after `reached`. So the round is complete only up
+        # to the lowest such digest. Keys beyond it are dropped below, and listed again later.
         for keys, reached, _ in lists:
             found |= keys
             if reached:
                 next_position = min(
                     next_position, (int.from_bytes(reached, "big") + 1) >> (128 - POSITION_BITS)
                 )
+        # The local list is already sorted, and ends with a whole position.
         if len(calls) == 1 and view.me in shares:
             return _Round(found, next_position, next_position == end, gaps)
         ordered = sorted(found)
@@ -314,6 +321,8 @@ class BucketLister:
         bucket = self._buckets.get(request.bucket)
         scan, cached = self._store.engine.scan, partial(read_cached, self._store.cold_reads)
         found: Found = {}
+        # `is_complete` refers to the repair of eventually consistent buckets. The leader of a strongly
+        # consistent partition has all acknowledged writes.
         gaps = ListingGaps.NONE if bucket.is_strong or self.is_complete() else ListingGaps.LOST
         scanned = read = size = steps = 0
         for after, last in self._ranges(request) if bucket.stored else ():
@@ -362,6 +371,7 @@ class BucketLister:
         In a strongly consistent bucket, another replica's copy then replaces this node's partition.
         """
         engine, trees = self._store.engine, self._store.trees
+        # The engine has lost a region of its log, so any key may be affected, and not only this one.
         if engine.in_doubt:
             return ListingGaps.LOST
         if trees is not None:
@@ -371,12 +381,15 @@ class BucketLister:
     def _existing_keys(self, bucket: Bucket, page: Sequence[Entry]) -> Found:
         """The keys of a page that exist. A collection exists if it has a live element."""
         look, flushed_at, now_ms = typed.look, bucket.flushed_at, self._store.clock.wall_ms()
+        # A name consists of the bucket's prefix, the key's length in two bytes, and the key.
         start = len(bucket.prefix) + 2
         found: Found = {}
         for entry in page:
             if entry.value is None:
                 continue
             view = look(entry.value, flushed_at, now_ms)
+            # `kind` is set for the head of a collection, whose elements must be looked up. Otherwise `value`
+            # is a string, and `total` a counter.
             if view.kind:
                 named = HashedKey(bucket, entry.name[start:], entry.name, entry.digest)
                 exists = self._store.record_of(named, entry.value, base=entry.value).exists
@@ -451,6 +464,8 @@ def position_in(bucket: Bucket, cursor: int) -> int:
     position, rest = divmod(cursor + bucket.generation % step, step)
     if cursor < 0 or position >= 1 << POSITION_BITS:
         raise InvalidRequest("invalid cursor")
+    # A remainder means that the cursor has another generation. In generation 0 it is accepted, because an
+    # earlier version uses all bits for the position.
     if cursor and rest and bucket.generation:
         raise InvalidRequest(
             "invalid cursor: the bucket was converted during the scan; restart from cursor 0"

@@ -45,7 +45,9 @@ class ScanReply(Packed, array_like=True, frozen=True):
 
 
 class PauseRequest(Packed, array_like=True, frozen=True):
-    """Asks a node to pause a bucket's writes, or to merge the bucket's metadata and end the pause.
+    """Asks a node to hold a bucket's writes, to end that hold, or to run anti-entropy.
+
+    ``pauses.py`` lists the combinations of fields that are in use.
 
     Attributes:
         metadata: The bucket's metadata in the gossip format, which the receiver merges first; may be empty.
@@ -75,7 +77,8 @@ class PauseReply(Packed, array_like=True, frozen=True):
         has_hints: The node keeps hints with version sets, of any bucket. Hints for members that are absent
             from the conversion do not count.
         usage: The node's usage, including that of this bucket. None from earlier versions.
-        is_drained: After a hold: the node's requests have ended, and it keeps no hint for a running node.
+        is_drained: After a hold: the node's requests have ended, and it keeps no hint for a running node. In
+            a failback, only hints for the returning nodes count.
     """
 
     metadata: bytes

@@ -11,7 +11,19 @@ Writes are paused in three ways:
   changes.
 * A cache whose eviction falls behind pauses its writes on one node only (``throttle_writes``).
 
-Every reply carries the receiver's metadata of the bucket, so a call also synchronizes it.
+Every reply carries the receiver's metadata of the bucket, so a call also synchronizes it. A request has one
+of four forms:
+
+fields              the receiver
+repairs             runs anti-entropy with all live nodes, and leaves its holds as they are
+holds               starts or renews the hold, and waits briefly for its requests in flight
+holds, metadata     also merges the metadata; in a failback, it then removes its stale marks
+metadata            merges the metadata and ends the hold; if a conversion has paused the bucket, it replies
+                    only once its requests have ended
+
+In a failback (``failback.py``), all requests also have ``returning`` and ``spared``. ``returning`` names the
+*stale* nodes, which have missed writes while another site served their keys. ``spared`` nodes hold nothing
+back. A flush sends its own messages, whose receivers call ``hold_here`` and ``release_here``.
 """
 
 from __future__ import annotations
@@ -84,8 +96,9 @@ class WritePauses(Feature):
         self._hints, self._exchange = hints, exchange
         self._meter = meter
         self._timeout_ms = timeout_ms
-        # The expiry timer of each hold, by bucket and holder. The holder is the initiator of a failback, so
-        # that concurrent failbacks do not end each other's holds. It is "" for all other holds.
+        # The expiry timer of each hold, by bucket and holder. The holder identifies a flush, or is the
+        # initiator of a failback, so that concurrent ones do not end each other's holds. It is "" for all
+        # other holds.
         self._leases: dict[tuple[bytes, str], asyncio.TimerHandle] = {}
         self._changed: dict[bytes, asyncio.Event] = {}
         self._endpoint = Endpoint(
@@ -100,7 +113,7 @@ class WritePauses(Feature):
 
     @property
     def _drain_ms(self) -> int:
-        """The time within which all requests end. The longest take twice the request timeout."""
+        """The time within which all requests end: two request timeouts for the longest, and one to spare."""
         return 3 * (self._timeout_ms + self._peers.limits.request_extra_ms)
 
     @property
@@ -136,6 +149,7 @@ class WritePauses(Feature):
         Raises:
             Unavailable: A conversion is pausing writes.
         """
+        # `writing` serves only as the check here: it raises if a conversion has paused any bucket.
         with self.writing(self._buckets.paused):
             converted = [bucket for bucket in self._buckets.by_name.values() if bucket.conversion]
             return str(
@@ -201,10 +215,13 @@ class WritePauses(Feature):
         nodes = self._running()
         try:
             for attempt in range(_REPLICATION_ATTEMPTS):
+                # Some node was not drained. Let clients write while it delivers its hints, and try again.
                 if attempt:
                     await self._resume(nodes, request)
                     await asyncio.sleep(_LEASE_MS / 1000)
                     nodes = self._running()
+                # A node that was unreachable during anti-entropy may have writes that the returning nodes
+                # lack.
                 if request.returning and (new := nodes - compared):
                     raise Unavailable(f"node {min(new)} came back up after anti-entropy started")
                 # The first round drains the clients' requests, and the second the writes that these
@@ -234,6 +251,7 @@ class WritePauses(Feature):
             await self._ask_all(nodes, self._with_metadata(request))
 
     async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
+        # During a conversion, the receiver may wait `_drain_ms` for its requests before it replies.
         timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converting else None
         outcomes = await self._endpoint.ask_all(sorted(nodes), request, timeout_ms=timeout_ms)
         for node, reply in replies_in(outcomes).items():
@@ -252,28 +270,40 @@ class WritePauses(Feature):
         if request.repairs and not await self._exchange.compare_with_live(_REPAIR_MS):
             raise Unavailable("anti-entropy with the live nodes did not complete")
         is_drained = not request.repairs and await self._hold_or_release(sender, request)
+        # The members that were down when the conversion began. Only a conversion that copies no keys can
+        # leave any out.
         absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converting else set()
         # Confirm the pause of a conversion only once no write can still be in flight here.
         if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
+            # An absent member that is linked again does not know of the pause, and could write to a bucket
+            # that the driver takes for empty. So refuse, which cancels the conversion. After PREPARED it can
+            # no longer be cancelled. A member that gets its link later learns of the pause before it can
+            # reach a quorum.
             if conversion.phase <= ConversionPhase.PREPARED and (
                 returned := [*filter(self._peers.is_up, absent)]
             ):
-                # A node that gets its link later learns of the pause before it can reach a quorum.
                 raise Unavailable(f"node {min(returned)} is reachable and must take part in the conversion")
             await self.before_reply(name)
+            # At the switch to a staged copy there is nothing to wait for, because the bucket was drained in
+            # the phase PAUSED.
             if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
                 raise Unavailable("timed out waiting for in-flight requests")
+            # The driver relies on a confirmed phase, so a power failure must not undo it. A conversion with a
+            # copy syncs in its PREPARE step, and needs this only for the switch. One without a copy
+            # (`generation` is 0) has no such step.
             if conversion.is_switching or not conversion.generation:
                 # The log is ordered, so syncing this record makes all earlier ones durable too.
                 await self._sync.on_disk(buckets.store(bucket))
         spaces = bucket.space, bucket.space | ELEMENTS
         return PauseReply(
-            buckets.export([name]),
-            self._store.actor,
-            any(map(engine.count_bytes, spaces)),
-            self._hints.has_sets and not (absent and absent.issuperset(self._hints.waiting)),
-            self._meter.usage(bucket),
-            is_drained,
+            metadata=buckets.export([name]),
+            actor=self._store.actor,
+            has_records=any(map(engine.count_bytes, spaces)),
+            # The driver waits until this is false. Hints for absent members cannot be delivered, so they do
+            # not count. `waiting` has the nodes for which there are hints.
+            has_hints=self._hints.has_sets and not (absent and absent.issuperset(self._hints.waiting)),
+            usage=self._meter.usage(bucket),
+            is_drained=is_drained,
         )
 
     async def _hold_or_release(self, sender: NodeId, request: PauseRequest) -> bool:
@@ -291,6 +321,9 @@ class WritePauses(Feature):
         has_ended = await (self._requests_ended() if me in request.spared else self.hold_here(name, holder))
         # No hint waits for a returning node, or outside a failback for any running node.
         is_delivered = ({*(request.returning or self._running())} - {me}).isdisjoint(self._hints.waiting)
+        # Only the last hold of a failback has metadata. Removing the stale marks lets the returning nodes
+        # serve again, so it needs an unbroken hold and no hints for them. Otherwise they could lack a write
+        # that the fallback site has acknowledged. The marks then stay, and the failback is repeated.
         if request.returning and request.metadata and was_held and is_delivered:
             await self._finish_failback(name, request.returning)
         return has_ended and is_delivered

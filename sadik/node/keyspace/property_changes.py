@@ -71,6 +71,8 @@ class PropertyChanges:
             InvalidRequest: A property is out of range, or N changes during a rebalancing.
             QuorumMissed, Unavailable: Too few nodes agree to another N, or a new home lacks some writes.
         """
+        # `changing` exchanges the metadata with all linked nodes before and after the block, so that this
+        # change starts from the latest properties.
         async with self._members.changing(self._buckets, bucket):
             known = self._buckets.get(bucket)
             if only_unset:
@@ -139,6 +141,7 @@ class PropertyChanges:
     async def _resize(self, bucket: Bucket, n: Copies) -> bool:
         """Commit a layout that copies the bucket's keys to ``n`` replicas. Returns False if none move."""
         layout, name = self._members.view.layout, bucket.name
+        # The buckets whose N the current rebalancing changes, each with its new N.
         changing = {resized.bucket: resized.after for resized in layout.resized}
         if changing.get(name, n) != n:
             raise InvalidRequest(
@@ -150,6 +153,8 @@ class PropertyChanges:
         before, after = (order_by(layout, copies) for copies in (bucket.properties.n, n))
         # A rebalancing copies buckets by their N, so N must not change while it moves this one.
         is_moving = bool(changing_partitions(layout, CopiesChange(n, bucket.properties.n)))
+        # The tables are cached, so equal ones are the same object. Two values of N give the same replicas if,
+        # for example, both exceed the number of nodes.
         is_same = before[0] is after[0] and before[1] == after[1] and not is_moving
         # A bucket that is unknown here may have been made at another node just now.
         if is_same or not (bucket.stored or await self._has_keys(name)):
@@ -159,7 +164,12 @@ class PropertyChanges:
 
     @asynccontextmanager
     async def _pausing_for_sites(self, bucket: Bucket, after: BucketProperties) -> AsyncIterator[None]:
-        """Pause a bucket until all sites have its writes, if a new local quorum or home could miss some."""
+        """Pause a bucket until all sites have its writes, if a new local quorum or home could miss some.
+
+        A ``local`` write is acknowledged before other sites have it. If reads moved to another site at once,
+        they could miss that write. A new home therefore fails if the pause fails. A switch to or from
+        ``local`` only attempts the pause.
+        """
         before, home, members = bucket.properties, after.home or None, self._members
         switches_local = any(
             (old == "local") != (new == "local") for old, new in ((before.r, after.r), (before.w, after.w))
@@ -167,6 +177,8 @@ class PropertyChanges:
         async with AsyncExitStack() as stack:
             if home != (before.home or None) and bucket.stored and "local" in (before.w, after.w):
                 zones = members.view.layout.zones
+                # The nodes that will serve the bucket run anti-entropy first: those of the new home, or all
+                # if it has none.
                 serving = [
                     node for node in (members.me, *members.linked()) if home in (None, zones.get(node))
                 ]
