@@ -72,7 +72,8 @@ class ClockHand:
         # The digests of an incomplete sample, and the number of live keys that were scanned for it.
         self._sample: dict[bytes, None] = {}
         self._scanned = 0
-        # The range of digests that the latest page covered. The hand starts at a random digest.
+        # The range of digests that the latest page covered. The hand starts at a random digest, which is 8
+        # random bytes twice.
         self._before = self._after = 2 * random_uint64(entropy).to_bytes(8)
 
     @property
@@ -88,6 +89,7 @@ class ClockHand:
         """
         if any(self._before < digest <= self._after for digest in taken):
             digest = 2 * random_uint64(self._entropy).to_bytes(8)
+            # With ``together``, all keys are in one partition, so keep the bytes that select it.
             if self._bucket.properties.together:
                 digest = self._after[:2] + digest[2:]
             self._before = self._after = digest
@@ -112,7 +114,8 @@ class ClockHand:
         engine, bucket = self._engine, self._bucket
         element_bytes = engine.count_bytes(bucket.space | ELEMENTS)
         stored = engine.count_bytes(bucket.space) + element_bytes
-        # Size the page so that its coldest quarter frees about the wanted bytes.
+        # Size the page so that its coldest quarter frees about the wanted bytes. While a sample is
+        # incomplete, pages grow with the number of keys scanned for it.
         count = _SAMPLES * (1 + wanted_bytes * engine.count(bucket.space) // max(stored, 1))
         page = self._next_page(min(max(count, self._scanned, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
         dead_bytes, flushed_at, needs_ttl = 0, bucket.flushed_at, evicts_only_volatile(bucket.properties)
@@ -135,7 +138,9 @@ class ClockHand:
             elif entry.digest in awaiting_purge:
                 continue
             elif element_bytes and self._measure_elements(entry)[0]:
-                # A deleted or flushed key still has elements, which evicting it removes.
+                # A deleted or flushed key still has elements, which evicting it removes. A volatile policy
+                # leaves them to garbage collection, because they may belong to a new collection without a TTL
+                # whose head has not arrived yet.
                 if not needs_ttl:
                     garbage.append(entry)
             elif is_flushed:
@@ -144,11 +149,13 @@ class ClockHand:
                 garbage.append(entry)
             else:
                 dead_bytes += _size_of(entry)
+        # Each page has a weight of 1/8. Without dead bytes the page may be empty, so skip the division.
         self.dead_share += ((dead_bytes and dead_bytes / sum(map(_size_of, page))) - self.dead_share) / 8
         if needs_ttl:
             live = self._extend_sample(live, scanned - len(page) + len(live), now_ms)
         else:
             self._sample, self._scanned = {}, 0
+        # Take a quarter of the live keys, rounded up, and one fewer for each piece of garbage.
         live_quota = -(-len(live) // _SAMPLES) - len(flushed) - len(garbage)
         return self._take(
             flushed, garbage, self._coldest(live, live_quota) if live_quota > 0 else [], wanted_bytes
@@ -201,6 +208,7 @@ class ClockHand:
         cold: list[Entry] = []
         with_elements: set[bytes] = set()
         for entry in garbage + coldest:
+            # All garbage is taken even if less would do, because it costs no live key.
             if measured >= _MEASURED_ELEMENTS_MAX or (size >= wanted_bytes and len(cold) >= len(garbage)):
                 break
             cold.append(entry)
@@ -217,6 +225,7 @@ class ClockHand:
         """Advance the hand, and return the readable records. The scan wraps around at the last digest."""
         scan, space, after = self._engine.scan, self._bucket.space, self._after
         page = scan(after, LAST_DIGEST, count, _PAGE_BYTES, space)
+        # A short page may have hit its limit of bytes, so wrap around only if no record follows it.
         if len(page) < count and not (page and scan(page[-1].digest, LAST_DIGEST, 1, 1, space)):
             page += scan(b"", after, count - len(page), _PAGE_BYTES, space)
         if page:
@@ -230,6 +239,7 @@ class ClockHand:
         """
         bucket = self._bucket
         elements = self._engine.scan(self._after_element, LAST_DIGEST, 1, 1, bucket.space | ELEMENTS)
+        # One element per key is enough, so continue after this key's range of digests.
         self._after_element = range_of(elements[0].digest)[1] if elements else b""
         if not elements or not elements[0].value:
             return []
@@ -247,7 +257,10 @@ class ClockHand:
 
 
 def is_volatile(stored: bytes, flushed_at: int, now_ms: int) -> bool:
-    """Whether every value of a key has a TTL, including all siblings."""
+    """Whether every value of a key has a TTL, including all siblings.
+
+    An ``expires_at_ms`` of -1 means no TTL. A key without a live value counts as volatile.
+    """
     if typed.is_typed(stored):
         view = typed.look(stored, flushed_at, now_ms)
         return view.expires_at_ms >= 0 or not has_value(view)

@@ -111,7 +111,8 @@ class _CacheState:
             ceiling follows the shrinking cache down.
         paused_ns: When the current pause of writes began.
         headroom_until_ns: Until this time, the node evicts an extra ``_HEADROOM``.
-        written: The number of operations in batches with writes since the latest step.
+        written: The number of operations in batches with writes since the latest step. Each evicted record
+            subtracts one, so it is positive while eviction is behind the writes.
         key_count: The number of keys at the latest step, which determines the size of the recency table.
         memory_cap: An upper bound on ``share``, in bytes, while the node is short of memory.
         excludes: The cache purges its tombstones without one unreachable node.
@@ -149,6 +150,7 @@ class Evictor(BackgroundWorker):
         replication_of: Returns the ``Replication`` of a bucket, for the quorum reads of ``volatile``
             policies.
         flush: Flushes some buckets on all nodes.
+
     Attributes:
         evicted: By bucket, the number of keys that this node has evicted.
     """
@@ -211,7 +213,11 @@ class Evictor(BackgroundWorker):
         self._wake.set()
 
     def _on_use(self, bucket: Bucket, digests: Buffer, writes: bool, is_merged: bool) -> None:
-        """Record an access to some keys of a cache. A write also wakes the worker."""
+        """Record an access to some keys of a cache. A write also wakes the worker.
+
+        ``is_merged`` says that the keys come from another replica, which has reported the access itself. The
+        tombstones of an eviction also arrive here as writes, but do not count as accesses.
+        """
         if not self._store.changes.is_evicting:
             self._recency.note(digests)
         if not is_merged:
@@ -221,12 +227,14 @@ class Evictor(BackgroundWorker):
             if not self._store.changes.is_evicting and (cache := self._caches.get(bucket.name)) is not None:
                 self._active[bucket.name] = cache
                 cache.written += len(memoryview(digests)) // DIGEST_BYTES
+                # Pause the writes at once, because a burst may go on for long before the next step.
                 if not bucket.is_write_throttled:
                     self._apply_backpressure(cache)
 
     def _on_remote_delete(self, node: NodeId, request: DeleteKeys) -> None:
         """Move the clock hand away from another node's. Only the node with the smaller id jumps."""
         if node > self._core.id and (cache := self._caches.get(request.bucket)) is not None:
+            # Keys that this node has nominated come from its own hand, although another node evicts them.
             cache.hand.jump_if_overlapping(
                 digest for digest, _, _ in request.items if digest not in cache.nominated
             )
@@ -270,6 +278,7 @@ class Evictor(BackgroundWorker):
             self._compute_share(cache)
             cache.excludes = cache.excludes and protocol.can_exclude(cache.bucket)
             self._check_throttle(cache)
+            # Elements that are being removed still count as stored, and would cause further evictions.
             if (
                 cache.evicting_replicas
                 and not cache.bucket.stops_writes
@@ -283,6 +292,8 @@ class Evictor(BackgroundWorker):
                 del self._active[name]
         if self._purge_round is not None and not self._purge_round.done():
             return
+        # After a failure, evictions create no lots, and only a successful round clears ``has_failed``. So try
+        # a round without lots once per second, unless it must fail because a node is down.
         should_retry = is_due and protocol.has_failed
         if should_retry and not protocol.are_all_replicas_up:
             should_retry = any(cache.excludes for cache in self._caches.values())
@@ -333,7 +344,9 @@ class Evictor(BackgroundWorker):
         ):
             return
         targets = view.targets(properties.n, bucket.name)
+        # By partition, whether this node is a replica. During rebalancing, ``also`` has the second set.
         held = ((targets.also or targets).primaries == view.me).any(1) | (targets.primaries == view.me).any(1)
+        # All keys of this bucket are in one partition.
         if isinstance(properties.partition, int):
             held = held[[properties.partition % len(held)]]
         # A former replica keeps its keys until rebalancing is complete.
@@ -356,6 +369,7 @@ class Evictor(BackgroundWorker):
     def _check_throttle(self, cache: _CacheState) -> None:
         """Stop waiting for a purge once one has succeeded, is impossible, or takes too long."""
         has_failed = self._protocol.has_failed
+        # ``has_failed`` stays set until a purge round succeeds.
         cache.has_given_up &= has_failed
         if not cache.throttled_at:
             return
@@ -367,6 +381,7 @@ class Evictor(BackgroundWorker):
     async def _evict(self, cache: _CacheState) -> None:
         """Evict this node's part of a cache's excess, or as much as a step has time for."""
         protocol, tombstones, bucket = self._protocol, self._tombstones, cache.bucket
+        # Tombstones that are about to be purged count as free space already.
         excess = protocol.bytes_of(bucket) - tombstones.awaiting_purge_bytes[bucket.name] - cache.share
         # Assume that each of the other replicas has nominated about as much as this node.
         excess -= cache.nominated_bytes * cache.evicting_replicas
@@ -385,7 +400,8 @@ class Evictor(BackgroundWorker):
         )
         until_ns = self._clock.monotonic_ns() + _STEP_NS
         for _ in range(_STEP_PAGES):
-            # A step may exceed its time until it has evicted as many records as were written before it.
+            # A step may exceed its time until it has evicted as many records as were written before it, or
+            # eviction would fall behind. The policy may have changed while ``delete_keys`` was awaited.
             if (
                 wanted_bytes <= 0
                 or protocol.is_busy
@@ -406,6 +422,7 @@ class Evictor(BackgroundWorker):
             dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
             if not can_purge and dead_bytes > _EXCLUDE_AT * protocol.bytes_of(bucket):
                 if not cache.excludes and protocol.can_exclude(bucket):
+                    # Clearing the failure lets the next step form lots, whose round excludes the node.
                     cache.excludes, protocol.has_failed = True, False
                     return
                 if self._may_purge(cache) and not (is_volatile or cache.has_given_up):
@@ -433,6 +450,7 @@ class Evictor(BackgroundWorker):
         core, bucket = self._core, cache.bucket
         by_node: dict[NodeId, dict[bytes, bytes]] = {}
         for entry in choice.cold:
+            # The key follows the bucket's prefix and its own 2-byte length. None routes to this node.
             key = entry.name[len(bucket.prefix) + 2 :]
             node = core.routing.route(bucket.name, key, single=True) or core.id
             by_node.setdefault(node, {})[entry.digest] = key
@@ -474,7 +492,12 @@ class Evictor(BackgroundWorker):
             cache.is_flushing = False
 
     def _apply_backpressure(self, cache: _CacheState) -> None:
-        """Pause the writes of clients while a cache is far above its share, and resume them afterwards."""
+        """Pause the writes of clients while a cache is far above its share, and resume them afterwards.
+
+        The ceiling only falls, to a margin above the cache's size or share. Setting it to infinity makes it
+        start again from the current size. So after ``_PAUSE_NS`` writes may add one more margin, and then
+        pause again.
+        """
         bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
         stored, margin = self._protocol.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
         if cache.throttled_at:
@@ -484,6 +507,7 @@ class Evictor(BackgroundWorker):
         elif now_ns - cache.paused_ns > _PAUSE_NS:
             cache.ceiling = math.inf
         cache.ceiling = min(cache.ceiling, max(stored, cache.share) + margin)
+        # A node that cannot evict does not pause writes, because the wait would free nothing.
         self._pauses.throttle_writes(bucket, is_on=cache.evicting_replicas > 0 and stored > cache.ceiling)
         if bucket.is_write_throttled:
             cache.headroom_until_ns = now_ns + _HEADROOM_NS

@@ -60,7 +60,10 @@ class Exclusions:
         return down.pop() if len(down) == 1 and down.isdisjoint(up) else NodeId("")
 
     def allows(self, bucket: Bucket) -> bool:
-        """Whether a cache can afford to lose one replica's copy: N > 2, W > 1 and an ``allkeys`` policy."""
+        """Whether a cache can afford to lose one replica's copy: N > 2, W > 1 and an ``allkeys`` policy.
+
+        With W=1 the dropped copy could be the only one of a write. With N=2 no second copy would remain.
+        """
         n = self._core.routing.effective_n(bucket.name)
         keeps_two_copies = n > 2 and quorum_sizes_of(bucket.properties, None, n).write > 1
         return keeps_two_copies and not evicts_only_volatile(bucket.properties)
@@ -71,6 +74,9 @@ class Exclusions:
         This node consents if the named node is the only one that it cannot reach, it has no hints for other
         nodes, and it has run anti-entropy with the live nodes in the current view. If that round is missing,
         this call starts one.
+
+        The excluded node may hold one of the only two copies of an acknowledged write, and will drop it. So
+        the other copy must first have reached all remaining replicas, whether it is a record or a hint.
         """
         core = self._core
         if self.absent() != exclusion.node or not core.exchange.is_complete:
@@ -83,6 +89,8 @@ class Exclusions:
         exchange, number = core.exchange, core.batches.view.number
         if number != self._checked_view:
             self._checked_view, self._earlier_round = number, exchange.rounds_begun
+        # Only a round that began in this view counts. An earlier one may have missed the last writes of the
+        # absent node.
         if exchange.last_round_with_live_peers <= self._earlier_round:
             if not exchange.statistics().running:
                 exchange.repair(None)
@@ -121,19 +129,25 @@ class Exclusions:
     def drop_copies(self, names: list[bytes]) -> None:
         """Drop this node's records and hints of some buckets, so that the other replicas refill them."""
         core = self._core
+        # A bucket may have become strongly consistent since it was a cache, and then cannot be truncated.
         if not (names := [name for name in names if not core.buckets.get(name).is_strong]):
             return
         # Declare the data loss first, so that this replica does not count as complete until it is refilled.
+        # ``is_empty`` makes anti-entropy fetch everything from all peers, as for a new disk.
         core.takeover.before_cache_drop(names)
         core.exchange.is_empty = True
         for name in names:
             core.exchange.note_gap(name)
         try:
+            # A hint may hold an evicted value too, and its delivery would bring the key back.
             core.hints.discard_sets(names)
             core.hint_sync.sync_now()
             for name in names:
+                # The timestamp 0 discards the records, but leaves the flush timestamp, which gossip would
+                # spread to all nodes.
                 core.buckets.truncate(name, 0)
-            # Sync now: after a power cut, a lost entry would turn this drop into a flush on all nodes.
+            # Sync now. If a power cut lost the bucket's new entry but kept refilled records, the next start
+            # would redo the truncation as a real flush, on all nodes (``node/buckets/lost_flushes.py``).
             core.sync.sync_now()
         except SadikError as error:
             core.members.on_fault(f"the outdated copy of a cache cannot be dropped: {error}")

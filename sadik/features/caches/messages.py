@@ -30,6 +30,7 @@ class DeleteKeys(Packed, frozen=True, tag=0):
     nominated: tuple[bytes, ...] = ()
 
     def __post_init__(self) -> None:
+        # A record's name begins with its bucket's, and is longer than ``key_bytes`` only for an element.
         prefix = bytes((len(self.bucket),)) + self.bucket
         for _, name, _ in self.items:
             if not name.startswith(prefix) or key_bytes(name) != len(name):
@@ -92,7 +93,8 @@ class EvictionHistory(Packed, frozen=True, tag=5):
         metadata: The metadata of the caches (``BucketRegistry.export``), including their flush timestamps.
         stamp: The timestamp of the latest ``Purge``.
         exclusion: The exclusion that is in force, if any.
-        complete: Nodes that have prepared that round and have lost no data of caches. Older nodes omit it.
+        complete: Nodes that have prepared that round and have lost no data of caches. A receiver with an old
+            disk drops its copy only if these nodes can refill it. Older releases omit the field.
     """
 
     metadata: bytes

@@ -13,6 +13,8 @@ Messages (``messages.py``), which the evicting node sends in this order:
 3. ``Purge``, to all nodes: each replica removes the tombstones.
 
 Steps 2 and 3 form a *purge round*, which has a timestamp, and covers all lots that have completed step 1.
+If a node is down, an ``Exclusion`` request first asks the others to consent to a round without it. Under a
+``volatile`` policy, a ``DeleteKeys`` with nominated keys first asks their coordinator to evict them.
 
 States of a lot at the evicting node: it *waits* for the replicas' acknowledgements, is then *purgeable*, and
 is finally *purged*. After any failure it is *untracked* instead: its tombstones stay, and repair spreads them
@@ -117,8 +119,10 @@ class EvictionProtocol(Feature):
         # This node's lots, each with the replicas that have not acknowledged it, and the view number at which
         # it was sent.
         self._lots: dict[int, tuple[set[NodeId], int]] = {}
+        # The caches that an exclusion must name, because their tombstones may be purged without the node.
         self._buckets_with_lots: set[bytes] = set()
         self._unanswered = 0
+        # For each conditional eviction in flight, a function that undoes its unaccepted tombstones.
         self._revocations: list[Callable[[], None]] = []
         core.takeover.on_demoted.subscribe(self._on_demoted)
         self._timestamps = dict.fromkeys((_PREPARED, _PURGED), 0)
@@ -210,6 +214,7 @@ class EvictionProtocol(Feature):
             return
         view, lot = self._core.batches.view, self._peers.next_request() if purges else 0
         remote_replicas = dict(other_replicas(view, bucket, b"".join([item[0] for item in items])))
+        # The lot does not wait for a single absent node, because its purge round will exclude that node.
         absent = self.exclusions.absent()
         remote_replicas = {
             node: indexes for node, indexes in remote_replicas.items() if node_of(node) != absent
@@ -217,6 +222,7 @@ class EvictionProtocol(Feature):
         if lot:
             self._buckets_with_lots.add(bucket.name)
             self.tombstones.add_lot(self._me, lot, bucket, items)
+            # This node, too, acknowledges the lot only once it has removed the keys' elements.
             self._lots[lot] = {self._me, *remote_replicas}, view.number
         answers: asyncio.Queue[list[int]] = asyncio.Queue()
         for node, indexes in remote_replicas.items():
@@ -311,6 +317,7 @@ class EvictionProtocol(Feature):
         view = self._core.batches.view
         lots = {lot: number for lot, (waiting, number) in self._lots.items() if not waiting}
         try:
+            # The timestamp must be above the latest exclusion, which this round renews or ends.
             timestamp, exclusion = self._core.store.timestamp_above(self.exclusions.latest.stamp), None
             nodes = [self._me, *self._others(absent := self.exclusions.absent())]
             if absent:
@@ -321,7 +328,8 @@ class EvictionProtocol(Feature):
             request = PreparePurge(view.layout.mark, timestamp, exclusion)
             if not view.holds_alone:
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(request)))
-            # A replica that has restarted since its answer may have lost the tombstones.
+            # Purge only the lots that were sent in the current view. After a change of view, a replica may
+            # have restarted since its answer, and lost the tombstones.
             confirmed = [lot for lot, number in lots.items() if number == self._core.batches.view.number]
             self._finish_lots([lot for lot in lots if lot not in confirmed], 0)
             self._finish_lots(confirmed, request.stamp)
@@ -365,6 +373,7 @@ class EvictionProtocol(Feature):
     def is_void(self, owner: NodeId, name: bytes) -> bool:
         """Whether a hint can be dropped: it is for an excluded node, which will be refilled anyway."""
         latest = self.exclusions.latest
+        # A record's name begins with its bucket's name, after one byte for the length.
         return node_of(owner) == latest.node and name[1 : 1 + name[0]] in latest.buckets
 
     def on_old_disk(self, *, is_backup: bool) -> None:
@@ -383,6 +392,8 @@ class EvictionProtocol(Feature):
             self._timestamps[_PURGED],
         )
         if self._buckets.caches or exclusion or timestamp:
+            # The receiver may drop its copy on the strength of this list, so it names no node that may lack
+            # data. While any node is being refilled, this node vouches only for itself.
             complete = [] if self._core.batches.routes.refilling else sorted(self._prepared_with)
             if self._core.exchange.is_complete_in([*self._buckets.caches, *self.tombstones.purged_below]):
                 complete.append(self._me)
@@ -422,6 +433,7 @@ class EvictionProtocol(Feature):
     def _on_delete_keys(self, peer: NodeId, request: DeleteKeys) -> Coroutine[Any, Any, None] | None:
         """Merge another node's tombstones, and remove the elements of the deleted collections."""
         bucket = self._buckets.for_merge(request.bucket)
+        # The sender's successor may have acknowledged a PERSIST, which these tombstones would override.
         if evicts_only_volatile(bucket.properties) and is_taken_over(self._core, peer, bucket, request.items):
             raise Unavailable(f"node {peer} is no longer the coordinator of the evicted keys")
         if len(self.tombstones.store(bucket, request.items)) < len(request.items):
@@ -450,11 +462,13 @@ class EvictionProtocol(Feature):
         core = self._core
         exclusion, without, ticket = request.exclusion, "", 0
         can_prepare = self._has_no_former_replica() if exclusion else self.are_all_replicas_up
+        # Under another layout, or during rebalancing, a node that got no tombstone may hold the keys.
         if request.layout != core.batches.view.layout.mark or not can_prepare:
             raise Unavailable(f"node {self._me} cannot reach all nodes, or rebalancing is in progress")
         if exclusion is not None:
             self.exclusions.check(exclusion)
             without, ticket = exclusion.node, self.exclusions.record(exclusion)
+        # Waiting for the engine's latest ticket makes the tombstones durable too.
         ticket = max(ticket, self._persist_timestamp(_PREPARED, request.stamp), core.store.ticket_last)
         drained = core.barrier.drain(self._others(without), _TIMEOUT_MS, without)
         await wait_all([core.sync.secure(ticket), drained])
@@ -498,10 +512,13 @@ class EvictionProtocol(Feature):
         if history.exclusion is not None and self.exclusions.applies_to_this_node(history.exclusion):
             self._limit_backdating(history.exclusion.stamp)
             self.exclusions.apply(history.exclusion)
+            # The copies are dropped, so the rounds missed until then must not make this disk look old.
             self._persist_timestamp(_PREPARED, history.exclusion.stamp)
         if history.stamp <= self._timestamps[_PREPARED]:
             return
-        # This disk lacks tombstones that the others have purged, so its caches may have deleted values.
+        # This disk lacks tombstones that the others have purged, so its caches may have deleted values. So
+        # may a bucket that has become a cache, or stopped being one, since the disk was copied. Each is
+        # dropped only if it can be refilled, or replicas that all have old disks would lose every key.
         self._newer_nodes.update((node,) if history.complete is None else history.complete)
         stale = [
             name for name, was_cache in self._from_disk.items() if was_cache or name in self._buckets.caches
@@ -510,6 +527,8 @@ class EvictionProtocol(Feature):
             self.exclusions.drop_copies(replaceable)
             log.warning("this node started from an outdated copy of its data directory; refilling its caches")
         self._from_disk = {name: True for name in stale if name not in replaceable}
+        # While an outdated copy remains, keep the old timestamp, so that the next history or restart tries
+        # again. A bucket with N=1 has no replica to be refilled from.
         if not any(self._core.routing.effective_n(name) > 1 for name in self._from_disk):
             self._persist_timestamp(_PREPARED, history.stamp)
 
@@ -518,6 +537,7 @@ class EvictionProtocol(Feature):
         view = self._core.batches.view
         primaries = view.targets(bucket.properties.n, bucket.name).primaries
         is_ahead = np.array([node in self._newer_nodes for node in view.nodes], np.bool_)
+        # ``primaries`` has a row of node numbers per partition. Each row with this node needs a newer one.
         return bool(is_ahead[primaries[(primaries == view.me).any(1)]].any(1).all())
 
     def _persist_timestamp(self, name: bytes, timestamp: int) -> int:

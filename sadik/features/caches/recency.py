@@ -45,6 +45,7 @@ class Recency:
         # The access count of each slot's key. Counts are halved periodically, so that old accesses count
         # less.
         self._counts, self._counted = np.zeros((_SETS_MIN, _WAYS), np.uint8), 0
+        # Set while a cache has an LFU policy, so that a scan does not push frequent keys out of the table.
         self.keeps_frequent = False
         self.fit(0)
 
@@ -56,6 +57,7 @@ class Recency:
     def fit(self, keys: int) -> None:
         """Grow the table for a number of keys."""
         while keys > _KEYS_PER_SET_MAX * len(self._slots):
+            # Doubling adds one bit to a key's set index. Both halves get a copy, so each key finds its slot.
             self._slots = np.concatenate((self._slots, self._slots))
             self._counts = np.concatenate((self._counts, self._counts))
         # Accesses within one tick are unordered, so a tick must cover only a small part of all keys.
@@ -78,7 +80,8 @@ class Recency:
         if self._counted > _HALVED_AFTER * self._counts.size:
             self._counts >>= np.uint8(1)
             self._counted = 0
-        # Each key takes the slot with its tag (marked -1), or else the oldest slot of its set.
+        # Each key takes the slot with its tag (marked -1), or else the oldest slot of its set. The tick is in
+        # a slot's high bits, so the oldest slot has the lowest number.
         for _ in range(_WAYS):
             slots, new_slots = self._slots[sets], tags | self._tick << _TAG_BITS
             is_match = slots & _TAG == tags[:, None]
@@ -91,7 +94,7 @@ class Recency:
                 new_slots,
                 np.minimum(counts, _COUNT_MAX - 1) + 1,
             )
-            # Two keys of one set may have chosen the same slot.
+            # Two keys of one set may have chosen the same slot. The overwritten one tries again.
             collided = self._slots[sets, ways] != new_slots
             if not collided.any():
                 return

@@ -90,12 +90,14 @@ class EvictionTombstones:
         """Merge tombstones into the local replica, and return the accepted ones. Raises ``StorageError``."""
         if not items:
             return []
+        # ``is_evicting`` tells listeners that these writes are evictions, and not a client's use of the keys.
         keys, self._store.changes.is_evicting = self._engine.count(bucket.space), True
         try:
             statuses = self._store.merge_items(items)
         finally:
             self._store.changes.is_evicting = False
         self.count_evicted(bucket, max(0, keys - self._engine.count(bucket.space)))
+        # The statuses up to KNOWN mean that the tombstone was merged, or was stored already.
         return [item for item, status in zip(items, statuses, strict=True) if status <= replica.KNOWN]
 
     def revoke(self, items: Iterable[Item], before: Mapping[bytes, bytes | None]) -> None:
@@ -103,6 +105,7 @@ class EvictionTombstones:
         for digest, name, tombstone in items:
             for entry in self._engine.entries(digest):
                 if stored := _undo_tombstone(entry.value or b"", tombstone, before[digest] or b""):
+                    # A merge alone would restore nothing, because the tombstone's clock covers the values.
                     self._store.remove([entry])
                     self._store.merge_items([(digest, name, stored)])
                     if typed.is_typed(stored):
@@ -140,9 +143,13 @@ class EvictionTombstones:
         """Purge the keys of a lot that have nothing newer than their tombstone. Raises ``StorageError``."""
         lot = self._lots.get((node, number))
         self.untrack(node, number)
+        # The lot may have been untracked. If its bucket has been converted, only the leader may remove
+        # records.
         if lot is None or lot.bucket.is_strong:
             return
         bucket, sent = lot.bucket, {digest: tombstone for digest, _, tombstone in lot.items}
+        # Persist the bound before the removal. A restore relies on it to skip older records, whose tombstones
+        # are gone.
         self._note_purged(bucket, max(map(versions.timestamp_max, sent.values()), default=0))
         digests, has_elements = list(sent), self._engine.count_bytes(bucket.space | ELEMENTS) > 0
         while entries := self._engine.entries(b"".join(digests), _PAGE_BYTES):
@@ -152,6 +159,8 @@ class EvictionTombstones:
                 for entry in entries
                 if entry.space == bucket.space and _is_only_tombstone(entry.value, sent[entry[0]])
             ]
+            # A key that still has elements, such as late arrivals, keeps its tombstone. Otherwise they would
+            # reappear in the next collection under that key.
             if has_elements:
                 purgeable = [
                     entry for entry in purgeable if not self._store.may_have_elements(bucket, entry.name)
@@ -187,8 +196,10 @@ def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: i
     """
     if typed.is_typed(stored) or versions.is_dead(stored):
         # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
+        # Item 2 of ``glance`` is the key's clear timestamp.
         hidden_until = typed.glance(stored, hidden_until, now_ms, False)[2]
     timestamp = max(timestamp_min, hidden_until + 1, versions.timestamp_max(stored) + 1)
+    # The result has the clock of ``stored``, and one tombstone without kind, expiry, metadata or payload.
     return versions.replace(stored, _ACTOR, timestamp, versions.TOMBSTONE, 0, -1, b"", b"")
 
 
@@ -212,6 +223,7 @@ def _undo_tombstone(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes
 
 def _may_be_crdt(stored: bytes) -> bool:
     """Whether a key is a counter, a collection, or a number that another replica may have incremented."""
+    # These are the offsets of the string's payload in ``stored``.
     start, stop = typed.glance(stored, 0, 0, False)[4:6]
     return typed.is_typed(stored) or _NUMBER.fullmatch(stored, start, stop) is not None
 

@@ -29,6 +29,7 @@ def other_replicas(
     """Yield each other node that is a replica of some of the keys, with the indexes of these keys."""
     targets = view.targets(bucket.properties.n, bucket.name)
     partitions = view.partitions_of(len(memoryview(digests)) // DIGEST_BYTES, digests)
+    # One row of node numbers per key. During rebalancing, ``also`` adds the second set of replicas.
     replicas = np.hstack(
         [placement.primaries[partitions] for placement in (targets, targets.also) if placement]
     )

@@ -47,12 +47,15 @@ async def confirmed_tombstones(
     # Like a command, run on local data, fetch what is unconfirmed, and run again. Give up if the keys'
     # coordinator or the bucket changes meanwhile.
     while batches.routes is routes and bucket.space == space and evicts_only_volatile(bucket.properties):
+        # A conversion of the bucket holds back all writes.
         if bucket.stops_writes:
             break
         with closing(replication.begin(bucket, options, copies)) as transaction:
             records = _evictable(core, replication, transaction, keys)
         unconfirmed = {*transaction.unconfirmed_records, *transaction.unconfirmed_collections.values()}
         try:
+            # This run has read the local records without yielding, so no update can have come between the
+            # check of their TTL and these tombstones.
             if not unconfirmed or copies.read_rounds == _READS_MAX:
                 now = core.store.timestamp_above(bucket.flushed_at)
                 return [_delete(record, now) for record in records if record not in unconfirmed]
@@ -68,13 +71,17 @@ async def confirmed_tombstones(
 def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item]) -> bool:
     """Whether ``node`` was demoted, so another coordinator may have updated one of these keys."""
     return node in core.batches.routes.for_bucket(bucket).inputs.demoted and any(
+        # The key follows the bucket's prefix and its own 2-byte length.
         core.routing.route(bucket.name, name[len(bucket.prefix) + 2 :], single=True) != node
         for _, name, _ in items
     )
 
 
 def _read_quorum(core: Node, bucket: Bucket) -> RequestOptions:
-    """Return the read quorum: N - W + 1 primaries if that many are up, and at least a majority."""
+    """Return the read quorum: N - W + 1 primaries if that many are up, and at least a majority.
+
+    Any N - W + 1 primaries include one that has stored the latest acknowledged PERSIST or EXPIRE.
+    """
     n = core.routing.effective_n(bucket.name)
     skippable = max(quorum_sizes_of(bucket.properties, None, n).write - 1, core.batches.view.up.count(False))
     count = max(n // 2 + 1, n - skippable)
@@ -88,6 +95,7 @@ def _evictable(
     bucket, records = transaction.bucket, []
     for key in keys:
         with suppress(Unread, SadikError):
+            # None means that this node coordinates the key.
             if replication.route(bucket, key, ONE_NODE, DEFAULT, False) is not None:
                 continue
             record = transaction.key(key)
@@ -96,6 +104,7 @@ def _evictable(
             # The elements of a key without a value may have arrived before the collection's head record.
             # Leave them to garbage collection.
             if has_value(record.view) or not core.store.may_have_elements(bucket, record.name):
+                # The tombstone must rank above elements that only other replicas have.
                 transaction.learn_timestamps(record)
                 records.append(record)
     return records

@@ -131,6 +131,7 @@ class CacheEntry:
     def view(self, flushed_at: int, now_ms: int) -> typed.View:
         """The cached view of the key's own record, which must be loaded."""
         record, view = self.collection.record, self._view
+        # The view changes with a write of the record, when its expiry passes, and with a flush.
         if record is not self._record or 0 <= view.expires_at_ms <= now_ms or view.cleared_at < flushed_at:
             assert record is not None
             self._record, self._view = record, typed.look(record, flushed_at, now_ms)
@@ -200,12 +201,15 @@ class CollectionCache(WriteObserver):
         self._incarnation = 0
         self._on_unreadable = on_unreadable
         self._hasher = hasher
+        # ``_index`` has all collections that writes keep up to date, including those still being loaded. A
+        # completely loaded one is also in ``_entries``, and only then is its ``holder`` a ``CacheEntry``.
         self._index = kernel.Index()
         # Python's cycle collector cannot see into a collection, so a strong reference would leak a closed
         # node.
         self._proxy = weakref.proxy(self)
         # By the first half of the digest, in eviction order.
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
+        # The large collections, and those whose load takes several steps, by the same half.
         self._large: dict[bytes, kernel.CollectionIndex] = {}
         self.bytes_used = self.disk_reads = 0
         self.cold_reads = cold_reads_of(engine)
@@ -250,6 +254,8 @@ class CollectionCache(WriteObserver):
         collection = cached.collection
         if collection.cleared_at < view.cleared_at:
             collection.advance_cleared_at(view.cleared_at)
+        # The cache cannot tell if it failed to advance, or has dropped elements that this record still shows:
+        # by a later clear timestamp, or by an expiry after the record's time.
         if collection.cleared_at != view.cleared_at or collection.expired_at_ms > record.now_ms:
             return None
         return len(collection) > collection.count_expired(record.now_ms)
@@ -266,8 +272,9 @@ class CollectionCache(WriteObserver):
             collection = self._index.get(digest)
             if collection is None:
                 continue
+            # ``remove`` is False unless the record was a visible element.
             if not collection.remove(digest):
-                # It may be the key's own record.
+                # It may be the key's own record, so have that reread.
                 collection.record = None
             elif collection.is_outdated:
                 self._forget(digest)
@@ -361,7 +368,12 @@ class CollectionCache(WriteObserver):
         return None
 
     def _advance_cleared_at(self, collection: kernel.CollectionIndex, cleared_at: int) -> bool:
-        """Hide a collection's elements up to a clear timestamp. False if it must be reloaded instead."""
+        """Hide a collection's elements up to a clear timestamp. False if it must be reloaded instead.
+
+        Hidden elements are dropped from memory, so a lower timestamp needs a reload. So does a higher one
+        that hides only some versions of an element, and a collection that has failed to read an element from
+        disk (``is_outdated``).
+        """
         is_raised = cleared_at == collection.cleared_at or (
             cleared_at > collection.cleared_at and collection.advance_cleared_at(cleared_at)
         )
@@ -386,6 +398,7 @@ class CollectionCache(WriteObserver):
             if state is True:
                 yield reading.collection, True
                 return
+            # Yield after each page except the small first one, and whenever a disk read is needed.
             if state or not is_first:
                 if self._index.get(key.digest) is reading.collection:
                     self._large[key.digest[:8]] = reading.collection
@@ -401,12 +414,14 @@ class CollectionCache(WriteObserver):
             self._forget(digest)
         # Register the collection before the first page, so that no write between pages is missed.
         self._index.add(digest, collection)
+        # An engine ``in_doubt`` has lost a region of its log, which may have held any of the elements.
         return CollectionLoad(digest, collection, not self._engine.in_doubt)
 
     def _read_page(self, reading: CollectionLoad, count: int) -> bool:
         """Read some more elements; True if they were the last ones."""
         collection, digest = reading.collection, reading.digest
         taken, digests, name_lengths, value_lengths, names, values, last, unreadable = (
+            # No space is excluded, and records with only tombstones are skipped.
             self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES, (), False)
         )
         collection.load(taken, digests, names, name_lengths, values, value_lengths)
@@ -422,8 +437,10 @@ class CollectionCache(WriteObserver):
             )
         if last < reading.last:
             return False
+        # A collection that has left the index meanwhile has missed writes, and must not be cached.
         if reading.is_intact and self._index.get(digest) is collection:
             collection.is_whole = True
+            # Start at a random number, so that a peer's mark from before a restart matches no new entry.
             self._incarnation = (self._incarnation or random_uint64(self._entropy) >> 1) + 1
             self._touch(digest, CacheEntry(collection, self._incarnation))
         return True
@@ -454,6 +471,8 @@ class CollectionCache(WriteObserver):
             self._entries[digest[:8]] = cached.collection.holder = cached
         else:
             cached.is_used = True
+        # Second chance: a used entry goes to the back once. The next time it is evicted, or only loses its
+        # spare bytes if they are many, if it is large, or if it is the one that the caller is about to use.
         while self.bytes_used > self._bytes_max:
             half = next(iter(self._entries))
             oldest = self._entries[half]
@@ -465,6 +484,7 @@ class CollectionCache(WriteObserver):
                 self._forget(half + bytes(8))
                 continue
             self._entries.move_to_end(half)
+            # Only the caller's collection is left, and it stays although it exceeds the limit.
             if self.bytes_used == cached.size and not cached.collection.spare_bytes:
                 return
 
@@ -515,6 +535,7 @@ def search_elements(
     view = record.view
     start = record.name + bytes((kind or view.kind,))
     after, last = range_of(record.digest)
+    # Leaving out the space of keys skips the key's own record. Often the first element is enough.
     count, without = 1, (bucket.space,)
     while after < last:
         page = engine.scan_packed(after, last, count, _SEARCH_BYTES, without, dead=False)

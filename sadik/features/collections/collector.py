@@ -13,6 +13,9 @@ elements up to that timestamp, and this collector removes them later. The rules 
 
 The base class finds garbage in three ways, and the overrides here extend each: the queue of expiry deadlines,
 the sweep over tombstones, and the full scan of all records.
+
+An expiry is *confirmed* once the key's record was read from the other replicas after it had passed. To ignore
+an unconfirmed one, the key is evaluated at an earlier time, or at time 0, when nothing had expired.
 """
 
 from __future__ import annotations
@@ -84,7 +87,8 @@ class CollectionCollector(Collector):
         self._left_to_expiry: dict[bytes, None] = {}
         # The keys that await confirmation, each with the time since which it may have been hiding elements.
         self._asked: dict[bytes, int] = {}
-        # When the pending retries are due, or -1: those for any reason, and those after a failed read.
+        # When the latest pending retry of a confirmation is due, or -1. ``_ask_again_ms`` covers all retries,
+        # and ``_retry_ms`` only those after a failed read, without those for unreachable replicas.
         self._ask_again_ms = self._retry_ms = -1
 
     @property
@@ -92,7 +96,10 @@ class CollectionCollector(Collector):
         return super().collected + self._hidden.removed
 
     def has_cleared(self, since_ms: int) -> bool:
-        """Whether all elements hidden at ``since_ms`` are removed, which tombstone purging waits for."""
+        """Whether all elements hidden at ``since_ms`` are removed, which tombstone purging waits for.
+
+        A key that awaits a confirmation or its retry still has its elements, so it counts as not cleared.
+        """
         # During a partial purge proof (``census``), a key whose replicas are unreachable cannot become a
         # tombstone, so only the retries of failed reads count.
         again_ms = self._ask_again_ms if self._store.census is None else self._retry_ms
@@ -120,10 +127,13 @@ class CollectionCollector(Collector):
         ready, unconfirmed = [], []
         with self._read_due(digests, first_ms) as records:
             for entry, bucket in records:
+                # ``all_gone_at`` is -1 unless the key has only ever held expiring strings, which hide no
+                # elements.
                 if not entry.space & ELEMENTS and versions.all_gone_at(entry.value or b"") < 0:
                     if not is_confirmed and self._needs_confirmation(entry, bucket, now_ms):
                         unconfirmed.append(entry)
                         continue
+                    # A confirmation time of 0 removes only what a delete or overwrite hides.
                     is_sure = is_confirmed or not self._has_replicas(bucket)
                     self._hidden.add(entry, bucket, first_ms, now_ms if is_sure else 0)
                 ready.append((entry, bucket))
@@ -150,6 +160,7 @@ class CollectionCollector(Collector):
 
     def _ask(self, keys: Sequence[Entry], since_ms: int, now_ms: int) -> None:
         """Have the other replicas confirm some expired keys."""
+        # A read in flight confirms only the expiries before its start, so look at its keys again later.
         self._schedule([key.digest for key in keys if key.digest in self._asked], now_ms + GRACE_MS)
         keys = [key for key in keys if key.digest not in self._asked]
         if keys and self._confirmer is not None:
@@ -172,7 +183,8 @@ class CollectionCollector(Collector):
             self._ask_later(failed)
             self._retry_ms = self._ask_again_ms
         if confirmed:
-            # After an error the keys' deadlines are scheduled again, so they are retried.
+            # Expire the keys as of ``asked_ms``, because the read may have missed an EXPIRE after that. After
+            # an error the keys' deadlines are scheduled again, so they are retried.
             with suppress(StorageError):
                 self._expire_keys(b"".join(confirmed), since_ms, asked_ms, is_confirmed=True)
 
@@ -187,12 +199,15 @@ class CollectionCollector(Collector):
     def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
         """Whether the full scan can leave a record as it is. Unconfirmed expiries are noted for later."""
         stored, key_length = entry.value or b"", key_bytes(entry.name)
+        # A name that goes on after the key belongs to an element.
         if key_length < len(entry.name):
             parent, timestamp = (
                 self._parent_of(entry.name[:key_length], bucket, now_ms),
                 versions.timestamp_max(stored),
             )
             is_hidden = parent.is_gone or timestamp <= parent.cleared_at
+            # This live element is hidden by an unconfirmed expiry, or is newer than its key's delete. The
+            # scan must not remove it, so the key is queued for its confirmation or revival.
             if is_hidden and timestamp > parent.confirmed and not versions.is_dead(stored):
                 self._left_to_expiry[digest_in(bucket, parent.name)] = None
             return versions.is_lasting_value(stored, parent.confirmed)
@@ -222,24 +237,35 @@ class CollectionCollector(Collector):
         head of an empty collection is removed only once the collection is idle.
         """
         if (key_length := key_bytes(name)) < len(name):
-            oldest, past, _ = self._horizons((), now_ms, by_age)
+            tombstone_horizon, entry_horizon, _ = self._horizons((), now_ms, by_age)
             is_timed = pruning.is_timed(decoded[1])
             prune = partial(pruning.prune_field, now_ms=now_ms) if is_timed else pruning.prune_element
             cleared_at = self._parent_of(name[:key_length], bucket, now_ms).confirmed
             return prune(
-                stored, *decoded, cleared_at=cleared_at, tombstone_horizon=oldest, entry_horizon=past
+                stored,
+                *decoded,
+                cleared_at=cleared_at,
+                tombstone_horizon=tombstone_horizon,
+                entry_horizon=entry_horizon,
             )
         pruned = super()._prune_set(bucket, name, stored, decoded, now_ms, by_age)
         if typed.is_typed(stored):
-            oldest, past, aged = self._horizons(decoded[1], now_ms, by_age)
-            if versions.timestamp_max(pruned) < oldest and typed.look(pruned, bucket.flushed_at, now_ms).kind:
-                # Only a single-node cluster can be sure that no other node is adding an element.
-                is_alone = past > timestamp_at(self._clock.wall_ms() + self._horizon_ms)
+            tombstone_horizon, entry_horizon, age_horizon = self._horizons(decoded[1], now_ms, by_age)
+            if (
+                versions.timestamp_max(pruned) < tombstone_horizon
+                and typed.look(pruned, bucket.flushed_at, now_ms).kind
+            ):
+                # This is the old head of a collection that may be empty. Another node may be adding an
+                # element, and would send it without the head, so it would be invisible here. The head
+                # therefore stays until the collection has been idle for ``--horizon-ms``, unless this node is
+                # alone. Only such a node has a horizon in the future.
+                is_alone = entry_horizon > timestamp_at(self._clock.wall_ms() + self._horizon_ms)
                 used = max(
                     versions.timestamp_max(pruned), self._tombstones.last_used(digest_in(bucket, name))
                 )
-                is_idle = is_alone or used < aged
+                is_idle = is_alone or used < age_horizon
                 return b"" if is_idle and not self._store.may_have_elements(bucket, name) else pruned
+        # A key that has only ever held expiring strings hides no elements.
         if pruned == stored or versions.all_gone_at(stored) > 0:
             return pruned
         # A value that hides elements stays until they are gone, or a new collection would show them.

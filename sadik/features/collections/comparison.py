@@ -5,6 +5,9 @@ small NEWS message. Usually the replicas agree, and a request costs one fingerpr
 sends the elements written since the requester's *mark*, a sequence number in the replica's cache entry. If it
 cannot, ``quorum_reads.py`` falls back to the *comparison by parts*, which finds the differing elements.
 
+A response counts towards the quorum once this node has all that the replica has. The replica may still lack
+elements of this node, which are usually writes in flight.
+
 This module is compiled (``comparison.pxd``).
 """
 
@@ -132,6 +135,9 @@ class OtherReplicas:
 class CollectionComparison:
     """One quorum read of a collection, which succeeds once ``need`` replicas have nothing more to add.
 
+    ``outstanding`` counts the nodes that have yet to answer, and ``has_miss`` says that one has answered
+    without counting. ``fingerprint`` and ``record`` are this node's fingerprints at the start.
+
     Args:
         done: Gets True if those replicas had the same elements, and False if they sent newer ones.
         fail: Called instead if too few responses count, or the collection was evicted from the cache.
@@ -203,9 +209,11 @@ class CollectionComparer:
                 fail(reference)
                 continue
             covered.add(key_record.digest)
+            # This node's own copy is a quorum, as with R=1.
             if need <= 0:
                 done(reference, True)
                 continue
+            # The request needs the fingerprint of the key's stored record, which is 0 until that is set.
             if key_record.base and not cached.collection.record_print:
                 cached.collection.record = key_record.base
             comparison = CollectionComparison(reference, cached, others, need, done, fail)
@@ -329,9 +337,11 @@ class CollectionComparer:
                 ):
                     raise ProtocolError("a delta contains an element of another collection")
             asked.is_same = False
+            # A status above KNOWN means that the element was rejected, so this node still lacks it.
             if max(self._store.merge_items(answer.items)) > replica.KNOWN:
                 return False
         elif state == _DELTA:
+            # The fingerprints differ although the replica has no new element, so it lacks a write.
             unshared = asked.fingerprint
         # The same unexplained difference twice is not a write in flight. The comparison by parts repairs it.
         is_repeated = unshared != 0 and asked.cached.progress_of(node).unshared == unshared
@@ -371,6 +381,9 @@ class CollectionComparer:
         if cached is not None and cached.collection.next_expiry() >= 0:
             cached.collection.expire(wall_ms(self._store.clock))
         is_same = cached is not None and cached.collection.fingerprint == fingerprint
+        # The cached collection may lag behind its key's record, for example after a delete or an expiry. If
+        # the records still differ after a refresh, the nodes may disagree on the clear timestamp, which a
+        # delta of elements cannot settle.
         if cached is None or not is_same or cached.collection.record_print != record:
             cached = self._refreshed(request)
             if cached is None or cached.collection.record_print != record:
@@ -378,10 +391,12 @@ class CollectionComparer:
             is_same = cached.collection.fingerprint == fingerprint
         cached.is_used = True
         collection = cached.collection
+        # A fingerprint of 0 means that the key's record is unknown, so two of them prove no agreement.
         if collection.kind != request.kind or not record:
             return CollectionDelta(_NO_DELTA)
         if is_same:
             return CollectionDelta(_SAME, cached.incarnation, collection.mark())
+        # A mark is valid only for the cache entry that gave it out. ``since`` is None if it is too old.
         changed = collection.since(request.mark) if request.incarnation == cached.incarnation else None
         if changed is None:
             return CollectionDelta(_NO_DELTA)
@@ -390,6 +405,8 @@ class CollectionComparer:
         items = tuple(
             [(entry.digest, entry.name, entry.value) for entry in entries if entry.value is not None]
         )
+        # An element is removed, unreadable or beyond the limit of bytes. The requester would move its mark
+        # past it, so an incomplete delta must not be sent.
         if len(items) < len(changed):
             return CollectionDelta(_NO_DELTA)
         return CollectionDelta(_DELTA, cached.incarnation, collection.mark(), items)

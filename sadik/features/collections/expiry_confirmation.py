@@ -62,6 +62,7 @@ class ExpiryConfirmer:
                 unreachable.append(entry.digest)
         deadline_ns = self._batches.deadline_ns()
         for (_, live), group in groups.items():
+            # The records only name the keys, and the read loads their version sets itself.
             self._batches.updates.read(
                 [self._store.record_of(key, b"", base=b"") for key in group],
                 RequestOptions(r=live, pr=live),
@@ -79,8 +80,11 @@ class ExpiryConfirmer:
         A key whose TTL was extended also counts as confirmed, and the collector then finds it unexpired.
         """
         batch = pending.batch
+        # A key with the routing END was not read, for example because the batch exceeded the read limit.
         answered = {i for i in range(len(keys)) if i not in batch.errors and batch.routing[i] != columns.END}
         items = [(keys[i].digest, keys[i].name, stored) for i, stored in remote_sets.items() if stored]
+        # The collector decides by the local record, so a later expiry that could not be stored must not count
+        # as a confirmation.
         if items and not repair_local_replica(self._store, items):
             answered -= remote_sets.keys()
         done(
@@ -94,4 +98,5 @@ def _on_refusal(keys: list[HashedKey], done: Confirmed, error: SadikError) -> No
 
 
 def _hashed(bucket: Bucket, entry: Entry) -> HashedKey:
+    # The key follows the bucket's prefix and its own 2-byte length.
     return HashedKey(bucket, entry.name[len(bucket.prefix) + 2 :], entry.name, entry.digest)

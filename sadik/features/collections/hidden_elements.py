@@ -95,6 +95,7 @@ class HiddenElements:
         if not _may_hold_elements(self._store, bucket):
             self._store.observer.forget_empty(key.digest)
             return
+        # A pass that has begun may have skipped elements that are hidden now, so the key needs a second one.
         if (queued := self._keys.get(key.digest)) is None:
             queued = self._keys[key.digest] = _ClearedKey(key.name, since_ms)
         elif not queued.after:
@@ -104,7 +105,11 @@ class HiddenElements:
         queued.confirmed_ms = max(queued.confirmed_ms, confirmed_ms)
 
     def has_cleared(self, since_ms: int) -> bool:
-        """Return True if no queued key may have hidden elements at ``since_ms``."""
+        """Return True if no queued key may have hidden elements at ``since_ms``.
+
+        Until then the key's tombstone must not be purged on any replica. That replica could recreate the key
+        without a clear timestamp, and the elements that are left here would reappear.
+        """
         times = (time for key in self._keys.values() for time in (key.since_ms, key.again_ms))
         return all(time is None or time > since_ms for time in times)
 
@@ -137,6 +142,7 @@ class HiddenElements:
             try:
                 page = self._store.cold_reads.in_step(scan)
             except ColdRead:
+                # Finish the keys so far. The next step begins with this one, and has its pages fetched.
                 if not reached:
                     raise
                 break
@@ -144,6 +150,7 @@ class HiddenElements:
             reached.append((digest, b"" if page.last == last else page.last))
             if not bucket.is_strong:
                 cleared_at = self._revive_if_newer(digest, queued, stored, cleared_at, page, at_ms)
+            # Items 1 to 5 of a page are its columns of digests, lengths, names and version sets.
             digests, fingerprints = versions.hidden_elements(*page[1:6], queued.name, cleared_at)
             if digests and bucket.is_strong:
                 self._to_leaders(
@@ -156,6 +163,7 @@ class HiddenElements:
         for n, (all_digests, all_fingerprints) in hidden.items():
             self._store.remove_elements(n, all_digests, all_fingerprints)
             self.removed += len(all_digests)
+        # Advance only after the removal, so that the same pages are read again after an error.
         for digest, after in reached:
             self._advance(digest, after)
         return bool(reached)
@@ -169,7 +177,10 @@ class HiddenElements:
         page: PackedScan,
         now_ms: int,
     ) -> int:
-        """Revive an ended key if the page has a newer element. Returns the timestamp to remove up to."""
+        """Revive an ended key if the page has a newer element. Returns the timestamp to remove up to.
+
+        ``stored`` is the version set of the key, and ``now_ms`` the time at which it is evaluated.
+        """
         flushed_at = self._store.buckets.of(queued.name).flushed_at
         if has_value(typed.look(stored, flushed_at, now_ms)):
             return cleared_at
@@ -177,7 +188,8 @@ class HiddenElements:
         if has_expired and not is_expired(stored, flushed_at, queued.confirmed_ms or -1):
             # Do not revive yet: the head would end the older elements on a replica that knows a later expiry.
             return cleared_at
-        # A node with a fast clock that had not seen the expiry may have timestamped an element after it.
+        # A node with a fast clock may have written an element before the expiry, with a timestamp after it.
+        # So after an expiry, only an element beyond the clock skew revives the key, and the others go.
         last = cleared_at + self._skew if has_expired else cleared_at
         if kind := newer_kind(page, queued.name, last, now_ms):
             self._reviver.revive(digest, queued.name, stored, cleared_at, kind)
@@ -187,6 +199,8 @@ class HiddenElements:
     def _cleared_at_of(self, digest: bytes, head: bytes, bucket: Bucket, now_ms: int) -> int:
         """Return the timestamp up to which a key hides elements; 0 if none is left to remove."""
         kind, _, cleared_at = typed.glance(head, bucket.flushed_at, now_ms, False)[:3]
+        # What only a flush hides is left to the full scan. A live collection (``kind``) needs no second pass
+        # for a clear timestamp that an earlier one has applied.
         return (
             0
             if cleared_at <= bucket.flushed_at or (kind and self._cleared.get(digest) == cleared_at)
@@ -202,6 +216,8 @@ class HiddenElements:
             return
         self._store.observer.forget_empty(digest)
         if queued.after:
+            # The pass took several pages. Remember the first page's clear timestamp, because a later and
+            # higher one was not applied to the earlier pages.
             _remember(self._cleared, digest, queued.cleared_at)
         if queued.again_ms is not None:
             self._keys[digest] = _ClearedKey(queued.name, queued.again_ms, confirmed_ms=queued.confirmed_ms)
@@ -225,6 +241,8 @@ class CollectionSweeper(TombstoneSweeper):
 
     def note_used(self, elements: Sequence[Entry], bucket: Bucket) -> None:
         """Note the recent use of long-lived collections whose element tombstones are being removed."""
+        # The purged tombstones lie below ``proven``, so it bounds the time of their deletes. A young head
+        # shows the recent use by itself, and needs no entry in the bounded table.
         proven = self._store.proven_max
         for half, name in {entry.digest[:KEY_DIGEST_BYTES]: entry.name for entry in elements}.items():
             for key in self._store.engine.entries(digest_in(bucket, name[: key_bytes(name)])):
@@ -234,6 +252,7 @@ class CollectionSweeper(TombstoneSweeper):
     def _begin(self) -> bool:
         """Begin a sweep, and note the buckets whose tombstones may still hide elements."""
         if has_begun := super()._begin():
+            # Only a sweep that a purge proof has requested looks for elements behind young tombstones.
             buckets = self._store.buckets.by_name.values() if self._requested_ms > self._swept_ms else ()
             self._hiding = {bucket.name for bucket in buckets if _may_hold_elements(self._store, bucket)}
         return has_begun
@@ -249,6 +268,7 @@ class CollectionSweeper(TombstoneSweeper):
         hiding: set[bytes] = set()
         for entry in entries if _may_hold_elements(store, bucket) else ():
             if store.engine.scan(*range_of(entry.digest), 1, 1, bucket.space | ELEMENTS):
+                # The previous sweep has dealt with the keys that were dead at ``_swept_ms``.
                 self._hidden.add(entry, bucket, self._swept_ms + 1)
                 hiding.add(entry.digest)
         return [entry for entry in super()._purgeable(entries, bucket) if entry.digest not in hiding]

@@ -33,6 +33,7 @@ class LocalCollections(Feature):
         self.guards = Guards(node.clock.monotonic_ns, 2 * limits.request_timeout_ms)
         self.marks = WatchMarks(store.changes, self.cache, store.actor)
         store.set_observer(self.cache)
+        # A guard stands for an EXEC in progress, so a drain of the node's requests waits for it too.
         node.barrier.track(self.guards.all)
 
     def on_tick(self, now_ns: int) -> None:
@@ -48,5 +49,6 @@ class LocalCollections(Feature):
     def _refuse_guard(self, bucket: bytes, key: bytes) -> None:
         """Reject a new guard during shutdown, unless the key has no other coordinator."""
         node = self._node
+        # ``route`` returns None if this node is still the key's coordinator.
         if not node.health.is_stopping or node.routing.route(bucket, key, single=True) is not None:
             raise Misrouted(f"node {node.id} is shutting down; nothing was done, try again")

@@ -34,6 +34,7 @@ class Preloader(BackgroundWorker):
 
     def is_warm(self) -> bool:
         """False while requests would wait for a collection that is being loaded."""
+        # After an error the load may never end, so nobody should wait for it.
         return self._is_warm or self.status.errors > 0
 
     async def _run(self) -> None:
@@ -45,6 +46,8 @@ class Preloader(BackgroundWorker):
             tried_ns = {half: at_ns for half, at_ns in tried_ns.items() if now_ns - at_ns < _AGAIN_NS}
             # The engine counts records by the first half of the digest, which a key's elements share.
             for half, records in store.engine.statistics().large_collections.items():
+                # ``used_bytes`` already includes a reserve for such an index. A ``bytes_max`` of 0 is no
+                # limit.
                 needed = memory.used_bytes + max(0, ORDER_BYTES * records - memory.reserved_bytes)
                 is_tight = needed > _MEMORY_SHARE * memory.bytes_max > 0
                 if records >= _RECORDS_MIN and half not in tried_ns and not is_tight:

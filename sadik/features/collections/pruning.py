@@ -32,10 +32,11 @@ The entry keeps the dead head until a purge proof has passed that time.
 
 def is_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
     """Whether a key's expiry has raised its clear timestamp. Another replica may know a later expiry."""
-    # Compare the clear timestamp now with that at time 0, when nothing had expired.
+    # Compare the clear timestamp (item 2 of ``glance``) now with that at time 0, when nothing had expired.
     if typed.glance(stored, flushed_at, now_ms, False)[2] > typed.glance(stored, flushed_at, 0, False)[2]:
         return True
-    # A head written after its own expiry leaves a tombstone whose clear timestamp never changes.
+    # A head whose timestamp is after its own expiry leaves a tombstone with that clear timestamp at any time,
+    # so the comparison above misses it.
     return 0 <= versions.next_expiry(stored, -1) <= now_ms and any(
         value.kind == typed.EXPIRED for value in versions.decode(stored)[1]
     )
@@ -56,6 +57,8 @@ def reopen(stored: bytes, cleared_at: int, kind: int, ttl_ms: int | None = None)
     """
     expires_at_ms = -1 if ttl_ms is None else stamp_ms(cleared_at) + ttl_ms
     payload = typed.head_payload(cleared_at, cleared_at + 1, kind)
+    # The kind also serves as the actor id, so that all nodes write the same dot, and their heads merge into
+    # one.
     head = versions.Value(kind, cleared_at + 1, 0, typed.HEAD, expires_at_ms, b"", payload)
     return versions.merge(stored, versions.encode([(kind, cleared_at + 1)], [head]))
 
@@ -92,6 +95,7 @@ def prune_element(
 
 def has_expired(stored: bytes, now_ms: int) -> bool:
     """Return True if a field has expired, and still has its value."""
+    # Item 1 of ``glance`` is the expiry, which is read at time 0, before it hides the value.
     return 0 <= typed.glance(stored, 0, 0, True)[1] <= now_ms
 
 
@@ -122,8 +126,10 @@ def prune_field(
     """Prune the version set of a field with an expiry. Dead heads replace the expired values."""
     if versions.timestamp_max(stored) <= cleared_at:
         return b""
+    # All values that this field has ever had have expired, so no tombstone is needed to hide one.
     if len(entries) == 1 and 0 < versions.all_gone_at(stored) <= now_ms:
         return b""
+    # From here on, ``cleared_at`` is the field's own clear timestamp, which includes a passed expiry.
     _, expires_at_ms, cleared_at, _, _, has_value, has_total = typed.glance(stored, cleared_at, now_ms, True)
     if has_value or (has_total and expires_at_ms >= 0):
         # The field has not expired, so only old vector clock entries are garbage.
@@ -139,6 +145,7 @@ def prune_field(
             # Drop the vector clock entry, so that a replica that knows a later expiry can restore the total.
             clock.pop(value.actor, None)
             clock[_EXPIRY_ACTOR] = max(cleared_at, clock.get(_EXPIRY_ACTOR, 0))
+    # Only tombstones are left, and they are old enough to be purged.
     if not has_total and max(clock.values()) < tombstone_horizon:
         return b""
     return versions.encode(sorted(clock.items()), kept)

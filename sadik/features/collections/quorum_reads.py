@@ -12,6 +12,9 @@ runs the *comparison by parts* with the other replicas, which works like a shall
 
 Both nodes must use the same clear timestamp (``cleared_at``), up to which elements are hidden. If the replica
 knows a later one, the read starts again.
+
+A ``CollectionRef`` is the tuple (key's digest, kind, clear timestamp). With the kind ``CLOCKS`` it asks only
+for the replicas' clocks (``replica_clocks.py``).
 """
 
 from __future__ import annotations
@@ -191,6 +194,7 @@ class CollectionReader(Feature):
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
+        # The fast path compares only cached collections, and would miss elements in this node's hints.
         if not (
             self._hints.has_sets
             and self._hints.may_have_sets(b"".join([reference[0] for reference in wanted]))
@@ -214,6 +218,7 @@ class CollectionReader(Feature):
         replicas = self.replicas(self._batches.routes, bucket, quorum_sizes)
         timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
         for reference in [candidate for candidate in wanted if candidate[1] == CLOCKS]:
+            # The result False makes the commands run again, and take their timestamps from the new clock.
             self._clocks.learn(replicas.of(reference[0]), timeout_ms, partial(done, reference, False))
         return {reference: owner for reference, owner in wanted.items() if reference[1] != CLOCKS}
 
@@ -265,6 +270,7 @@ class CollectionReader(Feature):
         while True:
             if (cached := cache.find(hashed_key.name, hashed_key.digest, kind, cleared_at)) is not None:
                 return cached.collection
+            # A second load would evict the first one's unfinished collection, so wait for that instead.
             if (other := self._loading.get(hashed_key.digest)) is not None:
                 await other
                 continue
@@ -275,6 +281,7 @@ class CollectionReader(Feature):
                     collection, state = cold_reads.attempt(steps.__next__)
                     if state is True:
                         return collection
+                    # ``state`` is a ``ColdRead`` whose pages a thread must fetch, or False between two pages.
                     await (result_of(partial(cold_reads.fetch, state)) if state else asyncio.sleep(0))
             finally:
                 del self._loading[hashed_key.digest]
@@ -304,6 +311,7 @@ class CollectionReader(Feature):
         )
         local = await self._local_copy(hashed_key, kind, cleared_at)
         need, live = site_quorums.read_quorum(targets, partition, quorum_sizes.r, by_site)
+        # This node's copy counts as a response only if it may vote, and has no unreadable element.
         received = int(view.me in live and local.visible.is_whole)
         reachable = selection.live_primaries(targets, partition)
         if reachable and view.me not in reachable:
@@ -335,6 +343,8 @@ class CollectionReader(Feature):
         """Wait until enough replicas are compared; False if one has a later clear timestamp.
 
         A fallback counts only after all live primaries, because it has no elements from before the outage.
+
+        With ``lacks_primary``, no response counts until a primary has given one.
         """
         reasons: list[tuple[str, str]] = []
         try:
@@ -383,6 +393,8 @@ class CollectionReader(Feature):
         ):
             return False
         cached = self._cache.get(hashed_key.digest)
+        # The next read can ask this replica for a delta. The mark comes from its first reply, so the delta
+        # will include all that it has stored during the exchange.
         if cached is not None and cached.collection is collection and reply.incarnation:
             cached.note(node, reply.incarnation, reply.mark, 0)
         return True
@@ -415,6 +427,7 @@ class CollectionReader(Feature):
             if part.taken < 1:
                 raise ProtocolError(f"node {node} sent an empty reply to a collection comparison")
             stale = self._merge(node, hashed_key, local, part.items)
+            # ``stale`` has the sets that the other node lacks. A fallback is no replica, and gets no repair.
             if stale and is_primary:
                 payload = encode_items(stale, READ_REPAIR)
                 self._peers.send(node, Kind.SETS, self._peers.next_request(), (payload,), BULK)
@@ -462,6 +475,7 @@ class CollectionReader(Feature):
             return CollectionReply(record.view.cleared_at)
         local = await self._local_copy(hashed_key, request.kind, request.cleared_at)
         collection = local.visible
+        # An incomplete copy must not count towards the requester's quorum.
         if not collection.is_whole:
             raise CorruptRecord("a record of this collection cannot be read")
         if request.parts:
@@ -484,6 +498,7 @@ class CollectionReader(Feature):
         remote_prints: dict[int, set[bytes]] = {part: set() for part in request.parts}
         for at in range(0, len(request.fingerprints), _FINGERPRINT_BYTES):
             element_print = request.fingerprints[at : at + _FINGERPRINT_BYTES]
+            # An element's part is given by the leading bits of the second half of its digest.
             part = int.from_bytes(element_print[:8], "big") >> (64 - request.bits)
             if part not in remote_prints:
                 raise ProtocolError(
@@ -501,6 +516,7 @@ class CollectionReader(Feature):
                 )
             text = packed(local.visible.prints(request.bits, part))
             own = {text[at : at + _FINGERPRINT_BYTES] for at in range(0, len(text), _FINGERPRINT_BYTES)}
+            # The symmetric difference has the elements that one node lacks, or has in another version.
             digests = [
                 hashed_key.digest[:8] + low
                 for low in sorted({element_print[:8] for element_print in own ^ fingerprints})

@@ -34,6 +34,7 @@ def newer_kind(page: PackedScan, key: bytes, cleared_at: int, now_ms: int) -> in
     columns = zip(bounds(page.name_lengths), bounds(page.value_lengths), strict=True)
     for (first, last), (start, stop) in columns:
         stored = page.values[start:stop]
+        # An element's name is its key's name, one byte for its kind, and the element.
         if versions.timestamp_max(stored) > cleared_at and page.names.startswith(key, first, last - 1):
             view = typed.look(stored, cleared_at, now_ms, True)
             if view.value is not None or view.total is not None:
@@ -71,6 +72,7 @@ class Reviver(Feature):
                     continue
                 cleared_at = typed.glance(stored, bucket.flushed_at, now_ms, False)[2]
                 for page in self._pages(digest, bucket):
+                    # The kernel is a shortcut: usually all elements are hidden, and none needs a closer look.
                     hidden, _ = versions.hidden_elements(*page[1:6], name, cleared_at)
                     if len(hidden) < page.taken and (kind := newer_kind(page, name, cleared_at, now_ms)):
                         self.revive(digest, name, stored, cleared_at, kind)
@@ -82,6 +84,8 @@ class Reviver(Feature):
         """Look for newer elements after a flush. Only a node that learned of it late still stores any."""
         bucket = self._store.buckets.get(name)
         before, self._flushed_at[name] = self._flushed_at.get(name, 0), bucket.flushed_at
+        # A flush normally retires the bucket's space. Elements remain only if this node had newer writes,
+        # which the flush spares. The heads of their keys may be older, and so flushed.
         if bucket.flushed_at > before and self._store.engine.count(bucket.space | ELEMENTS):
             self._flushed[name] = b""
             with suppress(StorageError):
@@ -106,6 +110,8 @@ class Reviver(Feature):
         for key, kind in kinds.items():
             (stored,) = store.sets([digest := digest_in(bucket, key)])
             view = typed.look(stored or b"", bucket.flushed_at, now_ms)
+            # Revive only a key that the flush itself has ended. A higher clear timestamp comes from a later
+            # delete or expiry, which may hide the element, and an unreadable record (None) may hold one.
             if stored is not None and view.cleared_at == bucket.flushed_at and not has_value(view):
                 self.revive(digest, key, stored, bucket.flushed_at, kind)
         self._flushed[name] = page[-1].digest
@@ -122,6 +128,9 @@ class Reviver(Feature):
 
 
 def _is_deleted(stored: bytes, bucket: Bucket, now_ms: int) -> bool:
-    """Return True if a key has no value, for another reason than an expiry."""
+    """Return True if a key has no value, for another reason than an expiry.
+
+    An expired key is revived only after its expiry was confirmed (``hidden_elements.py``).
+    """
     is_ended = not has_value(typed.look(stored, bucket.flushed_at, now_ms))
     return is_ended and not pruning.is_expired(stored, bucket.flushed_at, now_ms)

@@ -70,6 +70,7 @@ def encode_numbers(numbers: Iterable[int]) -> bytes:
 
 def numbers_in(value: bytes) -> list[int]:
     """Decode the value of a state record."""
+    # The words are the array's header, and then a length and the digits for each number.
     words = value.split()
     return [_number_in(words[at]) for at in range(2, len(words), 2)]
 
@@ -107,6 +108,8 @@ def _split_sized(text: bytes) -> tuple[bytes, bytes]:
 
 def ranks_under(collection: kernel.CollectionIndex, prefix: bytes) -> tuple[int, int]:
     """The ranks of the names that begin with a prefix of state records."""
+    # The range ends before the next prefix, which has the last byte below 0xFF increased by one. The two
+    # flags of ``by_name`` say whether the lower and the upper bound are excluded.
     stem = prefix.rstrip(b"\xff") if prefix[-1] == 255 else prefix
     return collection.by_name(prefix, stem[:-1] + _BYTES[stem[-1] + 1], False, True)
 
@@ -179,6 +182,7 @@ class EntrySeries(msgspec.Struct, frozen=True, gc=False):
 def series_in(collection: kernel.CollectionIndex) -> dict[int, EntrySeries]:
     """The series of a stream by their tags."""
     return {
+        # After ``SERIES``, the name has the actor's 8 bytes and then the tag.
         _number_of(name[8:]): EntrySeries(_number_of(name[:8]), *numbers_in(value))
         for name, value in elements_under(collection, SERIES)
     }
@@ -354,6 +358,7 @@ def consumers_in(collection: kernel.CollectionIndex, prefix: bytes) -> list[Grou
     for consumer, (first, stop) in pending_by_owner(collection, prefix).items():
         counts[consumer] = stop - first
         if consumer not in times:
+            # Use the delivery time of its first pending entry as both ``seen_ms`` and ``active_ms``.
             times[consumer] = numbers_in(collection.entries(first, first + 1)[0][1])[:1] * 2
     return [GroupConsumer(name, counts.get(name, 0), *times[name]) for name in sorted(times)]
 
@@ -372,6 +377,7 @@ def pending_by_owner(collection: kernel.CollectionIndex, prefix: bytes) -> dict[
 def all_gaps(collection: kernel.CollectionIndex, prefix: bytes, progress: GroupProgress) -> list[EntryGap]:
     """The open and the stored gaps of a group."""
     stored = [(name, numbers_in(value)) for name, value in elements_under(collection, prefix + GAPS)]
+    # XGROUP SETID begins a new epoch, in which the gaps behind the old cursor no longer count.
     current = [gap_in(name, written_ms) for name, (written_ms, epoch) in stored if epoch == progress.epoch]
     return current + progress.open_gaps(series_in(collection))
 
@@ -389,6 +395,7 @@ def in_copy_order(collection: kernel.CollectionIndex) -> Iterator[Element]:
     state, last = collection.entries(0, first), collection.name_at(stop - 1)
     while page := collection.entries(first, min(stop, first + _PAGE)):
         yield from page
+        # Ranks may have shifted during the yield, so continue after the last name.
         first, stop = collection.by_name(page[-1][0], last, True)
     yield from sorted(state, key=lambda record: record[0].startswith(GROUPS))
 
@@ -403,6 +410,9 @@ def is_state(name: bytes, value: bytes) -> bool:
         numbers = numbers_in(value)
     except ValueError:
         return False
+    # A shape has one letter per number: ``i`` for an id, and ``n`` for another number. Multiplying it by
+    # False leaves it empty, which rejects a malformed name. A group has the six numbers of ``GroupProgress``,
+    # followed by a tag and an id for each series.
     if name.startswith(GROUPS):
         shape = "ininnn" + "ni" * ((len(numbers) - _PROGRESS_NUMBERS) // 2)
     elif name.startswith(SERIES):

@@ -85,14 +85,16 @@ class Watches(Feature):
         self._cache = local.cache
         # For this node's clients: the coordinator that got the WATCH, and the callback that wakes them.
         self._own: dict[Watched, tuple[NodeId, Callable[[int], None]]] = {}
+        # The routes under which ``on_tick`` last checked the coordinators in ``_own``.
         self._routed_by: object = None
         # As a coordinator, by the key's token (the start of its digest, which its elements share): the nodes
         # that wait, each with its oldest arrival.
         self._watchers: dict[int, dict[Watched, dict[NodeId, int]]] = {}
         # By token, the woken nodes that have not sent their next WATCH yet, with the time of each WAKE.
         self._woken: dict[int, dict[tuple[Watched, NodeId], int]] = {}
+        # By token, the future that other pops of the key wait for until no woken node has its turn.
         self._deferred_pops: dict[int, asyncio.Future[None]] = {}
-        # The tokens to check for elements in this turn, and those whose WAKE a full link has rejected.
+        # The tokens that ``_wake_watchers`` checks next, and those whose WAKE a full link has rejected.
         self._changed: dict[int, None] = {}
         self._wakes_to_retry: dict[int, None] = {}
         # Watches that no write will wake, with their nodes. They are woken periodically instead.
@@ -113,6 +115,7 @@ class Watches(Feature):
         if watched in self._own and self._own[watched][0] != node:
             self.end(watched)
         self._own[watched] = node, wake
+        # The time is at least 1, because 0 would cancel the watch.
         if not self._send(node, Kind.WATCH, watched, max(since_ms, 1)):
             self._polled[self._batches.node, watched] = None
 
@@ -175,6 +178,7 @@ class Watches(Feature):
                 if token != token_of(HashedKey.of(bucket, watched.key).digest):
                     for node in list(watches[watched]):
                         self._drop(token, watched, node)
+        # The next poll wakes this node's clients, which then send a new WATCH.
         for watched in (
             [] if bucket.is_paused else [watched for watched in self._own if watched.bucket == name]
         ):
@@ -289,6 +293,7 @@ class Watches(Feature):
     def _wake_next(self, token: int, watched: Watched, nodes: dict[NodeId, int], elements: int) -> None:
         """Wake the node with the oldest client for its share of the elements, or all readers of a stream."""
         is_for_all = elements >= _ALL_READERS
+        # Another node still has its turn. Its next WATCH triggers the next check.
         if not is_for_all and any(woken == watched for woken, _ in self._woken.get(token, ())):
             return
         share = max(elements // len(nodes), 1)
@@ -308,11 +313,14 @@ class Watches(Feature):
         try:
             cached = self._cache.current(hashed_key, watched.kind, store.clock.wall_ms())
             if watched.after.startswith(GROUPS):
-                # If the group is gone, wake all its consumers for the error. Only a read can search its gaps.
+                # If the group is gone, wake all its consumers for the error. The same holds for an uncached
+                # stream, which their read loads. A gap is a range of ids behind the group's cursor in which
+                # late entries may arrive. Only a read can search it, so consumers poll.
                 backlog = None if cached is None else backlog_of(cached.collection, watched.after)
                 count, has_gaps = backlog or (_ALL_READERS, False)
                 return None if has_gaps and not count else count
             if cached is not None and watched.after:
+                # This is a reader of a stream, which waits for an entry after the last one that it has seen.
                 first, stop = cached.collection.by_name(watched.after, None)
                 return _ALL_READERS * (first < stop)
             if cached is not None:

@@ -33,6 +33,7 @@ class WatchMarks:
     def __init__(self, feed: ChangeFeed, cache: CollectionCache, run: int) -> None:
         self._feed = feed
         self._cache = cache
+        # This run counts its marks from here, and ``is_own`` accepts the next 2**40 numbers.
         self._least = 1 + run // 4
         self._next = count(self._least).__next__
         # By the start of a key's digest: its mark, and the period in which that was issued.
@@ -61,6 +62,7 @@ class WatchMarks:
     def is_own(self, text: str) -> bool:
         """Whether a WATCH token begins with a mark from this run of the node."""
         number = text.partition(" ")[0]
+        # A mark has at most 20 digits.
         return number.isdecimal() and len(number) < 21 and 0 <= int(number) - self._least < 1 << 40
 
     def forget(self, digest: bytes) -> None:
@@ -70,11 +72,16 @@ class WatchMarks:
 
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
         """Drop the mark of a key whose record or element was written, unless the write changes nothing."""
+        # An empty ``stored`` means that the record was removed, which always counts as a change.
         if not (stored and (is_of_group(name[key_bytes(name) :]) or self._is_same(digest, name, stored))):
             self.forget(digest)
 
     def _is_same(self, digest: bytes, name: bytes, stored: bytes) -> bool:
-        """Whether a write stores a member of a set or sorted set as it was."""
+        """Whether a write stores a member of a set or sorted set as it was.
+
+        The feed reports a write before the cache applies it, so the cached collection still has the old
+        member. Without a cached collection the write counts as a change.
+        """
         cached = self._cache.get(digest)
         if cached is None or cached.collection.kind not in (typed.SET, typed.SORTED):
             return False

@@ -170,12 +170,16 @@ class CommandForwarder:
         done = partial(self._on_answer, message, deadline_ns)
         try:
             request = message.payload(self._batches.layout_mark)
+            # The 0 adds no time for round trips on slow links, so the call ends at the deadline.
             self._peers.ask(message.node, Kind.CALLS, request, left_ms, done, DATA, 0)
         except Exception as failure:  # noqa: BLE001  The sender of the message gets the error.
             asyncio.get_running_loop().call_soon(done, failure)
 
     def _on_answer(self, message: _CallsMessage, deadline_ns: int, outcome: bytes | Exception) -> None:
-        """Complete a message. A misrouted one is retried after a tick, if its deadline allows."""
+        """Complete a message. A misrouted one is retried after a tick, if its deadline allows.
+
+        ``Misrouted`` means that no command has run, so the retry is safe. Any other failure is passed on.
+        """
         if isinstance(outcome, Misrouted) and monotonic_ns(self._clock) + TICK_MS * 1_000_000 < deadline_ns:
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._attempt, message, deadline_ns)
             return
@@ -212,6 +216,8 @@ class CallService:
         request = decoded(payload, CallsRequest)
         self._batches.check_layout(peer, request.layout)
         sent = SentFingerprints(peer, request.tag, request.fingerprints) if request.fingerprints else None
+        # A clock past ``awake_until_ns`` shows that this process has been blocked or paused. The sender may
+        # have given up meanwhile, and a late run of its commands could overwrite newer writes.
         is_stale = monotonic_ns(self._clock) > self._batches.awake_until_ns and self._resume_guard.is_stale(
             peer
         )

@@ -39,7 +39,8 @@ def fingerprints_of(
 ) -> list[KeyFingerprint]:
     """Return this node's fingerprints of the keys for which it forms a read quorum with ``node``.
 
-    While cold reads are deferred, keys that are not in the page cache are left out.
+    While cold reads are deferred, keys that are not in the page cache are left out. So are unreadable keys,
+    and those beyond the read limit. The coordinator then does an ordinary quorum read for them.
     """
     get, bytes_left = store.engine.get, store.read_bytes_max
     bucket_name, rule, hasher, fingerprints = bucket.name, bucket.rule, bucket.hasher, []
@@ -61,10 +62,12 @@ def fingerprints_of(
             cached.is_used = True
         elif stored:
             cached = _read_if_short(cache, name, key_digest, typed.glance(stored, flushed_at, now_ms, False))
+        # The cache finds collections by the first half of the digest, which two keys may share.
         if cached is None or cached.collection.key != name:
             fingerprints.append(KeyFingerprint(key_digest, record))
         else:
             collection = cached.collection
+            # The fingerprint must not include expired fields, which the coordinator's copy leaves out.
             collection.expire(now_ms)
             fingerprints.append(
                 KeyFingerprint(
@@ -111,7 +114,9 @@ def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentFingerp
         remote, cached = sent.by_digest.get(record.digest), transaction.index.get(record.digest)
         if remote is None or cached is None or remote.kind != reference[1]:
             continue
+        # The keys' records must match too, because they hold the clear timestamp and the expiry.
         if remote.elements == cached.collection.fingerprint and _has_same(record, replicas, sent):
+            # This node has all the sender's changes up to its mark, so later deltas can start there.
             cached.note(sent.node, remote.incarnation, remote.mark, 0)
             copies.confirmed_collections.add(reference)
             del transaction.unconfirmed_collections[reference]
@@ -120,6 +125,7 @@ def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentFingerp
 def _is_of_new_key(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -> bool:
     """Whether a record is an element of a key that a quorum has no record of, and so cannot exist."""
     key_record = record.owner
+    # ``first`` is a record's version set before the run's changes, and is empty if it was absent.
     if key_record is None or key_record.first or record.first or not record.readable:
         return False
     return _has_same(key_record, replicas, sent)
@@ -130,4 +136,5 @@ def _has_same(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -
     remote = sent.by_digest.get(record.digest)
     if remote is None or not record.readable or not replicas.is_enough(record.digest, sent.node):
         return False
+    # ``base`` is the version set in this node's engine, without the changes of the run.
     return remote.record == versions.fingerprint(record.digest, record.base)

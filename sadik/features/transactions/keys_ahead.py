@@ -54,6 +54,7 @@ class KeysAhead:
 
     def stored(self) -> bytes | None:
         """Return the key's version set. A missing key gives ``b""``, and an unread key gives None."""
+        # The batch read has stopped after ``_taken`` keys, at its limit of bytes.
         if self._at >= self._taken or self._status[self._at] == _ERROR:
             return None
         start, stop, data = self._offset(self._at), self._offset(self._at + 1), self._data

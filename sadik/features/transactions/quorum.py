@@ -5,6 +5,9 @@ a run has read against R replicas (``ask``), and waits until W replicas have ack
 (``commit``). The requests for single records and those for whole collections are sent together, so they take
 one round trip.
 
+A record is *foreign* if this node is not one of its primaries. A ``CollectionRef`` is the tuple (key's
+digest, kind, clear timestamp). ``RemoteCopies`` keeps the responses for the next run of the same commands.
+
 This module is compiled (``quorum.pxd``).
 """
 
@@ -63,10 +66,13 @@ class BucketQuorums:
         targets = view.targets(bucket.properties.n, bucket.name)
         self.n, self.is_alone = targets.n, view.alone
         self.is_one_group = view.alone or targets.everywhere
+        # ``view.me`` is negative on a node that is not in the layout.
         self.holds_all = self.is_one_group and view.me >= 0
+        # All keys are in one partition, so any key, here the empty one, gives the replicas.
         if bucket.properties.together:
             replicas = targets.primaries[view.partition_of(digest_in_bucket(bucket, b""))].tolist()
             self.is_one_group, self.holds_all = True, view.me in replicas
+        # ``widened`` raises R by one for each node that is being refilled, whose response may lack data.
         self.quorum_sizes = routes.widened(quorum_sizes_of(bucket.properties, DEFAULT, targets.n), targets.n)
         self.replicas = collections.replicas(routes, bucket, self.quorum_sizes)
 
@@ -157,7 +163,10 @@ class QuorumReplication:
         return transaction
 
     def _prepare(self, transaction: Transaction, record: Record) -> None:
-        """If this node is not a primary of a record, let the fallback coordinator handle the record."""
+        """If this node is not a primary of a record, let the fallback coordinator handle the record.
+
+        That merges this node's hints into the record, and gives its writes the dots of the fallback's actor.
+        """
         if record.owner is not None:
             record.is_foreign = record.owner.is_foreign
         else:
@@ -211,6 +220,7 @@ class QuorumReplication:
         """Accept the sender's fingerprints as a response, if it has the same view and no hint is involved."""
         if self._hints.has_sets and self._hints.may_have_sets(b"".join(sent.by_digest)):
             return
+        # ``sent.layout`` is the sender's ``Routes.tag``, which is equal if both nodes have one takeover view.
         if sent.layout == self._batches.tag:
             fingerprints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
 
@@ -237,7 +247,9 @@ class QuorumReplication:
         """Start the quorum reads of a run's unconfirmed records and collections, in one frame per node."""
         pending, given = PendingReads(transaction, done), None if options is DEFAULT else options
         if is_update and self._batches.touched.is_recording:
-            # During a coordinator failover, record the updated keys, so that conflicts can be detected.
+            # A demoted coordinator may not know of its demotion yet. When it learns of it, it acknowledges
+            # only its updates of keys that no other primary has used meanwhile, so log these keys. The first
+            # 8 bytes of a digest identify the key, also for an element.
             asked = [*transaction.unconfirmed_records, *transaction.unconfirmed_collections.values()]
             self._batches.touched.note(b"".join([record.digest[:8] for record in asked]))
         self._peers.hold()
@@ -253,7 +265,9 @@ class QuorumReplication:
                     deadline_ns,
                     pending.take_collection,
                 )
-                # A failed comparison may have met a different key record, so later asks read the records too.
+                # The comparison of a collection also checks its key's record, which then needs no read of its
+                # own. But if the records differ, the comparison by parts takes over, and that confirms only
+                # the elements. So later rounds read the records too.
                 if transaction.copies.read_rounds == 1:
                     pending.records = _uncovered(pending.records, covered)
             if pending.records:
@@ -269,12 +283,17 @@ class QuorumReplication:
     ) -> None:
         """Put the responses for single records into ``RemoteCopies``, and repair the local replica."""
         batch, records, copies = pending_batch.batch, pending.records, pending.transaction.copies
+        # ``remote_sets`` has, by index, the version sets that this node may lack. A record with the routing
+        # END and no error was not read, because the batch exceeded the read limit. It stays unconfirmed, so
+        # the next run asks for it again.
         if not remote_sets and not batch.errors and not batch.has_place(columns.END):
             _note_confirmed(copies, records)
             pending.count()
             return
         pending.is_same = False
-        # A replica truncates its response at the read limit. A second request for fewer records may succeed.
+        # A replica truncates its response at the read limit, and the remaining records then fail. So if some
+        # replica has sent version sets and some records have succeeded, leave the failed ones unconfirmed.
+        # The next request has fewer records, and may succeed.
         asks_again = bool(pending_batch.remote_sets) and len(batch.errors) < batch.count
         asks_again &= self._batches.now_ns() < deadline_ns
         repairs = []
@@ -305,7 +324,10 @@ class QuorumReplication:
         done: Callable[[CommitOutcome], None],
         is_update: bool = False,
     ) -> Failures | None:
-        """Store and replicate a run's writes, followed by a write-back of what it has read, if needed."""
+        """Store and replicate a run's writes, followed by a write-back of what it has read, if needed.
+
+        The write-back (``write_back.py``) begins after the replication, and ``done`` waits for both.
+        """
         records, bucket = transaction.changes(), transaction.bucket
         given, on_replicated = None if options is DEFAULT else options, partial(_report_commit, done)
         # Taking or releasing a guard is not a result that later reads must see.
@@ -367,12 +389,15 @@ class PendingReads:
             self.is_same = False
         if isinstance(result, SadikError):
             copies.failed[reference] = result
+            # The read of the key's record may have been left to this comparison, and fails with it.
             if isinstance(result, Unavailable) and reference[0] not in copies.confirmed_records:
                 copies.failed[reference[0]] = result
         elif result is None:
+            # A replica knows a later clear timestamp. Reading the key's record again fetches it.
             copies.confirmed_records.discard(reference[0])
         else:
             copies.confirmed_collections.add(reference)
+            # Only the fast path, whose results are booleans, has compared the key's record as well.
             if (result is True or result is False) and reference[1] != CLOCKS:
                 copies.confirmed_records.add(reference[0])
             elif isinstance(result, LocalCopy):

@@ -55,11 +55,17 @@ class BucketRoutes:
         self.is_relayed: list[bool] = []
         if serving is not None:
             is_primary = (view.targets(bucket.properties.n, bucket.name).primaries == view.me).any(axis=1)
+            # ``serving.sites`` has the site that serves each partition, or is None if any site may. Site 0 is
+            # this node's own.
             self.is_elsewhere = (~is_primary | (serving.sites is not None and serving.sites != 0)).tolist()
             self.is_relayed = serving.is_relayed.tolist()
+        # A partition is the leading bits of a digest, of which ``_partition_of`` takes the first 16.
         self.shift = 16 - view.partition_bits
         self.nodes: dict[int, NodeId | None] = {}
         choice = scope.inputs
+        # The table of waits is computed only if something can make an update wait: a change of coordinators
+        # that not all nodes have confirmed (``earlier``), this node's own coming demotion, a node that is
+        # down but not demoted yet (``missing``), a broken link (``indirect``), or a site with stale replicas.
         may_wait = bool(
             scope.earlier or scope.holds_updates or choice.missing or scope.indirect or choice.lags
         )
@@ -83,6 +89,7 @@ class RouteCache:
         if need < _ANY_NODE or (need == _ANY_NODE and not self._batches.has_sites):
             return None
         cached, is_elsewhere = self._routes_of(bucket), False
+        # The list is empty in a cluster with one site.
         if cached.is_elsewhere:
             partition = _partition_of(cached, key)
             is_elsewhere = cached.is_elsewhere[partition]
@@ -92,8 +99,12 @@ class RouteCache:
                 and self._batches.quorums.failover_buckets
                 and not cached.properties.home
             ):
-                # Note the write here, because the other site treats the command as one from its own clients.
+                # A write that a fallback site serves must be reported, so that the bypassed replicas are
+                # marked as stale. Do that here, because the other site treats the command as one from its own
+                # clients.
                 self._batches.quorums.note_write(cached.name)
+            # Raise the need if this node cannot do the job: it cannot reach a quorum, or only another site
+            # may serve the key. Even a read of single records is then forwarded.
             if cached.is_relayed[partition]:
                 need = max(need, cached.single_need)
             elif is_elsewhere and not cached.is_cross_site:

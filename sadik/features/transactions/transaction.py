@@ -17,6 +17,10 @@ Deleting or overwriting the key *ends* the collection: it raises the key's ``cle
 elements up to that timestamp. A *backdated* write gets a timestamp before the present, so that it loses to a
 concurrent blind write that it has not seen.
 
+A ``Record`` has three version sets. ``base`` is what the engine held, ``first`` adds what other nodes have
+sent, and ``stored`` adds the transaction's changes. A record is *foreign* if this node is not one of its
+primaries. It then has hints at most, and no cached collection. ``Record.collection`` is a ``UsedElements``.
+
 This module is compiled (``transaction.pxd``). Over 600 lines, because a compiled class cannot be split.
 """
 
@@ -50,6 +54,7 @@ from sadik.storage.engine import NAME_BYTES_MAX
 _SEARCHED_MAX: Final = 256
 """A search for one live element gives up after this many candidates, and loads the whole collection."""
 _REMOVED_SINGLY_MAX: Final = 65_536
+"""``delete`` writes the key's tombstone for a larger collection, even if the step has read it."""
 _COMPARED_MAX: Final = 1024
 """A larger collection is not compared before its delete, because the other replicas would have to load it."""
 _SMALL_BYTES: Final = 256
@@ -83,7 +88,8 @@ class Transaction(RecordOwner):
         is_blind: The current command does not depend on what it reads.
         has_read: An earlier command of the current step has read, or the step has watched keys.
         is_dependent: The current command's writes may depend on what the step has read.
-        is_fragile: Any write to this node's data invalidates the run.
+        is_fragile: Any write to this node's data invalidates the run, because the run depends on records
+            that it has not opened. A delete of a collection, for example, must rank above all its elements.
         missing_locally: How many unconfirmed records and collections had no local data at all.
         on_key: Called with each key before its use. It may raise to reject the key.
         loaded: By digest, collections that were loaded for the current command. The cache may have evicted
@@ -152,6 +158,7 @@ class Transaction(RecordOwner):
         self._is_stored = self.bucket.stored
         # The changes that were applied to shared cached collections, which ``close`` reverts.
         self._applied_to_cache: dict[Record, kernel.CollectionIndex] = {}
+        # By a key's digest, whether the commit takes (True) or releases (False) its guard.
         self._guarded: dict[bytes, bool] = {}
 
     # Records.
@@ -168,6 +175,7 @@ class Transaction(RecordOwner):
             self.on_key(key)
         record = self._keys.get(key)
         if record is None:
+            # The prefetched version sets are usable only if the node has written nothing since the start.
             if self._ahead is not None and self._store.ticket_last is self._ticket and self._ahead.find(key):
                 name, key_digest, base = self._ahead.name(), self._ahead.digest(), self._ahead.stored()
             else:
@@ -184,6 +192,8 @@ class Transaction(RecordOwner):
         """The record of an element of a key. Raises ``Unread``."""
         record = self._element(key_record, kind, name)
         elements = key_record.collection
+        # An element needs no quorum read of its own if the whole collection gets one, or if this transaction
+        # has hidden all stored elements anyway.
         if not (record.is_current or elements.is_compared or elements.is_ended):
             self._note_unconfirmed(record)
         elif not (record.is_current or record.readable or elements.is_ended):
@@ -261,7 +271,11 @@ class Transaction(RecordOwner):
         return record
 
     def _note_unconfirmed(self, record: Record) -> None:
-        """Note that other replicas must confirm a record."""
+        """Note that other replicas must confirm a record.
+
+        ``is_current`` is set at once, so that the record is listed only once. The rest of the run may treat
+        it as confirmed, because the run is discarded if the quorum read brings anything newer.
+        """
         self._check_failed(record.digest)
         record.is_current = True
         self.unconfirmed_records.append(record)
@@ -282,6 +296,9 @@ class Transaction(RecordOwner):
         if self._timestamp < self._timestamp_limit and timestamp < self._timestamp_limit:
             self._timestamp = max(self._timestamp, timestamp) + 1
         else:
+            # The clock has not seen the timestamps of the branch above, and must not issue them again. Before
+            # a run's first one, it skips ``GAP`` timestamps. Otherwise another node's backdated update, which
+            # ranks just above what it has read, could overtake this run's SET.
             hybrid = self._store.hybrid
             if self._timestamp:
                 hybrid.advance(self._timestamp)
@@ -301,7 +318,11 @@ class Transaction(RecordOwner):
 
         A SET or HSET therefore wins over an update that has missed it, and of two concurrent steps one wins
         as a whole. A write that ends elements keeps its ``fresh`` timestamp, because it must be above all of
-        them.
+        them. So does a write on a single node, where nothing is concurrent, and a write of an unreadable
+        record, whose ``known`` says nothing about the versions that it must supersede.
+
+        Backdating needs a quorum read of the record (``is_current`` or ``is_compared``). Without one, the
+        write could rank below an acknowledged version that only other replicas have.
 
         Args:
             known: The greatest timestamp that the write must supersede.
@@ -313,28 +334,38 @@ class Transaction(RecordOwner):
         is_backdated = False
         if record.owner is None:
             elements = record.collection
+            # A write to the key of a collection ends its elements, including those of this transaction.
             if _kind_of(record) or (elements is not None and elements.records):
                 return fresh
             if self.is_dependent and record.is_current and not record.is_foreign:
+                # Elements may be stored without their head, and a delete must hide them too.
                 if deletes and self.store.may_have_elements(self.bucket, record.name):
                     return fresh
                 if record.cleared_at > known and _has_kinds(record.stored):
-                    # A counter or collection has expired.
+                    # A counter or collection has expired, which hides everything up to the expiry. The write
+                    # must rank above that time, and not only above the stored dots.
                     known = record.cleared_at
                 is_backdated = True
         else:
+            # Only hash fields have a blind write (HSET) that an update of an element must lose to.
             if self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
                 elements = record.owner.collection
                 is_backdated = record.is_current or elements.is_compared
+            # The kinds from ``_LIST`` on are lists and streams. Their elements each get a timestamp of their
+            # own, so a trim can remove the older ones with a single clear timestamp.
             if not is_backdated and (deletes or record.element_kind >= _LIST):
                 return fresh
         if is_backdated:
+            # Rank just above what was read. But stay above all that may have been purged here, because
+            # another replica's copy of it would hide the write. At or below the fence, a failed update of an
+            # earlier coordinator may have the same timestamp (``node/data/fence.py``).
             timestamp = min(fresh, max(known + 1, self.update_earliest()))
             return (
                 timestamp
                 if timestamp > self._store.backdating.fence
                 else self.fenced(record, known, timestamp, fresh)
             )
+        # The step's timestamp is replaced if it would not supersede this record's versions.
         if self._step_timestamp < known or (self._step_timestamp == known and not may_repeat):
             if fresh > self._timestamp_limit:
                 # A key whose timestamp is ahead of the clock must not drag the step's other keys along.
@@ -364,6 +395,7 @@ class Transaction(RecordOwner):
 
         These are the updates that race with blind writes. 0 means no backdating.
         """
+        # The kinds above ``_HASH`` are sorted sets, lists and streams, which have no such blind writes.
         if not self.needs_quorum or record.is_foreign or record.element_kind > _HASH:
             return 0
         return self._store.backdating.series_earliest(fresh, self.bucket.evicts)
@@ -412,6 +444,8 @@ class Transaction(RecordOwner):
         collection = elements.visible
         if collection is None or collection.kind != kind:
             collection = self._unmodified(key_record, elements, kind)
+            # Without a stored collection, start from an empty one. Either way, it lacks all changes that the
+            # transaction has made so far.
             elements.is_shared = collection is not None
             if collection is None:
                 collection = kernel.CollectionIndex(
@@ -436,7 +470,11 @@ class Transaction(RecordOwner):
     def _unmodified(
         self, key_record: Record, elements: UsedElements, kind: int
     ) -> kernel.CollectionIndex | None:
-        """The collection of a key before the transaction; None if it has ended, or was of another kind."""
+        """The collection of a key before the transaction; None if it has ended, or was of another kind.
+
+        It is also None for a foreign key whose copy has not been fetched yet. The run then continues with an
+        empty collection, and is repeated after the quorum read.
+        """
         first_kind, cleared_at = kind, key_record.cleared_at
         if key_record.changed:
             first = typed.glance(key_record.first, key_record.flushed_at, key_record.now_ms, False)
@@ -453,11 +491,14 @@ class Transaction(RecordOwner):
         if collection is not None and collection.count_expired(key_record.now_ms):
             key_record.dot_source.expire_fields(key_record.digest, collection, key_record.now_ms)
         is_whole = collection is not None and collection.is_whole
+        # A collection with an unreadable record is not whole. It is listed even on a single node, so that the
+        # command does not take the readable elements for all of them.
         if (self.needs_quorum or not is_whole) and not is_compared:
             reference = key_record.digest, kind, cleared_at
             self._check_failed(reference)
             self.unconfirmed_collections[reference] = key_record
             self.missing_locally += collection is None
+        # ``is_valid`` compares the collection with this first sight of it, before the run's own changes.
         if collection is not None and not elements.is_compared:
             elements.seen, elements.seen_fingerprint = collection, collection.fingerprint
         elements.is_compared = True
@@ -476,6 +517,7 @@ class Transaction(RecordOwner):
             return cached.collection
         if copy is None and self.loaded is not None:
             copy = self.loaded.get(key_record.digest)
+        # A copy ``is_outdated`` if it has failed to read an element that it had left on disk.
         if copy is not None and copy.kind == kind and copy.cleared_at == cleared_at and not copy.is_outdated:
             return copy
         collection = self.index.read_small(key_record.name, key_record.digest, kind, cleared_at)
@@ -486,13 +528,19 @@ class Transaction(RecordOwner):
         return collection
 
     def has_elements(self, key_record: Record) -> bool:
-        """Whether a collection has a live element. One is enough, so the rest need not be loaded."""
+        """Whether a collection has a live element. One is enough, so the rest need not be loaded.
+
+        The sources are tried from the cheapest to the most expensive: the collection if the run has it
+        already, the elements that the run has used, another node's report, a search of the engine, and a
+        load.
+        """
         elements = self._elements_of(key_record)
         if elements.visible is not None or elements.is_ended:
             return len(self._visible_collection(key_record)) > 0
         if elements.witness is not None and elements.witness.exists:
             return True
         for record in islice(reversed(elements.records), _SEARCHED_MAX):
+            # An unconfirmed element proves nothing, because other replicas may have removed it.
             if (record.is_current or record.changed) and record.readable and record.exists:
                 elements.witness = record
                 return True
@@ -551,6 +599,7 @@ class Transaction(RecordOwner):
             if len(collection) <= _REMOVED_SINGLY_MAX:
                 for name in collection.names():
                     self.element(key_record, collection.kind, name).delete()
+                # The head stays, and new elements must not inherit its TTL.
                 key_record.forget_expiry()
                 return
         self.learn_timestamps(key_record)
@@ -632,6 +681,8 @@ class Transaction(RecordOwner):
 
     def undo(self, mark: int, only: Collection[Record] | None = None) -> None:
         """Roll back the changes since a mark. With ``only``, other keys keep their changes."""
+        # Records are restored from the newest change to the oldest. The collections that commands see are
+        # corrected lazily: ``note_change`` has their next read apply the restored element.
         undone, remaining = list(zip(self.log[mark:], self._undo_log[mark:], strict=True)), []
         del self.log[mark:], self._undo_log[mark:]
         for record, earlier in reversed(undone):
@@ -645,9 +696,12 @@ class Transaction(RecordOwner):
             elif record.collection is not None:
                 elements = record.collection
                 elements.visible = None
+                # The elements stay ended only if an earlier change, which remains, has hidden them.
                 if elements.is_ended:
                     first = typed.look(record.first, record.flushed_at, record.now_ms)
                     elements.is_ended = record.readable and record.view.cleared_at > first.cleared_at
+                # The next read starts from the shared collection again. That still has the changes applied so
+                # far, which may include undone ones.
                 for element in elements.records:
                     if element in self._applied_to_cache:
                         elements.note_change(element)
@@ -680,17 +734,23 @@ class Transaction(RecordOwner):
             self._store.hybrid.advance(self._timestamp)
 
     def is_valid(self) -> bool:
-        """Whether all that the run has read is unchanged, so that its writes may be stored."""
+        """Whether all that the run has read is unchanged, so that its writes may be stored.
+
+        The caller must store the writes before it yields to the event loop.
+        """
         store = self._store
         try:
             current_sets = store.engine.get_many([record.digest for record in self._records])
         except CorruptRecord:
             return False
         store.check_losses()
+        # A new actor id means that the node has lost data. The run's dots could then cover values of the old
+        # actor that only other replicas still have. A new flush may hide what the run has read.
         if store.actor != self._first_actor or store.bucket(self._name).flushed_at != self._flushed_at:
             return False
+        # If a change of coordinators has raised the limit since the writes were backdated, they could lose to
+        # a failed update of an earlier coordinator. ``_earliest`` is 0 if nothing was backdated.
         if 0 < self._earliest < store.backdating.timestamp_min:
-            # The fence has moved since the writes were backdated.
             return False
         if self.is_fragile and store.ticket_last != self._ticket:
             return False
@@ -706,6 +766,7 @@ class Transaction(RecordOwner):
                 record.dot_source.actor == self._foreign_actor and record.dot_source.is_unchanged(record)
             ):
                 return False
+            # A value that has expired since the run began has changed without any write.
             if now_ms != self.now_ms and 0 <= versions.next_expiry(record.first, self.now_ms) <= now_ms:
                 return False
         return True
@@ -714,6 +775,7 @@ class Transaction(RecordOwner):
         """True if the key's collection and guard have not changed since the transaction read them."""
         if elements.seen is not None:
             cached = self.index.get(key_record.digest)
+            # Writes no longer update an evicted collection, so its fingerprint would prove nothing.
             if cached is None or cached.collection is not elements.seen:
                 return False
             if cached.collection.fingerprint != elements.seen_fingerprint:
@@ -754,6 +816,7 @@ class Transaction(RecordOwner):
 
 def _has_kinds(stored: bytes) -> bool:
     """Whether a version set has more than plain strings and deletes."""
+    # Totals, heads and the tombstones of expired values have a kind other than 0.
     return any(value.kind for value in versions.decode(stored)[1])
 
 

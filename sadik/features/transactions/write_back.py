@@ -24,7 +24,10 @@ from sadik.node.quorums.options import RequestOptions
 
 
 def records_to_write_back(transaction: Transaction) -> list[Record]:
-    """Return the stored records that a run has read but not changed; of a changed key, only tombstones."""
+    """Return the stored records that a run has read but not changed; of a changed key, only tombstones.
+
+    Flushed and expired records are left out, because each replica removes them without a tombstone.
+    """
     written = transaction.keys_written(0, len(transaction.log))
     return [
         record
@@ -52,9 +55,11 @@ def write_back(
     """
 
     def fail(failed: list[Record], error: SadikError) -> None:
+        # The command's own writes are stored already, so its error must not say that nothing was done.
         if has_written:
             text = "too few replicas have confirmed what the command has read; may have been applied"
             error = Unavailable(text, maybe_applied=True)
+        # A key that has failed in the commit keeps that error.
         failures.update(by_key(failed, error) | failures)
 
     def on_answered(batch: columns.Batch, runs: Sequence[int]) -> None:
@@ -73,7 +78,8 @@ def write_back(
         fail(records, error)
         done(failures)
         return
-    # Send the version sets to the replicas like any write, and wait for W acknowledgements.
+    # Send the version sets to the replicas like any write, and wait for W acknowledgements. PEER keeps the
+    # batch from being forwarded, and the ticket 0 says that there is no local write to sync.
     pending = PendingBatch(batch, [batch.count], on_answered, batches.now_ns(), deadline_ns, options)
     batches.route(pending, quorum.PEER)
     batches.ask(pending, 0)
