@@ -14,6 +14,9 @@ handler (the *slow path*).
 - *Ask*: ``quorum_tracker.py``, which describes the quorum protocol, sends each node its share, counts the
   replies, and answers the clients.
 
+The values of ``Batch.routing``, which ``has_place`` looks for, are HERE, OTHER (forward it), END (its status
+is final), ASKING (read the key from a quorum first) and FALLBACK.
+
 Some operations run in a *sub-batch*, and their results are copied back into the original batch:
 
 - An update needs the old value, so its key is first read from R replicas (``updates.py``).
@@ -98,7 +101,8 @@ class BatchCoordinator:
         view: The current layout and set of live nodes.
         routes: The coordinator of each partition in that view.
         layout_mark: ``Layout.mark`` of that view. A newer layout has a higher mark.
-        is_alone, tag, has_earlier: Copied from ``view`` and ``routes``, because every request reads them.
+        is_alone, tag, has_earlier: Copies of ``View.alone``, ``Routes.tag`` and ``Routes.has_earlier``,
+            because every request reads them.
         has_others, has_sites: Whether a batch may have to wait for other nodes, and for other sites.
         touched: The keys used since a takeover, with which a former coordinator detects conflicts.
         awake_until_ns: If the monotonic clock is past this time, the event loop has been blocked since its
@@ -202,6 +206,8 @@ class BatchCoordinator:
         self.routes, self.view = routes, routes.view
         self.layout_mark = self.view.layout.mark
         self.is_alone, self.tag, self.has_earlier = self.view.alone, routes.tag, routes.has_earlier
+        # Unreachable nodes may accept deletes of their own. A new increment must not be backdated below
+        # those, or they would hide it (``data/fence.py``).
         self._store.backdating.note_unreachable(self.view.up.count(False))
         self._has_replicas = len(self.view.nodes) > 1
         self.has_others, self.has_sites = not self.is_alone, len(self.view.site_names) > 1
@@ -210,7 +216,10 @@ class BatchCoordinator:
         self.quorums.on_routes(routes)
 
     def oldest_view(self) -> int:
-        """Return the number of the oldest view that routed a batch in flight, or else the current one."""
+        """Return the number of the oldest view that routed a batch in flight, or else the current one.
+
+        Rebalancing waits for this, because a batch from an earlier view may not write to the next replicas.
+        """
         return next(iter(self.quorums.in_flight.values()), self.view.number)
 
     def check_layout(self, node: NodeId, mark: int) -> None:
@@ -263,8 +272,11 @@ class BatchCoordinator:
         count, data, starts, lengths = batch.count, batch.data, batch.name_starts, batch.name_lengths
         buckets = self._store.buckets
         digest.name_digests(count, data, starts, lengths, batch.digests, buckets.hasher)
+        # Some buckets change the digests of their keys, for example so that keys with one hash tag share a
+        # partition.
         if placement_rules := buckets.placement_rules:
             digest.apply_tags(count, data, starts, lengths, batch.digests, placement_rules, buckets.hasher)
+        # This chains the operations on each address, so it needs the final digests.
         batch.link()
         pending = PendingBatch(
             batch,
@@ -298,9 +310,11 @@ class BatchCoordinator:
                     and not self.may_forward_contexts()
                 ):
                     context_routing.withhold_contexts(pending.batch)
+                # A former coordinator may still be updating these keys, and will ask for conflicts.
                 if pending.batch.writes and self.touched.is_recording:
                     self.touched.note_batch(pending.batch)
                 ticket = self._apply(pending, source)
+            # This also delivers the results of a batch that was not admitted.
             self.ask(pending, ticket)
             # Sub-batches run last, because they may finish at once and append to the results of ``_apply``.
             if route_flags & _HAS_FALLBACKS and pending.batch.has_place(columns.FALLBACK):
@@ -338,12 +352,15 @@ class BatchCoordinator:
         finally:
             cold_reads.defers = False
         pending.stored = stored
+        # The engine reads a limited number of bytes at once, so it may have skipped the last operations.
         if stored.taken < batch.count:
             refusals.leave_to_slow_path(batch, stored.taken)
         return True
 
     def _read_warm(self, pending: PendingBatch, cold: ColdRead, is_forwarded: bool) -> ReadBatch:
         """Give AGAIN to operations that would block on the disk, and read the version sets of the rest."""
+        # Start loading the records now, all together, so that they are on their way when the operations are
+        # retried. A client's single cold record is left to its retry, which fetches it.
         if (is_forwarded or len(cold.digests) > 1) and not self._store.cold_reads.is_saturated:
             self._store.cold_reads.fetch(cold)
         digests = refusals.leave_cold(pending.batch, pending.stops, cold.digests, is_forwarded)
@@ -361,13 +378,15 @@ class BatchCoordinator:
             if span.bucket.is_strong:
                 self.protocol.route(pending, span, source, self.view)
                 continue
+            # Identity is enough for the comparison, because a change of a bucket replaces its properties.
             last_plan = self._last_plan
             if last_plan is not None and last_plan[0] is span.bucket.properties and options is None:
                 table, r, w, pr, pw, next_w, next_pw = last_plan[1]
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._plan_of(span.bucket, options)
             # A replica selection policy, or a put that follows its get, needs its own table for some
-            # operations.
+            # operations. The latter matters only if some nodes are not replicas, because a replica
+            # coordinates its own puts.
             follows_gets = span.writes and has_contexts and 0 < table.n < table.nodes
             if (selector is not None or follows_gets) and source == _CLIENT and not pending.are_updates:
                 ranges = (
@@ -390,6 +409,7 @@ class BatchCoordinator:
                 and options is None
                 and pending.batch.has_place(_OTHER)
             ):
+                # ``request_extra_ms`` is positive if some link has a long round trip.
                 is_hop_slow = has_contexts and not self.has_sites and self._peers.limits.request_extra_ms > 0
                 direct_reads.choose(
                     pending,
@@ -402,6 +422,8 @@ class BatchCoordinator:
             route_flags |= routed
         pending.is_cross_site |= route_flags & _CROSS_SITE != 0
         if route_flags & _HAS_UPDATES:
+            # If the coordinators change while these updates are in flight, ``takeover/conflicts.py`` finds
+            # the batch by this field.
             pending.routes = self.routes
         if route_flags & _REFUSED:
             refused = refusals.set_refusal_errors(
@@ -414,6 +436,8 @@ class BatchCoordinator:
         """Compute a bucket's routing table and quorum sizes, and cache them for the next batch."""
         properties = bucket.properties
         targets = self.view.targets(properties.n, bucket.name)
+        # R grows while replicas are copying lost data back. ``targets.also`` has the replicas after a
+        # rebalancing, of which a write needs a second quorum.
         sizes = self.routes.widened(quorum_sizes_of(properties, options, targets.n), targets.n)
         next_sizes = quorum_sizes_of(properties, options, (targets.also or targets).n)
         plan = (self.routes.table(bucket), *sizes, next_sizes.w, next_sizes.pw)
@@ -429,6 +453,8 @@ class BatchCoordinator:
             return 0
         try:
             # With other replicas, an operation that depends on the old value runs only after its quorum read.
+            # The third argument makes the kernel skip such operations and mark them as ASKING. The fourth
+            # tells it that the read has happened, so that it runs them, and backdates the updates.
             has_asked = self._has_replicas and source == _ASKED
             ticket = self._store.apply(
                 pending.batch, pending.stored, self._has_replicas and not has_asked, has_asked
@@ -443,6 +469,7 @@ class BatchCoordinator:
         """Fail the writes that the local engine has refused. Another replica may retry those of clients."""
         failed = refusals.fail_writes(pending.batch, error)
         self.health.check()
+        # For a forwarded write, its sender chooses the other replica when it gets the error.
         if source != _PEER:
             refusals.retry_elsewhere(pending.batch, failed, self.routes, self.node)
 
@@ -476,8 +503,10 @@ class BatchCoordinator:
         """Route misrouted operations again, as one sub-batch, so that those on one key keep their order."""
         misrouted, self.quorums.misrouted = self.quorums.misrouted, []
         for pending, index in misrouted:
+            # The entry has kept its batch in flight. From here on the sub-batch does.
             pending.outstanding -= 1
             if now_ns >= pending.deadline_ns:
+                # The operations keep their ``Misrouted`` errors.
                 self.quorums.decide(pending, pending.tally.finish(index))
                 continue
             for i in np.frombuffer(index, np.int32).tolist():
@@ -499,6 +528,7 @@ class BatchCoordinator:
             batch, [batch.count], done, monotonic_ns(self._store.clock), pending.deadline_ns, pending.options
         )
         sub_batch.is_sub_batch = True
+        # The parent stays in flight until ``done`` has run, which takes this back in ``take_answers``.
         pending.outstanding += 1
         return sub_batch
 

@@ -57,6 +57,7 @@ class ContextOperations:
         span = batch.spans[0]
         bucket = span.bucket if index < span.stop else self._store.buckets.of(name)
         if stored and bucket.lww:
+            # A merge of several replicas' version sets may have siblings, which this bucket never shows.
             stored = versions.keep_newest(stored)
         try:
             if batch.kinds[index] == _CONTEXT_GET:
@@ -89,11 +90,13 @@ class ContextOperations:
     def _put(self, bucket: Bucket, record: Record, payload: bytes, ttl_ms: int) -> tuple[bytes, bytes]:
         """Apply a put to a record within the limits, and return the new context and version set."""
         context, value, metadata = contexts.decode_put(payload)
+        # A full node still accepts deletes.
         if value is not None and self._store.memory.is_full:
             raise self._store.memory.error()
         expires_at_ms = -1 if ttl_ms < 0 else record.now_ms + ttl_ms
         answer = self._contexts.write(record, context, value, metadata, expires_at_ms)
         siblings_max = min(self._siblings_max, bucket.properties.siblings_max)
+        # The kernel has enforced the hard limit on siblings, so the usual put needs no further check.
         if siblings_max < _SIBLINGS_MAX or len(record.stored) > self._set_bytes_max:
             check_version_set(record.stored, self._set_bytes_max, siblings_max)
         return answer or b"", versions.keep_newest(record.stored) if bucket.lww else record.stored

@@ -60,7 +60,8 @@ def route_puts_after_gets(pending: PendingBatch, span: BatchSpan, routes: Routes
 def withhold_contexts(batch: columns.Batch) -> None:
     """Avoid forwarding operations with a context to peers whose version is too old for them.
 
-    The first such operation, and all operations after it, get the status AGAIN.
+    The first such operation gets the status AGAIN. So do all operations after it, which would otherwise
+    overtake it.
     """
     for index in range(batch.count):
         if batch.kinds[index] & columns.CONTEXTS and batch.routing[index] == columns.OTHER:

@@ -51,7 +51,8 @@ class Contexts:
         if self._batches.is_alone or bucket.is_strong:
             return seal_context(entries, digest, self._key, None, flushed_at)
         # Include the purge cutoff. Without it, a client session that has seen a tombstone would consider
-        # later reads stale once that tombstone is purged.
+        # later reads stale once that tombstone is purged. The cutoff is a whole millisecond, so subtracting 1
+        # sets all bits of the logical counter, by which ``is_flush`` tells it from a flush timestamp.
         purged = self._purges.key_cutoff(bucket, name, digest, entries)
         return seal_context(entries, digest, self._key, self._hint, max(flushed_at, purged - 1))
 
@@ -72,15 +73,18 @@ class Contexts:
             and conversion.has_spare
             and flushed_at < conversion.stamp <= bucket.flushed_at
         ):
-            # An older Sadik version converted the bucket by rewriting its values with new dots, so this
-            # context would supersede none of them.
+            # An older Sadik version (``has_spare``) converted the bucket by flushing it, and rewriting its
+            # values with new dots. The bucket's flush timestamp shows that flush, but the context's does
+            # not. So the context is older, and would supersede none of the values.
             raise InvalidContext(
                 "stale context: it predates the conversion of the bucket; read the key again"
             )
+        # A purge cutoff hides no values, so it must not be adopted as a flush.
         if flushed_at > record.flushed_at and is_flush(flushed_at):
             record.flushed_at = flushed_at
-        # A context that is ahead of this replica may come from an unreachable member. The mark keeps the
-        # write's tombstone from being purged without that member (``data/census.py``).
+        # A context that is ahead of this replica may cover a value that only an absent member has. The mark
+        # keeps the write's tombstone from being purged without that member (``data/census.py``), whose value
+        # would otherwise reappear.
         if not bucket.is_strong and entries != (local := versions.context(record.stored)):
             local_clock = dict(local)
             if [
@@ -104,11 +108,13 @@ class Contexts:
             # Counters and collections have no siblings, so a later write replaces them entirely.
             covers = None
         elif context and record.readable and not record.changed and covers == record.context():
+            # The client has seen everything. Replacing all values gives the same result without a merge.
             covers = None
         if value is None:
             record.delete(covers)
         else:
             require_values(record)
             record.put(value, expires_at_ms, metadata, covers)
+        # A put leaves one value of its own, and a delete none. Any further value is a sibling.
         has_siblings = covers is not None and len(record.siblings()) > (value is not None)
         return None if has_siblings else self.encode(record)

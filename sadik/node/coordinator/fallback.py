@@ -85,16 +85,20 @@ class FallbackCoordinator(DotSource):
             leave_to_slow_path(batch, stored.taken)
         # The writes get timestamps from ``first`` on. One above ``limit`` is too far ahead of the wall clock.
         first, limit, now_ms = self._store.hybrid.begin(batch.count)
+        # ``DotSource.horizon`` is a copy of the store's, so it is refreshed before each use.
         self.horizon, run = self._store.horizon, partial(self._store.run_context, self, batch, now_ms)
         timestamp_last = replica.apply(
             batch, stored, self.actor, first, limit, now_ms, asks=True, run_context=run
         )
-        # The kernel has marked the operations that need a quorum read first as ASKING.
+        # With ``asks``, the kernel has skipped the operations that need a quorum read first, and marked them
+        # as ASKING. At a fallback only a handler does that read, so they get the status AGAIN.
         for i in range(batch.count) if columns.ASKING in batch.routing else ():
             if batch.routing[i] == columns.ASKING:
                 end(batch, i, None)
         if not timestamp_last:
             return 0
+        # A greater timestamp continues a key that a wrong clock has written. This node's clock must not
+        # follow it.
         if timestamp_last <= limit:
             self._store.hybrid.advance(timestamp_last)
         ticket, previous_write = 0, memoryview(batch.previous).cast("i")
@@ -129,7 +133,11 @@ class FallbackCoordinator(DotSource):
             record.begin_with(merged)
 
     def is_unchanged(self, record: Record) -> bool:
-        """Return True if the record's hints have gained nothing since ``adopt`` (``DotSource``)."""
+        """Return True if the record's hints have gained nothing since ``adopt`` (``DotSource``).
+
+        ``record.first`` is the version set that the transaction started from. Hints that were delivered since
+        then are no change, because they bring nothing that it has missed.
+        """
         return self._with_hints(record) in (b"", record.first)
 
     def _with_hints(self, record: Record) -> bytes:
@@ -194,6 +202,8 @@ class FallbackCoordinator(DotSource):
     async def copy_into_hints(self, digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:
         """Durably replace key-only hints by whole version sets, before this node drops those keys.
 
+        A key-only hint is delivered by reading the local replica, so it would be void once the key is gone.
+
         Args:
             digests: The concatenated digests of the keys that will be dropped.
             items: Returns the version sets of some keys, given their indices in ``digests``.
@@ -216,7 +226,11 @@ class FallbackCoordinator(DotSource):
     def _store_hint(
         self, view: View, digest: bytes, name: bytes, version_set: bytes, targets: Targets
     ) -> int:
-        """Store a version set as a hint for each primary that this node replaces, or else for the first."""
+        """Store a version set as a hint for each primary that this node replaces, or else for the first.
+
+        The second case is a coordinator that is not the fallback of any primary in this view. It must still
+        keep the write, and the hint takes it to a primary later.
+        """
         partition = view.partition_of(digest)
         primaries, contacted = (
             targets.primaries[partition].tolist(),
@@ -268,7 +282,8 @@ class MissedWrites:
                 )
         except (LimitReached, StorageError) as error:
             # Losing the hint is safe. Either other replicas have acknowledged the write, or its client learns
-            # that the outcome is unknown. Anti-entropy finds the replicas that lack it.
+            # that the outcome is unknown. A rise of ``given_up`` starts anti-entropy, which finds the
+            # replicas that lack the write.
             count = len(index) // 4
             self._hints.given_up += count
             self._lost.value += count

@@ -10,7 +10,8 @@ wait for a batch that needs another site.
 
 Two kinds of messages are not executed. One whose sender has a newer layout fails as ``Misrouted``. One that
 may predate a pause of this process is *stale*, and returns with the status AGAIN (``resume_guard.py``). In
-both cases the sender retries.
+both cases the sender retries. A *pause* here is a stall of the whole process, and not of a bucket. It is
+possible only if the clock has passed ``awake_until_ns``, which each tick moves ahead.
 
 This module is compiled (``forwards.pxd``).
 """
@@ -118,6 +119,8 @@ class ForwardService:
                 # A reply needs the number of operations, which is unknown. So the sender will time out.
                 log.warning("node %s forwarded a malformed packet: %s", messages[0][0], error)
             return
+        # A batch has one deadline. The longest is used, so that a message near its deadline does not fail the
+        # others. Each sender still enforces its own.
         timeout_ms, is_same_layout = 0, True
         for number in range(len(messages)):
             timeout_ms = max(timeout_ms, timeouts_ms[number])
@@ -134,10 +137,12 @@ class ForwardService:
         now_ns = monotonic_ns(self._clock)
         done = partial(self._reply, messages, stops)
         pending = PendingBatch(batch, stops, done, now_ns, now_ns + timeout_ms * 1_000_000)
+        # Only FORWARD messages wait for each other. This must precede the run, which may reply at once.
         if quorums:
             pending.options = unpack_quorums(quorums)
         else:
             self._awaited[batch] = len(messages)
+        # In the first and last case all operations have ended, so ``ask`` sends nothing and only replies.
         if is_stale:
             leave_to_slow_path(batch, 0)
             batches.ask(pending, 0)

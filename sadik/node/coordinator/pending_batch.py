@@ -53,9 +53,11 @@ class PendingBatch:
         started_ns, deadline_ns: Monotonic times.
         is_counted: The batch has been recorded in the latency and outcome metrics.
         options: The quorums and timeout of the request. None uses the buckets' properties.
-        stored: The local version sets before the batch. None until they are read, and again once a batch that
-            only writes has been sent.
-        applied_at: The timestamp at which the local replica applied the batch; 0 if it takes no part.
+        stored: The local version sets before the batch, one per operation (``before``). None until they are
+            read. If the batch only writes, it is reset to None after sending, because only reads need it.
+        applied_at: The wall time, as a timestamp, at which the local replica ran the batch or its direct
+            reads began. Read repair uses it to tell earlier writes from later ones. It is 0 otherwise, as for
+            the quorum read of an update.
         is_fallback: This node is not a primary of the keys, so it stores the writes as hints.
         is_cross_site: Some quorum needs a replica in another site.
         is_sub_batch: This is a sub-batch. Its results are copied into its parent, and only the parent retries
@@ -74,9 +76,12 @@ class PendingBatch:
         remote_sets: By node and index of a read, that node's version set if it differs from the local one, or
             None if the node cannot read it. Read repair uses this.
         answered: (node, packed indices) of the primaries that have replied to reads, in order of arrival.
+            Read repair sends only to these.
         reasons: (node, reason) for each node that failed, for the client's error message.
         are_updates: All operations belong to updates, whatever their kinds, and are routed as such.
-        routes: The routes under which this node coordinates the batch's updates; None if it has none.
+        routes: The routes under which this node coordinates the batch's updates. After a change of
+            coordinators, ``takeover/conflicts.py`` waits for such batches, and then resets this. None if the
+            batch has no updates.
         held_runs: Decided runs whose replies are withheld, because this node was demoted and must first check
             for conflicts. None if replies are sent at once.
     """
@@ -123,10 +128,13 @@ class PendingBatch:
         """Return the local version set at an operation's address, as it was before the batch.
 
         Replicas compare their version sets with this one. It is ``b""`` if it is absent or unreadable.
+
+        For a direct read, it is the first replica's version set.
         """
         if self.fetched and index in self.fetched:
             return self.fetched[index]
         stored = self.stored
+        # The engine reads a limited number of bytes at once, so ``stored`` covers only ``taken`` operations.
         if stored is None or index >= stored.taken or stored.status[index] != STORED:
             return b""
         offsets = memoryview(stored.offsets).cast("q")

@@ -41,7 +41,8 @@ class PolicySelector:
         hedge_forwarded_reads: Hedges a forwarded read, by coordinating it on this node.
         send_deferred_reads: Hedges a batch's reads, by sending them to its spare replicas.
     Attributes:
-        hedges: By request number, the monotonic time of each hedge whose delay differs from the default.
+        hedges: By request number, the monotonic time of each hedge whose delay differs from the default. The
+            tick skips the forwarded reads that are listed here.
     """
 
     def __init__(
@@ -98,6 +99,7 @@ class PolicySelector:
             counts = Counter(request.node for request in self._requests.values())
             me = view.nodes[view.me] if view.me >= 0 else None
             outstanding = {node: counts[node] for node in compress(view.nodes, view.up) if node != me}
+            # Remove duplicates. A failed call returns None, which selects the default order.
             self._ranking = tuple(
                 dict.fromkeys(self._guard.call("rank", outstanding, valid=_is_ranking) or ())
             )
@@ -176,6 +178,7 @@ class PolicySelector:
         self._set_timer(min(self.hedges.values(), default=_NEVER_NS))
 
     def _has_all_primaries(self, request: ReplicaRequest) -> bool:
+        """Return True if all primaries of the request's keys are up."""
         view, pending = self._routes().view, request.pending
         for i in () if all(view.up) else memoryview(request.index).cast("i"):
             bucket = pending.bucket(i)

@@ -19,7 +19,8 @@ share's ``index`` lists them as packed int32, so ``len(index) // 4`` is their nu
 | DISK | none | is this node, whose write awaits an fsync | |
 
 Spare replicas are queried only if the near primaries are too few, or do not reply in time. Writes to another
-site may travel through a relay (``relays.py``).
+site may travel through a relay, as SPREAD (``relays.py``). A request with its own quorums is forwarded as
+FORWARD_QUORUMS.
 
 States. An operation is *decided* once it has its quorum, or can no longer reach it. A *run* is the
 consecutive operations of one client.
@@ -231,6 +232,7 @@ class QuorumTracker:
             ticket: The engine's ticket for the local write; 0 if nothing was stored.
         """
         sync = self._hint_sync if pending.is_fallback else self._sync
+        # If the local write still awaits its fsync, it does not count yet, and becomes a DISK share.
         shares = pending.tally.ask(ticket > 0 and sync.is_awaited and sync.pending(ticket))
         if shares:
             self._send(pending, self._nodes, shares, ticket)
@@ -241,6 +243,7 @@ class QuorumTracker:
         self.in_flight[pending] = self._view_number
         batch = pending.batch
         if batch.writes == batch.count:
+            # Only the replies to reads are compared with the old version sets, so their memory can go.
             pending.stored = None
         stored_bytes = 0 if pending.stored is None else len(pending.stored.data)
         # A rough estimate, with 160 bytes per operation for the batch's columns.
@@ -264,6 +267,8 @@ class QuorumTracker:
             if self.failover_buckets:
                 for span in pending.batch.spans:
                     self.note_write(span.bucket.name)
+        # ``replaced`` is the primary for which a fallback stands in, or -1. ``sets`` is not a list of version
+        # sets, but a bit mask of the quorums in which the reply counts.
         for position, (share_kind, number, replaced, sets, index) in enumerate(shares):
             if share_kind == _MISSING:
                 self._missed.store_hints(pending, nodes[number], index)
@@ -272,13 +277,14 @@ class QuorumTracker:
                 has_spares = True
                 continue
             if share_kind == _FORWARD and number == len(nodes):
-                # The bucket's own protocol runs these operations. If it answers synchronously, that must not
-                # release the batch.
+                # This number is no node, but stands for the protocol of a strongly consistent bucket. If that
+                # answers synchronously, it must not release the batch.
                 pending.outstanding += 1
                 self._run_protocol(pending, index)
                 pending.outstanding -= 1
                 continue
             if share_kind == _FORWARD and peers.is_silent(nodes[number]):
+                # Once a write is sent to a node that hangs, it cannot be retried elsewhere.
                 self.unanswered.leave_to_handlers(pending, index)
                 continue
             request = peers.next_request()
@@ -291,7 +297,8 @@ class QuorumTracker:
                 sync.wait(ticket, partial(self._on_disk, request))
                 continue
             node, owner = nodes[number], None if replaced < 0 else nodes[replaced]
-            # If all nodes hold all keys, consecutive shares are equal, and their payload is encoded once.
+            # If all nodes hold all keys, consecutive shares are equal, and their payload is encoded once. A
+            # payload for a fallback is not shared, because a hint names its primary.
             if share_kind != last_kind or index != last_index or owner is not None:
                 payload = encode_share(
                     pending, share_kind, index, owner, monotonic_ns(self._clock), self._layout
@@ -326,6 +333,7 @@ class QuorumTracker:
         """Hold back the reads for spare replicas for as long as the near replicas usually take to reply."""
         near = [nodes[number] for kind, number, *_ in shares if kind == quorum.READ]
         timeout_ns = max(map(self.near_hedge.timeout_ns, near), default=0)
+        # A share is (kind, node, replaced primary or -1, quorum mask, indices).
         deferred = [(quorum.READ, *share[1:]) for share in shares if share[0] == quorum.SPARE]
         if self.selector is not None:
             has_fallback = max([owner for _, _, owner, _, _ in deferred]) >= 0
@@ -396,10 +404,12 @@ class QuorumTracker:
                 len(payload),
             )
             payload = bytes((replica.INVALID,)) * count
+        # The statuses above KNOWN are rejections.
         is_stored = np.frombuffer(payload, np.uint8) <= replica.KNOWN
         if not is_stored.all():
             pending.reasons.append(refusals.refusal_reason(node, max(payload), self._health))
             rejected = np.frombuffer(request.index, np.int32)[~is_stored].tobytes()
+            # If a fallback has rejected them, the hints are for the primary that it replaces.
             self._missed.store_hints(pending, request.owner or node, rejected)
         return is_stored.tobytes()
 
@@ -412,12 +422,14 @@ class QuorumTracker:
             if pending.deferred is not None:
                 self.near_hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
             is_counted = None
+            # For a direct read (``fetched``), an empty reply must be recorded too: the key is absent there.
             if (payload := frame.payload) or pending.fetched is not None:
                 # Account for the reply's version sets. They may be much larger than the local ones, and stay
                 # in memory until the batch ends.
                 pending.size += len(payload)
                 self.bytes_held += len(payload)
                 is_counted = self.differences.merge_reply(request, payload, self.in_flight)
+            # Read repair skips fallbacks, which would store the repair as their own data.
             if request.owner is None:
                 pending.answered.append((node, request.index))
             self.settle(request, is_counted)
@@ -435,6 +447,7 @@ class QuorumTracker:
 
     def take_answers(self, pending: PendingBatch, node: NodeId, index: bytes, payload: bytes) -> None:
         """Copy the results from the operations' coordinator into the batch, and mark them as decided."""
+        # A read that was hedged meanwhile is decided already, and must not be overwritten.
         wanted = pending.tally.undecided(index)
         if failures := packets.take_answers(pending.batch, index, payload, wanted):
             index = self._take_failures(pending, node, index, wanted, failures)
@@ -447,7 +460,7 @@ class QuorumTracker:
         """Copy a coordinator's errors into the batch, and return the packed indices that are now decided.
 
         Operations that were rejected because of a layout change stay undecided, and are retried at the next
-        tick.
+        tick. A sub-batch passes that error on to its parent instead, which retries them.
         """
         misrouted = refusals.set_forwarded_errors(pending.batch, index, wanted, failures, node)
         if node != self._node:
@@ -468,6 +481,7 @@ class QuorumTracker:
         pending = request.pending
         pending.outstanding -= 1
         runs = pending.tally.settle(request.index, request.sets, is_counted)
+        # A near replica has failed, so there is no point in waiting for the hedge delay.
         if is_counted is not None and pending.deferred is not None and 0 in is_counted:
             self.send_deferred_reads(pending)
         self.decide(pending, runs)
@@ -478,6 +492,7 @@ class QuorumTracker:
         """Answer newly decided runs. If nothing is outstanding, release the batch and start read repair."""
         if runs:
             self._answer(pending, runs)
+        # The batch is not in ``in_flight`` if it was released before, or if ``ask`` is still sending it.
         if self._expects_replies(pending) or self.in_flight.pop(pending, None) is None:
             return
         self.bytes_held -= pending.size
@@ -496,6 +511,7 @@ class QuorumTracker:
             self.differences.answer_direct(pending, runs)
         if missed:
             refusals.set_quorum_errors(pending, self.view, runs)
+        # Some replica had newer data. If a collection must be recreated first, the runs return here later.
         if (
             pending.merged
             and not pending.is_internal

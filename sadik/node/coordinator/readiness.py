@@ -42,8 +42,9 @@ class Readiness:
             return False
         if self.serves(BucketProperties()):
             return True
-        # A local quorum may be reachable without any link. So a starting node counts as unfit, and not ready,
-        # until it has heard from the other sites.
+        # Only a ``local`` quorum is left, which exists only with several sites (``Routes.site``). It may be
+        # reachable without any link, while another site has taken over this one's keys. So a starting node
+        # counts as unfit, and not ready, until it has heard from the other sites.
         site = self._batches.routes.site
         if site is None or self._batches.node in site.inputs.unfit:
             return False
@@ -56,7 +57,7 @@ class Readiness:
     def serves(self, properties: BucketProperties) -> bool:
         """Return True if enough replicas or fallbacks are up for every key, given a bucket's properties."""
         targets = self._batches.view.targets(properties.n)
-        # Check both R and W, and during rebalancing also the next replicas (``targets.also``).
+        # Check both R and W (``[:2]``), and during rebalancing also the next replicas (``targets.also``).
         return targets.n > 0 and not any(
             site_quorums.lacks_quorum(replicas, need).any()
             for replicas in filter(None, (targets, targets.also))
@@ -64,6 +65,9 @@ class Readiness:
         )
 
     def was_ready(self) -> bool:
-        """Return True if the quorums have ever been reachable. From then on, a missed quorum is an error."""
+        """Return True if the quorums have ever been reachable. From then on, a missed quorum is an error.
+
+        Until then, the APIs tell clients that the node is still starting.
+        """
         self._was_ready = self._was_ready or self._has_quorums()
         return self._was_ready

@@ -5,7 +5,7 @@ executing it. Its caller then retries it on the slow path, normally in a command
 
 The module also builds the errors for missed quorums, and encodes errors for replies to forwarded operations.
 
-All helpers change a batch's columns (``kernels/reference/batch.py``) in place. ``routing`` says kind
+All helpers change a batch's columns (``kernels/reference/batch.py``) in place. ``routing`` says which node
 coordinates an operation, and END there makes its ``status`` final. ``previous`` and ``latest`` link it to the
 preceding and the last write of its address. A *run* is the consecutive operations of one client or forwarding
 node.
@@ -113,7 +113,8 @@ def leave_to_slow_path(batch: columns.Batch, first: int) -> None:
     batch.status[first:] = bytes((columns.AGAIN,)) * count
     previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
     for index in range(first):
-        # ``Batch.latest`` must point to a write that stays in the batch.
+        # ``Batch.latest`` must point to a write that stays in the batch. Otherwise ``reads/merged_reads.py``
+        # would look at a write that never ran, and let a read see the writes that follow it.
         while latest[index] >= first:
             latest[index] = previous_write[latest[index]]
 
@@ -125,8 +126,10 @@ def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_for
     operations of many clients. If it has no writes, only its operations on cold keys are left.
 
     Returns:
-        The batch's digests, with zeros in place of the cold ones.
+        The batch's digests, with zeros in place of the cold ones, so that reading them cannot block.
     """
+    # Compare only the part of the digest that a key shares with its elements, so that the operations of one
+    # command on a collection stay together.
     keys = {digest[:KEY_DIGEST_BYTES] for digest in cold}
     digests = [batch.digest(index) for index in range(batch.count)]
     is_cold = [digest[:KEY_DIGEST_BYTES] in keys for digest in digests]
@@ -155,6 +158,8 @@ def leave_slow_path_buckets(batch: columns.Batch, is_from_clients: bool) -> None
     """
     for span in batch.spans:
         is_resolved = is_from_clients and span.bucket.properties.resolver
+        # The two kinds with a context have the highest numbers, so this leaves the span unless all its
+        # operations have one. Those return the siblings to their client, and need no resolver.
         if is_resolved and not min(batch.kinds[span.first : span.stop]) & columns.CONTEXTS:
             batch.routing[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
@@ -178,6 +183,7 @@ def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
         and not is_delete(batch, index)
         for index in range(batch.count)
     )
+    # The engine stores all writes of a batch or none. What it has refused must not be sent to replicas.
     batch.drop_sets()
     previous_write = memoryview(batch.previous).cast("i")
     for index in range(batch.count):
@@ -231,6 +237,9 @@ def set_refusal_errors(
                 continue
             refused += 1
             write = bool(batch.kinds[index] & columns.WRITES)
+            # The kernel gives no reason, so it is inferred. The first candidate is a lack of replicas: the
+            # current ones, and for a write also the next ones. If there are enough, this node was asked to
+            # coordinate and does not, either because it is degraded, or because the sender routes otherwise.
             shortages = (
                 _quorum_shortage(*side, partition, view, write=write) for side in replicas[: 1 + write]
             )
@@ -266,17 +275,18 @@ def _quorum_shortage(
         need = targets.n // 2 + 1 if local is None else int(local.needs[partition])
     elif need == quorum.EACH and (short := _shortage_of_site(primaries, asked, view)) is not None:
         return short
+    # ``each`` is a negative number, and has been checked above.
     need = max(need, 1)
     live = sum(number != NO_NODE for number in asked)
     live_primaries = sum(
-        number == fallback != NO_NODE for number, fallback in zip(primaries, asked, strict=True)
+        primary == contacted != NO_NODE for primary, contacted in zip(primaries, asked, strict=True)
     )
     if live and live >= need and live_primaries >= need_primary:
         return None
     reasons = tuple(
-        (str(view.nodes[number]), "down")
-        for number, fallback in zip(primaries, asked, strict=True)
-        if number not in (NO_NODE, fallback)
+        (str(view.nodes[primary]), "down")
+        for primary, contacted in zip(primaries, asked, strict=True)
+        if primary not in (NO_NODE, contacted)
     )
     kind = "replicas"
     if live >= need and live_primaries < need_primary:
@@ -305,6 +315,8 @@ def _shortage_of_site(primaries: list[int], asked: list[int], view: View) -> Quo
 def retry_elsewhere(batch: columns.Batch, index: bytes | Sequence[int], routes: Routes, node: NodeId) -> None:
     """Give AGAIN to the operations that ``node`` refused to coordinate, if another replica can do so.
 
+    Only errors that certainly had no effect qualify (``is_refusal``). Any other write could apply twice.
+
     Args:
         index: The indices of the operations that ``node`` was to coordinate, as a list or as packed int32.
     """
@@ -331,6 +343,8 @@ def retry_elsewhere(batch: columns.Batch, index: bytes | Sequence[int], routes: 
                 number = int(coordinators[view.partition_of(batch.digest(i))])
                 if number != NO_NODE and view.nodes[number] != node:
                     batch.status[i] = columns.AGAIN
+                    # An embedded node has no handlers to retry with, so its gets and puts keep the error to
+                    # report.
                     if not batch.kinds[i] & columns.CONTEXTS:
                         del batch.errors[i]
 
@@ -382,6 +396,7 @@ def set_forwarded_errors(
             if isinstance(error, Misrouted):
                 misrouted.append(i)
         elif wanted[position] and position in errors and batch.kinds[i] & columns.CONTEXTS:
+            # A get or put with a context may have an error beside the status AGAIN (``retry_elsewhere``).
             batch.errors[i] = errors[position]
     return misrouted
 

@@ -7,6 +7,8 @@ acknowledges directly to the coordinator, as it would for SETS. ``selection.by_r
 If the relay cannot reach a replica, it sends the coordinator a SPREAD reply with that replica's request
 number. In that case, or if the link to the relay breaks, the coordinator counts the replica as failed and
 stores hints for it (``unanswered.py``).
+
+Delivered hints are shared within a site, too (``share_hints``). They travel as unacknowledged SETS.
 """
 
 from __future__ import annotations
@@ -118,6 +120,7 @@ class Relays:
         view = self._view()
         sites = dict(zip(view.nodes, view.sites, strict=True))
         is_new = np.frombuffer(batch.status, np.uint8, batch.count) == replica.MERGED
+        # This node's own site has the number 0.
         is_cross_site = [
             reason == HINT and sites.get(node, 0) > 0 for node, reason in zip(senders, reasons, strict=True)
         ]
@@ -126,7 +129,6 @@ class Relays:
             return
         partitions = view.partitions_of(batch.count, batch.digests)
         for number, node in enumerate(view.nodes):
-            # This node's own site has the number 0.
             if view.sites[number] or number == view.me or not view.up[number]:
                 continue
             wanted = np.zeros(batch.count, np.bool_)

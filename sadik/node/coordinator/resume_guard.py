@@ -10,6 +10,9 @@ timer ticks sends each peer a probe (``PROBE``), and:
   that peer knows whether their clients are still waiting. A node that learns of its demotion does this too,
   since its links may have stalled.
 
+A *pause* is a stall of the whole process, such as SIGSTOP, and has nothing to do with paused buckets. A peer
+is *confirmed* once none of its requests from before the latest probe can still arrive.
+
 The client APIs call ``holds`` and ``is_holding``, and ``forwards.py`` calls ``is_stale``.
 """
 
@@ -48,8 +51,11 @@ class ResumeGuard:
         self._probed_ns = 0
         self._batches, self._peers, self._now_ns = batches, peers, batches.now_ns
         self._timeout_ms = config.peer_timeout_ms
-        # For this long after a tick, requests skip all checks (``BatchCoordinator.awake_until_ns``).
+        # For this long after a tick, requests skip all checks (``BatchCoordinator.awake_until_ns``). It
+        # allows a late tick, but stays far below ``takeover_ms``, after which a peer may have demoted this
+        # node. It must not exceed ``STALL_NS``, or a request could skip the checks after a pause.
         self._awake_ns = min(TICK_NS + config.takeover_ms * 1_000_000 // 4, STALL_NS)
+        # The monotonic time of the latest tick. None before the first one and after ``stop``.
         self._ticked_ns: int | None = None
         self._linked: set[NodeId] = set()
         # The peers that have neither answered the latest probe nor opened a new link since.
@@ -114,6 +120,8 @@ class ResumeGuard:
         """Look for a pause, and let requests skip their checks again once all peers are confirmed."""
         self._detect_pause()
         self._ticked_ns = now_ns = self._now_ns()
+        # A peer that lost its link in the pause stays unconfirmed, so that client input waits for its new
+        # link. After the peer timeout it is taken to be down.
         if now_ns - self._probed_ns > self._timeout_ms * 1_000_000:
             self._unconfirmed &= self._linked
         if self._poller is None and not self._unconfirmed:
@@ -122,7 +130,9 @@ class ResumeGuard:
     def _detect_pause(self) -> None:
         """Start holding client input, and probe the peers, if the last tick is too long ago."""
         now_ns = self._now_ns()
+        # This is the same test as for a client that has given up, so a single node never detects a pause.
         if self._ticked_ns is not None and self.is_timeout(now_ns - self._ticked_ns):
+            # A pause of over half the peer timeout may have let the other sites take this node for down.
             is_long = 2 * (now_ns - self._ticked_ns) > self._timeout_ms * 1_000_000
             self._awaits_all |= is_long and len(self._batches.view.site_names) > 1
             self._ticked_ns, self._polls = now_ns, 0
@@ -138,6 +148,7 @@ class ResumeGuard:
             node for node, up in zip(view.nodes, view.up, strict=True) if up and node not in self._unconfirmed
         ]
         is_enough = not self._awaits_all and is_node_majority(heard, view.nodes)
+        # If no peer is left to wait for, a node without a majority releases its input, too.
         if self._polls >= _POLLS_MIN and (is_enough or not self._unconfirmed):
             self._release()
         else:
@@ -152,17 +163,23 @@ class ResumeGuard:
             asyncio.get_running_loop().call_soon(resume)
 
     def _on_reply(self, peer: NodeId, probed_ns: int, outcome: bytes | Exception) -> None:
+        """Confirm a linked peer, even if its probe has failed, which bounds the wait by the peer timeout."""
+        # The reply may itself have waited through another pause. That starts a new probe, and voids this one.
         self._detect_pause()
         if probed_ns == self._probed_ns and self._peers.is_up(peer):
             self._unconfirmed.discard(peer)
 
     def _on_link_up(self, peer: Identity) -> None:
         self._linked.add(peer.node)
+        # A new link carries no old requests, so it confirms its peer. But ``_awaits_all`` also needs the
+        # peer's report of a takeover, which is sure to have arrived only once the peer has replied.
         if self._awaits_all and peer.node in self._unconfirmed:
             asyncio.get_running_loop().call_soon(self._ask, peer.node)
         else:
             self._unconfirmed.discard(peer.node)
 
     def _on_link_down(self, peer: NodeId, reason: str) -> None:
+        # A link that broke during a pause may be the first event after it. The peer must still be in
+        # ``_linked`` when the pause is detected, so that it becomes unconfirmed.
         self._detect_pause()
         self._linked.discard(peer)

@@ -17,6 +17,8 @@ Terms:
 - The *serving site* of a partition runs all its commands, for a bucket with ``w=local`` or a ``home``. It is
   a *fallback site* if it serves in place of a site that is down.
 - During rebalancing a partition has two *sides*: its current replicas, and the next ones (``Targets.also``).
+- A *rule* (``RoutingRule``) has all that a bucket contributes to routing. Its ``is_local`` stands for
+  ``w=local``, and it has ``ranks`` only if one site serves each key. This node's site has the number 0.
 
 Invariants:
 
@@ -163,7 +165,14 @@ class Routes:
         return [0 if node in avoided else site for node, site in zip(view.nodes, view.sites, strict=True)]
 
     def widened(self, sizes: QuorumSizes, n: int) -> QuorumSizes:
-        """Raise R by one for each refilling node, which may lack data, up to the number that respond."""
+        """Raise R by one for each refilling node, which may lack data, up to the number that respond.
+
+        A refilling node may have lost an acknowledged write, so its reply does not make R and W overlap. The
+        cap keeps reads available. The processes of one node count once, because they hold only one replica of
+        a key.
+        """
+        # A negative R is a site quorum. In a single site that is a majority. With several sites it is left as
+        # it is, and ``site_quorums.local_quorums`` deals with the refilling nodes.
         if not self.refilling or (sizes.r < 0 and len(self.view.site_names) > 1):
             return sizes
         r = sizes.r if sizes.r >= 0 else n // 2 + 1
@@ -187,7 +196,10 @@ class Routes:
     def _serving_by(self, rule: RoutingRule, reads_majority: bool) -> ServingSites:
         """Compute ``serving``. ``reads_majority`` is True for a bucket with the default R."""
         inputs, targets, quorums, sites = self.inputs, rule.targets, [], []
+        # The nodes of a site agree on these ranks, so that they all choose the same witness.
         ranks = (self.site or self).inputs.ranks()
+        # Only majorities of primaries are sure to intersect. If broken links cut this node off from one, a
+        # peer that reaches it runs the commands. The loop has the same rule for ``w=local``.
         is_relayed = self._lacks_majority(targets) & (reads_majority and not rule.is_local)
         for side in filter(None, (targets, targets.also)):
             if rule.ranks:
@@ -197,12 +209,14 @@ class Routes:
             sites.append(selection.sites_of(side, chosen))
             local = site_quorums.local_quorums(side, sites[-1], ranks, self.refilling)
             if rule.failback.stale and side.n:
+                # A site is catching up. It and its fallback site may each have writes that the other lacks.
                 local = site_quorums.joint_quorums(
                     side, local, rule.ranks, rule.failback.stale, rule.failback.voters
                 )
             quorums.append(local)
             if rule.is_local:
-                # A sloppy quorum would miss the writes that such a primary takes for other nodes.
+                # Relay instead of letting another node vote for a primary that is running but indirect. That
+                # sloppy quorum would miss the writes that the primary takes for other nodes.
                 is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
                 is_relayed |= local.is_sloppy & (local.group & is_indirect).any(axis=1)
         if not rule.ranks:
@@ -210,10 +224,13 @@ class Routes:
             return ServingSites(None, quorums, is_relayed, quorums[0])
         # Relay the commands if this node has no link to any primary in the serving site.
         is_relayed |= selection.sites_of(targets, selection.coordinators(targets, sites=sites[0])) != sites[0]
+        # ``responsive`` is empty while all nodes are healthy. Reads then use the same quorums as writes.
         if not (rule.is_local and self.responsive and targets.n):
             return ServingSites(sites[0], quorums, is_relayed, quorums[0])
         # During an outage, a quorum that may miss acknowledged writes is widened to all responsive primaries.
-        # Anti-entropy makes only this node's own replicas current, and all of its reads include them.
+        # A fallback site, for example, may not have received the last writes of the site that is down. After
+        # anti-entropy this node has them, but only in its own partitions. Every local read of those includes
+        # its copy, so they can return to the usual quorum.
         is_own = (targets.primaries == targets.me).any(axis=1) & (sites[0] == 0)
         is_current = is_own & self.has_run_anti_entropy
         rows = site_quorums.is_fallback_quorum(targets, quorums[0], sites[0], rule.ranks) & ~is_current
@@ -258,17 +275,22 @@ class Routes:
             # This node's own partitions wait, unless it also coordinated them under all earlier inputs.
             is_stable = np.full(len(chosen), not (self.holds_updates or rule.failback.is_contested))
             for old_inputs, old_rule in zip(self.earlier, rules[1:], strict=True):
+                # Being the coordinator before is not enough if the bucket has just left ``updates=anywhere``,
+                # or has changed to or from ``w=local``. Other nodes may then still be running updates of the
+                # same keys under the old mode.
                 is_alike = old_rule.is_anywhere <= rule.is_anywhere and old_rule.is_local == rule.is_local
                 is_stable &= (old_inputs.coordinators(old_rule) == old_inputs.view.me) & is_alike
             waits = (chosen == view.me) & ~is_stable
             relays, missing, indirect = np.full_like(chosen, NO_NODE), self.inputs.missing, self.indirect
             if missing or indirect:
+                # A missing node is down but not demoted yet, so it is still the coordinator of its keys.
                 # Updates also wait if this node has no link to their coordinator, or to a quorum.
                 serving = self.serving(bucket) if rule.is_local else None
                 waits |= (chosen == view.me) & (
                     serving.is_relayed if serving else self._lacks_majority(rule.targets)
                 )
-                # A node of another site would choose its own coordinator.
+                # With ``w=local`` and no home, each site has its own coordinator for a key. A relay in
+                # another site would pass the update to that one.
                 within_site = rule.is_local and not rule.has_home
                 for number in np.flatnonzero(mask_of(view.nodes, indirect - missing)).tolist():
                     links = self.inputs.topology.links(view)
@@ -283,7 +305,11 @@ class Routes:
         return self._update_coordinators[rules]
 
     def _lacks_majority(self, targets: Targets) -> Mask:
-        """Return the partitions that have an indirect primary, whose writes a sloppy quorum could miss."""
+        """Return the partitions in which a primary is indirect, and no majority of the primaries is linked.
+
+        A quorum of this node would then be sloppy. It could miss writes for which the indirect primary has
+        formed a majority with others. During rebalancing, it is enough that one side lacks its majority.
+        """
         is_indirect = mask_of(self.view.nodes, self.indirect)
         sides = filter(None, (targets, targets.also))
         needs = [
@@ -294,7 +320,8 @@ class Routes:
     def reachable(self, bucket: Bucket, targets: Targets) -> Numbers:
         """Return the node to contact for each primary: itself or its fallback (``selection.reachable``).
 
-        With ``w=each``, an indirect primary gets no fallback, because it still serves local reads.
+        With ``w=each``, an indirect primary gets no fallback. It still serves the local reads of its site,
+        which would miss a write that a fallback had acknowledged in its place.
         """
         asked = selection.reachable(targets)
         if bucket.properties.w != "each" or len(self.view.site_names) < 2:
@@ -304,7 +331,8 @@ class Routes:
     def direct_partitions(self, bucket: Bucket) -> bytes:
         """Return one byte per partition, 1 if it allows direct reads (``direct_reads.py``), or ``b""``."""
         view, properties = self.view, bucket.properties
-        # A cache's reads must go through a replica, which records the access for eviction.
+        # A cache's reads must go through a replica, which records the access for eviction. Reads also take
+        # the usual route during rebalancing, and while a refill changes R (``widened``).
         if bucket.evicts or not view.layout.is_settled or self.refilling:
             return b""
         key = self._rules(bucket), properties.r, properties.w, properties.pr
@@ -312,8 +340,11 @@ class Routes:
             targets = view.targets(properties.n, bucket.name)
             r, w, pr, _ = quorum_sizes_of(properties, None, targets.n)
             # Unless R and W overlap, only the usual coordinator is sure to have this node's earlier writes.
+            # If both are negative, both are site quorums.
             intersects = (r > 1 and r + w > targets.n) or max(r, w) < 0
             live = (self.reachable(bucket, targets) == targets.primaries).sum(axis=1)
+            # This node must not be a primary, and the quorum must need no fallback. A site quorum has no
+            # fixed size, so it needs all primaries to be up.
             is_direct = (targets.primaries != view.me).all(axis=1) & (
                 live >= (max(r, pr) if r > 0 else targets.n)
             )
@@ -337,7 +368,9 @@ class Routes:
             also, serving = targets.also, self.serving(bucket)
             writes_back = quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n)
             if writes_back or (serving is not None and serving.needs_anti_entropy):
-                # Use the slow path: only handlers write back, and give every update its own read quorum.
+                # Use the slow path: only handlers write back, and give every update its own read quorum. The
+                # kernel returns an update with the status AGAIN if its entry in ``updaters`` is NO_NODE.
+                # Without ``updaters``, it routes updates like blind writes.
                 updaters = np.full(len(targets.primaries), NO_NODE, dtype=np.uint16).tobytes()
             elif not (rules[0].is_anywhere or view.alone):
                 chosen, waits, _ = self.update_coordinators(bucket)
@@ -396,7 +429,10 @@ class Routing:
         return _node_in(routes.view, routes.update_coordinators(metadata).chosen, metadata, key)
 
     def earlier_coordinator(self, bucket: bytes, key: bytes) -> NodeId | None:
-        """Return a key's coordinator as if ``updates=one`` were off; None for this node or other buckets."""
+        """Return a key's coordinator as if ``updates=one`` were off; None for this node or other buckets.
+
+        ``WATCH`` needs this if the bucket has switched since, because that node still has the key's mark.
+        """
         inputs, metadata = self._routes().inputs, self._buckets.get(bucket)
         if (rule := inputs.rule(metadata)).leader is None:
             return None

@@ -150,8 +150,10 @@ class RoutingInputs(NamedTuple):
             rule = RoutingRule(
                 targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), failback
             )
+        # One node can coordinate all keys only if every node is a primary of every key (``everywhere``).
         if mode.updates != "one" or not targets.everywhere:
             return rule
+        # Treat all nodes as one preference list, which starts at a position that the bucket's name picks.
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
         order = np.array([[(first + step) % count for step in range(count)]], dtype=np.uint16)
         leader = int(self._best(order, rule, np.array([NO_NODE], dtype=np.uint16))[0])
@@ -160,6 +162,8 @@ class RoutingInputs(NamedTuple):
     def ranks(self, home: str = "") -> tuple[int, ...]:
         """Rank each node's site: by distance, or with a ``home`` that site first and the rest by name."""
         names = self.view.site_names
+        # ``names[0]`` is this node's site. Only the first occurrence of a name counts, so the sorted names
+        # rank just the sites that are not listed before them.
         order = [home, *sorted(names)] if home else [names[0], *self.nearest, *sorted(names)]
         return tuple([order.index(names[site]) for site in self.view.sites])
 
@@ -171,9 +175,14 @@ class RoutingInputs(NamedTuple):
         return self._best(rule.targets.primaries, rule, nearest)
 
     def skipped(self, rule: RoutingRule) -> frozenset[NodeId]:
-        """Return the down or unfit primaries that are bypassed, because a later site serves their keys."""
+        """Return the down or unfit primaries that are bypassed, because a later site serves their keys.
+
+        They may miss the writes that the later site acknowledges, so they are marked as stale
+        (``takeover/site_failover.py``).
+        """
         if not rule.is_local:
             return frozenset()
+        # NO_NODE is mapped to the extra rank -1, which no primary is below.
         nodes, primaries, ranks = self.view.nodes, rule.targets.primaries, np.array([*rule.ranks, -1])
         serving = ranks[np.minimum(self.coordinators(rule), len(nodes))]
         is_running = self._running()
@@ -183,7 +192,11 @@ class RoutingInputs(NamedTuple):
         return frozenset(nodes[number] for number in np.unique(primaries[is_skipped]).tolist())
 
     def _running(self) -> Mask:
-        """Return a mask of the nodes that may be running, even if this node has no link to them."""
+        """Return a mask of the nodes that may be running, even if this node has no link to them.
+
+        They stay candidates. Otherwise a node that has lost one link would choose another coordinator than
+        its peers do, and the key would have two.
+        """
         unlinked = self.missing | self.topology.indirect
         return np.array(self.view.up, dtype=np.bool_) | mask_of(self.view.nodes, unlinked)
 

@@ -67,6 +67,8 @@ class TouchedKeys:
         Args:
             agreeing: The peers that have confirmed the current view.
         """
+        # A peer that agreed until now lags from the current end of the log on. One that lagged already keeps
+        # its earlier position.
         since = {**dict.fromkeys(self._agreeing, len(self._keys)), **self._since}
         self._since = {
             node: offset for node, offset in since.items() if node in linked and node not in agreeing
@@ -79,6 +81,7 @@ class TouchedKeys:
         """Append keys to the log, 8 bytes each."""
         self._keys += keys
         if len(self._keys) > _BYTES_MAX:
+            # This is safe, because ``among`` reports all keys for a lagging peer that has no position.
             self._since, self._keys, self.is_recording = {}, bytearray(), False
 
     def note_batch(self, batch: columns.Batch) -> None:

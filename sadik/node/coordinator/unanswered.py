@@ -5,14 +5,15 @@
 - A replica that is abandoned counts as a failure in the quorum, and gets hints for its writes.
 - A forwarded read that is slow, or whose link breaks, is hedged: it gets the status AGAIN, so that the slow
   path repeats it from this node.
-- A forwarded write fails with an unknown outcome. It is not resent, because it could be applied twice.
+- A forwarded write fails with an unknown outcome. It is not resent, because it could be applied twice. Only
+  one that never left this node may go to another coordinator.
 
 A request carries some operations of one batch, whose indices are packed as int32 in ``index``. An operation
 is *decided* once it has its quorum or has failed. The *slow path* is the command handlers, to which the
 status AGAIN returns an operation.
 
 Invariant: a request is removed from ``QuorumTracker.requests`` before it is counted, so a late reply is
-ignored.
+ignored. Counting runs callbacks, which may add and remove requests, so the loops work on a copy.
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ class UnansweredRequests:
         for number, request in list(self._requests.items()):
             if node in (request.node, request.relay) and request.kind != quorum.DISK:
                 if request.kind == quorum.FORWARD:
+                    # This must come first, because abandoning the request fails whatever is still undecided.
                     self.hedge_forwarded_reads(request)
                 self._abandon(number, f"its link broke: {reason}")
 
@@ -87,6 +89,8 @@ class UnansweredRequests:
         """
         old = takewhile(lambda pair: pair[1].sent_ns < before_ns, self._requests.items())
         for number, request in list(old):
+            # ``Tally.waiting`` counts only the operations that this node coordinates, so a client may still
+            # be waiting for a forwarded one.
             is_needless = request.kind != quorum.FORWARD and not request.pending.tally.waiting
             if is_needless and request.node in nodes and number in self._requests:
                 self._abandon(number, "it did not answer in time")
@@ -98,6 +102,7 @@ class UnansweredRequests:
             return
         request.pending.reasons.append(("this node" if request.kind == quorum.DISK else request.node, reason))
         if request.kind in (quorum.WRITE, quorum.HINT):
+            # If the node was a fallback, the hints are for the primary that it replaces (``owner``).
             self._missed.store_hints(request.pending, request.owner or request.node, request.index)
         # A zero for each operation means that the request counts for none of them.
         self._quorums.settle(request, bytes(len(request.index) // 4))
@@ -164,6 +169,7 @@ def _without_writes(pending: PendingBatch, index: npt.NDArray[np.int32]) -> npt.
     """
     batch = pending.batch
     kinds = np.frombuffer(batch.kinds, np.uint8, batch.count)
+    # ``writes[i]`` is the number of writes before operation i.
     writes = np.concatenate(([0], np.cumsum(kinds & columns.WRITES > 0)))
     stops = np.asarray(pending.stops)
     run_has_writes = writes[stops] > writes[np.concatenate(([0], stops[:-1]))]

@@ -137,6 +137,8 @@ class Updates:
             batch, [batch.count], _ignore, monotonic_ns(self._store.clock), deadline_ns, options
         )
         pending.is_internal, pending.are_updates = True, is_update
+        # READER keeps all reads on this node. The route must be known before the local read, because a key
+        # that is not replicated here (not HERE in ``Batch.routing``) must read as absent.
         batches.route(pending, _READER)
         uses_hints = self._uses_hints(batch)
         pending.done = partial(self._on_read, pending, None if uses_hints else batches.view, on_read)
@@ -145,6 +147,7 @@ class Updates:
         )
         if stored.taken < batch.count:
             refusals.leave_to_slow_path(batch, stored.taken)
+        # This computes the fingerprints that the replicas compare, but no results.
         replica.look(batch, stored)
         batches.ask(pending, 0)
         return pending.is_cross_site
@@ -171,7 +174,8 @@ class Updates:
         assert stored is not None
         # The replicas have confirmed the version sets that this node had when the read began. After a change
         # of view, or if hints were included, these may be gone from here, for example because a hint was
-        # delivered. So they are passed on as well.
+        # delivered. So they are passed on as well. An unreadable local record (ERROR) always gets an entry,
+        # which is empty unless a replica has sent a version set.
         is_view_changed = self._batches.view is not view
         if is_view_changed or ERROR in stored.status:
             for i in range(stored.taken):
@@ -196,6 +200,8 @@ class Updates:
         """Step 2: merge the replies, and run the operations on the keys that are now up to date locally."""
         batches, batch = self._batches, part.batch
         now_ns = monotonic_ns(self._store.clock)
+        # If reads have failed, the last branch reports their errors, which say more than a timeout. The
+        # ending of this message keeps the operations from being retried at another replica.
         if now_ns >= part.deadline_ns and not quorum_read.batch.errors:
             batches.refuse(
                 part, Unavailable(f"the request timed out while reading the old value; {NOTHING_WAS_READ}")
@@ -208,6 +214,7 @@ class Updates:
             for index in range(batch.count):
                 if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in blocked:
                     refusals.end(batch, index, blocked[key])
+        # This runs the operations that have not been ended above, and delivers the results of all.
         batches.run(part, quorum.ASKED)
 
     def _blocked_keys(
@@ -221,7 +228,8 @@ class Updates:
         blocked, store = self._merge_answers(quorum_read.batch, newer_sets), self._store
         backdating, now_ms = store.backdating, store.clock.wall_ms()
         earliest = max(backdating.earliest(now_ms, store.horizon, False), backdating.timestamp_min)
-        # Once the fence is older than any timestamp that an update can get, it no longer matters.
+        # ``earliest`` is the lowest timestamp to which the kernel backdates an update. Once it is above the
+        # fence, every update outranks those of the earlier coordinators, and nothing is blocked.
         for i in range(batch.count if earliest <= backdating.fence else 0):
             digest, bucket = batch.digest(i), quorum_read.bucket(i)
             if batch.kinds[i] not in (columns.CLAIM, columns.APPEND):
@@ -232,7 +240,10 @@ class Updates:
                 # The greatest timestamp that the update must supersede.
                 known = max(versions.timestamp_max(stored), bucket.flushed_at)
                 if any(value.kind for value in versions.decode(stored)[1]):
+                    # A counter or collection also hides the writes up to its expiry or delete.
                     known = max(known, typed.look(stored, bucket.flushed_at, now_ms).cleared_at)
+                # The right side is the timestamp that the kernel would choose. If that is too low, a failed
+                # update of the earlier coordinator could later replace this acknowledged one.
                 if backdating.lowest_timestamp(digest, stored, known, store.actor, bucket.evicts) > max(
                     known + 1, earliest
                 ):
@@ -248,6 +259,8 @@ class Updates:
         """
         if not (newer_sets or reads.errors or reads.has_place(_END)):
             return {}
+        # A read with END in ``Batch.routing`` was rejected or left out, so its key has no read quorum.
+        # Neither is a key up to date if its merge is rejected, which is any status above KNOWN.
         failed = [i for i, coordination in enumerate(reads.routing) if coordination == _END]
         if items := {
             i: (reads.digest(i), reads.name(i), version_set)
@@ -311,6 +324,7 @@ class Updates:
         parts = [_filter_foreign(records, False), foreign] if foreign else [records]
         commit = PendingCommit(done)
         pending_batches: list[tuple[PendingBatch, list[Record]]] = []
+        # Route all batches before storing any, so that a rejected commit has no effect.
         for part in parts:
             if not part:
                 continue
@@ -324,6 +338,8 @@ class Updates:
                 batch, [batch.count], partial(commit.on_answered, part), now_ns, deadline_ns, options
             )
             pending.is_fallback, pending.are_updates = part is foreign, is_update
+            # PEER forbids forwarding: the records were computed here, so they are misrouted if another node
+            # coordinates them by now.
             route_flags = batches.route(pending, _PEER)
             if route_flags & _MISROUTED:
                 text = "the layout or the set of live nodes has just changed; nothing was done, try again"
@@ -354,6 +370,8 @@ class Updates:
         """Write the records to the engine, or to the hints; returns the ticket."""
         batch = pending.batch
         if pending.is_fallback:
+            # Routing has marked these operations as FALLBACK, which the quorum kernel skips. They are about
+            # to be stored as hints, so it must count and replicate them.
             batch.routing[:] = bytes((columns.HERE,)) * batch.count
             return self._fallback.store_as_hints(records, self._batches.view)
         return self._store.commit_batch(batch, records)

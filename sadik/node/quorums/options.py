@@ -17,6 +17,7 @@ _BY_SITE: Final[dict[tuple[str, str], Quorum]] = {
     ("w", "each"): "each",
 }
 _TTL_MS_MAX = 1 << 48
+"""The limit of all numeric options, and not only of the TTL."""
 _QUORUM_CODES: Final[tuple[Any, ...]] = (None, "local", "each", *range(253))
 """The quorum that each byte value stands for in ``RequestOptions.packed``. This is sent between nodes."""
 
@@ -96,4 +97,7 @@ def parse_options(pairs: Iterable[tuple[str, str]]) -> RequestOptions:
 DEFAULT = RequestOptions()
 """The options of a request that specifies none."""
 ANY_ORDER = RequestOptions()
-"""Default options that mark a batch in which different keys need no ordering. Compared by identity."""
+"""Default options that mark a batch in which different keys need no ordering. Compared by identity.
+
+A strongly consistent bucket runs the writes of such a batch on the fast path, which may reorder keys.
+"""

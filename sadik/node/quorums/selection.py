@@ -143,6 +143,8 @@ def coordinators(
     chosen = _coordinators.get(targets)
     if chosen is None:
         chosen = _coordinators[targets] = _default_coordinators(targets)
+    # Each step overrides the previous choice only where it finds a live primary. So a serving site whose
+    # primaries are all avoided keeps the one that this step chooses.
     if sites is not None and targets.n:
         chosen = _nearest(targets, (), (), chosen, sites)
     return (
@@ -154,6 +156,8 @@ def _default_coordinators(targets: Targets) -> Numbers:
     contacted = reachable(targets)
     chosen = np.full(len(contacted), NO_NODE, dtype=np.uint16)
     if targets.n:
+        # From the last resort to the best choice: the first reachable node, then this node, and then the
+        # nearest live primary.
         chosen = _best(contacted, contacted != NO_NODE, chosen)
         if targets.me >= 0:
             chosen[(contacted == targets.me).any(axis=1)] = targets.me
@@ -184,6 +188,7 @@ def _nearest(
         return number != me, distance, ranks.get(nodes[number], len(ranking)), (number - me - 1) % len(nodes)
 
     eligible = [number for number, node in enumerate(nodes) if targets.up[number] and node not in avoided]
+    # The cheapest node gets the highest score, and a node that is not eligible gets 0.
     scores = np.zeros(len(nodes), dtype=np.int64)
     scores[sorted(eligible, key=cost)] = np.arange(len(eligible), 0, -1)
     is_in_site = True if sites is None else sites_of(targets, targets.primaries) == sites[:, None]
@@ -250,6 +255,7 @@ def serving_primaries(candidates: Order, ranks: Integers, is_running: Mask, hand
         ranks: The rank of each node's site.
         handicaps: 0 for each healthy node, 1 for a stale one, and 2 for one that is unfit to coordinate.
     """
+    # The handicap outweighs the rank, and a node that is not running costs more than any handicap.
     costs = np.where(is_running, ranks + LAST_RANK * handicaps, 3 * LAST_RANK)[candidates]
     first = np.take_along_axis(candidates, costs.argmin(axis=1)[:, None], axis=1)
     is_serving: Mask = ranks[candidates] == ranks[first]
@@ -266,7 +272,8 @@ def update_coordinators(
 ) -> Numbers:
     """Return the first eligible, running candidate of each row that is not demoted.
 
-    If all are demoted, one that is linked to a majority of the eligible ones is preferred.
+    If all are demoted, one that is linked to a majority of the eligible ones is preferred, because only such
+    a node can form a quorum of primaries.
 
     Args:
         links: The adjacency matrix of the nodes; None if no link is broken.
@@ -322,6 +329,8 @@ def by_relay(shares: Sequence[Share], sites: Sequence[int]) -> tuple[list[Share]
                     assume_unique=True,
                     return_indices=True,
                 )
+                # A node can have several shares, one for each combination of quorums that it counts in. It
+                # does not relay to itself.
                 if len(common) and direct[relay][1] != number:
                     share = (share_kind, number, owner, sets, common.tobytes())
                     relayed.setdefault(relay, []).append((share, positions.astype(np.int32).tobytes()))

@@ -107,6 +107,7 @@ def local_quorums(
         LAST_RANK + answering,
     )
     limits = np.take_along_axis(np.sort(costs, axis=1), needs[:, None] - 1, axis=1)
+    # A limit above 1 admits voters from outside the group, which makes the quorum sloppy.
     return LocalQuorums(group, (costs <= limits) & (contacted != NO_NODE), needs, limits[:, 0] > 1)
 
 
@@ -128,7 +129,10 @@ def joint_quorums(
 
 
 def all_voters(targets: Targets, local: LocalQuorums, voters: Collection[NodeId], rows: Mask) -> LocalQuorums:
-    """Widen the quorums of the partitions in ``rows`` to all voting primaries, unless these are too few."""
+    """Widen the quorums of the partitions in ``rows`` to all voting primaries, unless these are too few.
+
+    Such a quorum needs the reply of every one of them, because any may be the only one with a write.
+    """
     is_voting = mask_of(targets.nodes, voters)[targets.primaries]
     counts = is_voting.sum(axis=1)
     is_joint = rows & (counts >= local.needs)
@@ -162,6 +166,7 @@ def sites_with_quorum(responding: Sequence[_Site], primaries: Sequence[_Site]) -
     """
 
     def votes(site: _Site) -> int:
+        # Any responding primary of another site is taken for the witness, so this may overestimate.
         has_witness = primaries.count(site) % 2 == 0 and responding.count(site) < len(responding)
         return responding.count(site) + has_witness
 
@@ -179,6 +184,7 @@ def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) ->
         for site in {*targets.sites}:
             copies = (primary_sites == site).sum(axis=1)
             live = (is_counted & (primary_sites == site) & (answering == site)).sum(axis=1)
+            # A site needs a majority of its copies, and nothing if it has none.
             lacking |= live < copies // 2 + (copies > 0)
     else:
         lacking = is_counted.sum(axis=1) < (nearest_quorums(targets).needs if need == quorum.LOCAL else need)
@@ -215,10 +221,12 @@ def comparison_quorum(
     """
     need, eligible = read_quorum(targets, partition, r, local)
     live = live_primaries(targets, partition)
-    # Subtract this node's own vote, unless it is a live primary that the quorum excludes.
+    # Subtract this node's own vote, unless it is a live primary that the quorum excludes. PR counts any
+    # primary, so it always includes this node.
     need = max(need - (targets.me in eligible or targets.me not in live), pr - 1)
     others = [number for number in live if number != targets.me and number in eligible]
     near = [number for number in others if not targets.sites[number]]
     if r == quorum.LOCAL and sum(targets.nodes[number] not in avoided for number in near) >= need:
         others = near
+    # A node that is not a primary has no copy to confirm, so it gets no candidates.
     return need, tuple([targets.nodes[number] for number in others if targets.me in live])

@@ -33,8 +33,10 @@ class QuorumSizes(NamedTuple):
         That is so if reads see every acknowledged write, although two read quorums may be disjoint, as with
         R=1 and W=N. One read could then return a write in flight, and a later read miss it.
         """
+        # The local quorums of two sites are disjoint, and see a write only if it has reached every site.
         if self.r == quorum.LOCAL:
             return n > 1 and self.w in (quorum.EACH, n)
+        # Two read quorums can be disjoint only if R is at most half of N.
         return 0 < 2 * self.r <= n and (self.w == quorum.EACH or n < self.r + self.w)
 
 
@@ -48,6 +50,7 @@ def quorum_sizes_of(properties: BucketProperties, options: RequestOptions | None
     majority = n // 2 + 1
     if properties.consistent:
         return QuorumSizes(majority, majority, majority, majority)
+    # ``n`` exceeds the bucket's property only while its N is being lowered.
     if n > count_of(properties.n):
         properties = BucketProperties(n=n, pr=properties.pr, pw=properties.pw)
     requested = options or DEFAULT

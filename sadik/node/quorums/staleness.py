@@ -45,6 +45,7 @@ class TimeHistogram(NamedTuple):
 
     def times_ms(self, quantiles: Times) -> Times:
         """The time at each quantile in [0, 1). Times are log-uniform within a bucket of the histogram."""
+        # The first and the last bucket are open-ended, so each is taken to span a factor of two.
         edges = np.log([self.bounds[0] / 2, *self.bounds, 2 * self.bounds[-1]])
         below = np.concatenate(([0], np.cumsum(self.counts)))
         times: Times = 1000 * np.exp(np.interp(quantiles * below[-1], below, edges))
@@ -65,6 +66,7 @@ class LastHour:
             samples.append((now_ns, [0] * len(self._counters())))
         elif now_ns - samples[-1][0] >= _MINUTE_NS:
             samples.append((now_ns, self._counters()))
+        # Keep one sample that is at least an hour old, as the baseline of ``growth``.
         while len(samples) > 1 and now_ns - samples[1][0] >= 60 * _MINUTE_NS:
             samples.popleft()
 
@@ -108,7 +110,9 @@ def predict(
         points: The number of simulated pairs of a write and a read.
     """
     reads, writes, disks = (histograms[operation] for operation in OPERATIONS)
-    # Each array has one row per replica, and one column per simulated pair. Row 0 coordinates the write.
+    # Each array has one row per replica, and one column per simulated pair. Row 0 coordinates the write. The
+    # random inputs are n rows each for the writes, fsyncs and reads, one for the coordinator's fsync, and one
+    # that picks the coordinator of the read. A write and its return trip share a quantile.
     quantiles = _lattice(3 * n + 2, points)
     return_trip = reads.times_ms(quantiles[:n]) / 2
     written = np.maximum(writes.times_ms(quantiles[:n]), return_trip)

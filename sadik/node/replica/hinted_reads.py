@@ -26,6 +26,8 @@ def compare_with_hints(
     expected = np.frombuffer(fingerprints, np.uint64).tolist()
     limit = store.read_bytes_max
     status, sets, lengths = bytearray(), bytearray(), []
+    # Each read returns only as many version sets as fit in ``limit``. Those that match are not sent, so the
+    # loop continues until the reply itself is full. ``store.sets`` gives None for an unreadable record.
     while len(status) < len(keys) and len(sets) < limit:
         rest = keys[len(status) :]
         stored = store.sets(rest, limit)

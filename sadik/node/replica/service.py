@@ -12,7 +12,11 @@
 All SETS that arrive in one turn are merged as one batch, and likewise for REPAIRS and READS. ``stops`` then
 holds the end of each message in the batch. A merge gives each version set a status: MERGED if it was new,
 KNOWN if the replica already had it, and a greater number if it was rejected. A *ticket* identifies the
-engine's write.
+engine's write, and ``ticket_last`` is that of its latest one. Each message also carries its *reason*, such as
+a client's write, a delivered hint or a refill (``data/items.py``).
+
+Within a turn, READS are handled before SETS (``comms/mailbox.py``). A coordinator sends the reads and writes
+of a batch together, and its fingerprints are those from before the writes.
 
 An acknowledgement means that a version set is as durable as the node's ``--sync`` mode promises, so in mode
 ``always`` it waits for the fsync. The acknowledgement of a delivered hint also waits in mode ``interval``,
@@ -101,6 +105,7 @@ class ReplicaService:
             # The version sets that need no more memory, such as deletes, were still stored.
             ticket = self._store.ticket_last
         except StorageError as error:
+            # The merge has given all version sets the status NOT_STORED, which the replies report.
             log.warning("cannot store writes from other nodes: %s", error)
         replies: Replies = []
         hint_replies: Replies = []
@@ -110,8 +115,10 @@ class ReplicaService:
             for index in range(first, stop):
                 worst = max(worst, status[index])
                 if status[index] == _KNOWN:
-                    # The replica already has this version set, but it may not be durable yet.
+                    # The replica already has this version set, but perhaps from a write whose fsync is still
+                    # to come. The acknowledgement must wait for that, and the latest ticket covers it.
                     ticket = self._store.ticket_last
+            # The metric counts a refill as an anti-entropy exchange.
             received = self._received[min(reason, _LAST_REASON)]
             received.value += stop - first
             # A refill always gets the statuses, because its sender counts the version sets that were new.
@@ -123,10 +130,13 @@ class ReplicaService:
                 replies.append(reply)
             first = stop
         if hint_replies:
+            # A fallback may have written elements to a collection whose delete it never saw. If they are
+            # newer than the delete, the collection must be revived (``features/collections/revival.py``).
             self._store.note_hinted(
                 [batch.name(position) for position in range(batch.count) if status[position] == _MERGED]
             )
             self._relays.share_hints([node for node, _ in messages], batch, stops, reasons)
+        # ``pending`` is True only if clients wait for the fsync, and ``at_risk`` in mode ``interval``, too.
         sync = self._sync
         if replies:
             self._reply(kind, replies, sync, ticket if sync.is_awaited and sync.pending(ticket) else 0)
@@ -179,10 +189,11 @@ class ReplicaService:
             self._on_malformed_reads(messages, error)
             return
         cold_reads = self._store.cold_reads
-        # Do not block on the disk: a record outside the page cache raises, and the messages are retried
-        # later.
+        # Do not block on the disk. While ``defers`` is set, a record outside the page cache raises, and its
+        # message is retried after a thread has loaded it.
         cold_reads.defers = True
         try:
+            # As a fallback, this node holds the writes to a key in its hints, and not in its store.
             if self._hints.has_sets and self._hints.may_have_sets(digests):
                 compared = compare_with_hints(self._store, self._hints, digests, fingerprints)
             else:

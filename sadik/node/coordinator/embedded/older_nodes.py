@@ -62,11 +62,13 @@ class OlderNodes:
         """Forward a put in a WRITE message if a peer may be too old for contexts in a batch.
 
         Returns:
-            False if this does not apply to the operation. ``done`` is then not called.
+            False if this does not apply to the operation, if its bucket is paused so that it must wait, or if
+            no other node is to coordinate it. ``done`` is then not called.
         """
         batches, bucket = self._batches, self._buckets.of(batch.name(index))
         if batch.kinds[index] != columns.CONTEXT_PUT or bucket.is_paused or batches.may_forward_contexts():
             return False
+        # After the bucket, a name has the key's length in 2 bytes, and then the key.
         key = batch.name(index)[len(bucket.prefix) + 2 :]
         if (replica := self._routing.replica_for(bucket.name, key)) is None:
             return False
@@ -74,16 +76,16 @@ class OlderNodes:
         w, left_ms = options.w if options else None, max((deadline_ns - batches.now_ns()) // 1_000_000, 1)
         ttl_ms = memoryview(batch.ttl_ms).cast("q")[index]
         write = Write(
-            bucket.name,
-            key,
-            value,
-            context,
-            b"",
-            w,
-            None,
-            left_ms,
-            ttl_ms if ttl_ms > 0 else None,
-            batches.layout_mark,
+            bucket=bucket.name,
+            key=key,
+            payload=value,
+            context=context,
+            metadata=b"",
+            w=w,
+            pw=None,
+            timeout_ms=left_ms,
+            ttl_ms=ttl_ms if ttl_ms > 0 else None,
+            layout=batches.layout_mark,
         )
 
         def on_reply(reply: bytes | Exception) -> None:

@@ -115,6 +115,8 @@ class RequestBatcher:
     def _on_answers(self, group: _RequestGroup, batch: columns.Batch, indices: Sequence[int]) -> None:
         """Resolve the futures of decided requests, and retry the requests that were not executed."""
         reads, retries = [], []
+        # The status AGAIN does not tell why. If any of these records is cold, all of them are resubmitted
+        # after the fetch.
         undone = [index for index in indices if batch.status[index] == columns.AGAIN]
         if undone and (cold := self._store.cold_reads.find_cold(b"".join(map(batch.digest, undone)))):
             task = self._loop.create_task(self._fetch(group.pick(undone), cold))
@@ -124,6 +126,7 @@ class RequestBatcher:
         for index in indices:
             future, error = group.futures[index], batch.errors.get(index)
             if batch.status[index] == columns.OK or future.done():
+                # A future that is done already was cancelled. It is only removed from ``pending``.
                 self._end(future, batch.value(index))
             elif self._may_read_here(group, index, error):
                 reads.append(index)
@@ -152,7 +155,11 @@ class RequestBatcher:
             self._resubmit(group)
 
     def _may_read_here(self, group: _RequestGroup, index: int, error: SadikError | None) -> bool:
-        """Return True if a get that did not succeed should be repeated as a quorum read from this node."""
+        """Return True if a get that did not succeed should be repeated as a quorum read from this node.
+
+        While a conversion changes the digests of the keys (``stops_reads``), the get must wait instead,
+        because it might look in the wrong place. A corrupt record may be intact on other replicas.
+        """
         if group.batch.kinds[index] != columns.CONTEXT_GET or self._store.bucket(group.bucket).stops_reads:
             return False
         if isinstance(error, CorruptRecord):
@@ -163,6 +170,8 @@ class RequestBatcher:
         """Resolve gets from the result of their quorum read."""
         batch, now_ms, unread = group.batch, self._store.clock.wall_ms(), []
         for index, future in enumerate(group.futures):
+            # ``newer_sets`` has the merged version set wherever the local one (``before``) is not enough. A
+            # read with the status AGAIN did not fit into the batch.
             stored = newer_sets.get(index) or pending.before(index)
             if batch.status[index] == columns.AGAIN:
                 unread.append(index)
@@ -190,6 +199,8 @@ class RequestBatcher:
         delay_ms, retry_group = TICK_MS * (len(indices) == len(group.futures)), group.pick(indices)
         try:
             buckets = self._store.buckets
+            # If a put was returned because its new bucket cannot be stored, ``for_write`` raises that error,
+            # which is better than retrying until the deadline.
             bucket = (buckets.for_write if retry_group.batch.writes else buckets.get)(group.bucket)
             if self._batches.now_ns() + delay_ms * 1_000_000 >= group.deadline_ns:
                 cause = (
@@ -204,6 +215,7 @@ class RequestBatcher:
     def _resubmit(self, group: _RequestGroup) -> None:
         """Submit the requests that their callers have not cancelled."""
         self.pending.difference_update([future for future in group.futures if future.done()])
+        # ``pick`` needs a linked batch, and returns an unlinked one, as ``submit`` requires.
         group.batch.link()
         if waiting := [index for index, future in enumerate(group.futures) if not future.done()]:
             self._submit(group.pick(waiting))

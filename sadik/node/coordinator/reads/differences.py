@@ -125,6 +125,8 @@ class DivergentReads:
         repair_local_replica(
             self._store, [(digest, batch.name(i), pending.merged[i]) for digest, i in read_by_digest.items()]
         )
+        # The later batches have already run on the local copy without this state, so the local merge alone
+        # would not change their results.
         for later in list(dropwhile(lambda other: other is not pending, in_flight))[1:]:
             for i in _increment_reads(later):
                 if (source := read_by_digest.get(later.batch.digest(i))) is not None:
@@ -137,6 +139,7 @@ class DivergentReads:
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
             return 0
+        # Convert the batch's monotonic start to wall time. One more millisecond makes up for the rounding.
         return timestamp_at(
             self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1
         )
@@ -173,11 +176,14 @@ class DivergentReads:
         items = {batch.digest(i): (batch.digest(i), batch.name(i), pending.merged[i]) for i in keys}
 
         def end(*, is_made: bool) -> None:
+            # ``decide`` recomputes the results from ``merged``. That must include the new collection, or
+            # ``find_deleted_collections`` would report it again.
             local_sets = dict(zip(items, store.sets(list(items)), strict=True))
             for i, merged in pending.merged.items():
                 if batch.kinds[i] == columns.KEY:
                     pending.merged[i] = versions.merge(merged, local_sets.get(batch.digest(i)) or b"")
             for i in keys:
+                # The operation after a KEY is its MAKE, which has now run.
                 batch.status[i + 1] = columns.OK
                 if not is_made:
                     text = "the collection was deleted, and could not be recreated; may have been applied"
@@ -188,6 +194,7 @@ class DivergentReads:
         def done(answered: columns.Batch, _: Sequence[int]) -> None:
             end(is_made=not answered.errors)
 
+        # This keeps the batch from being released until ``end``.
         pending.outstanding += 1
         if pending.is_fallback:
             # At a fallback, only a command handler can create a collection. Once the hints contain the
@@ -201,6 +208,7 @@ class DivergentReads:
         pairs.link()
         retry = PendingBatch(pairs, [pairs.count], done, self._now_ns(), pending.deadline_ns, pending.options)
         retry.is_internal = True
+        # PEER forbids forwarding, because it is this node that has merged the tombstones.
         self._run(retry, quorum.PEER)
 
     def repair(self, pending: PendingBatch, view: View) -> None:
@@ -219,7 +227,11 @@ class DivergentReads:
 
 
 def _increment_reads(pending: PendingBatch) -> list[int]:
-    """Return the GETs that produce the results of increments which only this node may coordinate."""
+    """Return the GETs that produce the results of increments which only this node may coordinate.
+
+    With ``updates=anywhere``, or at a fallback, other nodes increment the counter concurrently, so distinct
+    results are not promised.
+    """
     batch, pair = pending.batch, bytes((columns.ADD, columns.GET))
     if pending.is_fallback or pair not in batch.kinds:
         return []

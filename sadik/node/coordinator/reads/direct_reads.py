@@ -4,8 +4,14 @@ A forwarded batch is split among many coordinators, each of which then queries e
 replicas directly takes only one message per node. But each replica must then send its whole record instead of
 confirming a fingerprint, so this is done only for small records, and within one site.
 
-``BatchCoordinator.route`` calls ``choose``, which marks such reads as ``HERE_BLIND``. The first reply to a
-read substitutes for the local copy (``PendingBatch.fetched``), and later replies are merged with it as usual.
+The steps are:
+
+1. ``choose`` changes such reads in the column ``Batch.routing`` from OTHER (forward it) to HERE_BLIND
+   (coordinate it here, without counting the local copy).
+2. ``take_first_answers`` keeps the first reply to each read in ``PendingBatch.fetched``, where it substitutes
+   for the local copy. Later replies are merged with it as usual, into ``PendingBatch.merged``.
+3. ``answer_direct`` computes the results once all operations of a client (a *run*) are decided. Until then a
+   direct read has no result, whatever its status. The status AGAIN makes a command handler repeat it.
 
 This module is compiled (``direct_reads.pxd``).
 """
@@ -58,6 +64,8 @@ def choose(
         is_hop_slow: Forwarding is expensive, so even a single read should skip the hop to its coordinator.
     """
     batch = pending.batch
+    # ``pending.stored`` has the local version sets of the batch, or is None if they have not been read. The
+    # check for leftover copies below needs them.
     if batch.count - batch.writes < (1 if is_hop_slow else _DIRECT_READS_MIN) or pending.stored is None:
         return
     is_direct = routes.direct_partitions(span.bucket)
@@ -84,12 +92,15 @@ def choose(
             partition = (digests[_DIGEST_BYTES * i] << 8 | digests[_DIGEST_BYTES * i + 1]) >> shift
             if coordination[i] == _OTHER and is_direct[partition]:
                 chosen.append(i)
-        # Forward the run after all if it has a write, which its reads must not overtake, or if this node has
-        # a leftover copy of a key, which may be stale.
+        # Forward the run after all if it has a write: that goes to its coordinator, and a direct read could
+        # reach the replicas first and miss it. Also forward it if this node has a leftover copy of a key, for
+        # example from an earlier layout. That copy gets no more writes, so it must not count.
         for i in range(first, stop if chosen else first):
             if kinds[i] & _WRITES or (coordination[i] == _OTHER and local_status[i] != _ABSENT):
                 chosen = []
         if chosen and pending.fetched is None:
+            # ``applied_at`` is normally set when the local replica runs the batch, which it may not do here.
+            # The stale-read metric needs it as the time at which the reads began (``read_repair.py``).
             pending.fetched, pending.applied_at = {}, timestamp_at(store.clock.wall_ms())
         for i in chosen:
             coordination[i] = columns.HERE_BLIND
@@ -98,6 +109,7 @@ def choose(
 
 def _has_small_records(store: Store, bucket: Bucket) -> bool:
     """Return True if a bucket's records are small on average, judging by those that this node stores."""
+    # The engine counts a bucket's keys and the elements of its collections in two separate spaces.
     engine, keys, elements = store.engine, bucket.space, bucket.space | ELEMENTS
     size = engine.count_bytes(keys) + engine.count_bytes(elements)
     return size <= _MEAN_BYTES_MAX * (1 + engine.count(keys) + engine.count(elements))
@@ -110,12 +122,17 @@ def note_sizes(pending: PendingBatch, reads: int, reply_bytes: int, avoided: dic
     """
     if reply_bytes > _MEAN_BYTES_MAX * reads:
         for span in pending.batch.spans:
+            # The reply does not tell which bucket was large, so all buckets of the batch are suspended. A
+            # bucket without an entry in the system table (``Bucket.stored``) was never written here, and may
+            # be any name that a client has made up. It is suspended only if the reply can belong to no other.
             if span.bucket.stored or len(pending.batch.spans) == 1:
                 avoided[span.bucket.name] = pending.started_ns + _AVOID_NS
 
 
 def take_first_answers(pending: PendingBatch, index: bytes, differences: Differences) -> Differences:
     """Store the first reply to each direct read as its base version set.
+
+    A reply lists only the reads for which the replica differs from the fingerprint that it was sent.
 
     Returns:
         The entries that still need a merge: those that differ from the base, and those of other reads.
@@ -132,6 +149,8 @@ def take_first_answers(pending: PendingBatch, index: bytes, differences: Differe
             if is_listed:
                 differing.append(answer)
         elif answer[1] == replica.UNREADABLE or fetched.setdefault(i, answer[2]) != answer[2]:
+            # An unreadable record never becomes the base, which would then look like an absent key. It is
+            # passed on, so that the reply is not counted.
             differing.append(answer)
     return differing
 
@@ -151,19 +170,26 @@ def answer_direct(pending: PendingBatch, runs: list[int], store: Store) -> None:
         # Run the reads as a sub-batch on the fetched version sets, as if these were stored here.
         index = array("i", chosen).tobytes()
         sub_batch = batch.pick(index)
+        # The kernel needs a batch that has its result columns (``link``), and each bucket's flush timestamp
+        # (``lay_out``). The sub-batch has only reads, so ``apply`` stores nothing.
         sub_batch.link()
         store.lay_out(sub_batch)
         store.apply(sub_batch, read_batch_of([merged.get(i) or fetched[i] for i in chosen]))
+        # Copy the results back, through the encoding that forwarded operations use.
         packets.take_answers(batch, index, packets.encode_answers(sub_batch, 0, sub_batch.count))
 
 
 def _fail(pending: PendingBatch, direct: list[int]) -> None:
-    """Give a run's direct reads the status AGAIN, except for those that failed for lack of replies.
+    """End the direct reads of a run in which one has missed its quorum.
+
+    A read that lacked replies stays FAILED. The successful ones get the status AGAIN, because
+    ``answer_direct`` computes no results for this run, and the status OK would return an empty value.
 
     A read that failed because of an unreadable record is retried on the slow path, because a replica also
     reports records as unreadable if they are too large for one reply.
     """
     status = pending.batch.status
+    # ``remote_sets`` has None where a replica has reported that it cannot read the record.
     unreadable = {
         i
         for remote_sets in pending.remote_sets.values()

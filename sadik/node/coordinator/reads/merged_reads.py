@@ -25,6 +25,10 @@ DEL. The merge may show that such a write had no effect:
 The command of such a write gets the status AGAIN, so that its handler reruns it, and so do the later commands
 on the same address.
 
+``pending.merged`` has, by index of a read, the local version set merged with the replies, but only where that
+may change the result. ``pending.after(i)`` is the local version set just after operation i, and
+``batch.set(i)`` the one that a write has produced. A status up to NOTHING means that an operation has run.
+
 Invariant: a write that took effect never runs twice. None is among those later commands, because a key with
 two kinds of writes on one address gets a quorum read before it is written (``updates.py``).
 """
@@ -52,7 +56,8 @@ _NOTHING: Final = typed.look(b"", 0, 0)
 def find_deleted_collections(pending: PendingBatch, runs: Iterable[int], now_ms: int) -> list[int]:
     """Return the KEY operations that precede writes to a collection which other replicas know as deleted.
 
-    The written elements become visible only once the collection is created again.
+    Locally, such a KEY has found the collection (OK), so its MAKE did nothing (NOTHING). The written elements
+    become visible only once the collection is created again.
     """
     batch, decided = pending.batch, [pending.operations(run) for run in runs]
     return [
@@ -70,6 +75,8 @@ def answer_from_merged(
 ) -> None:
     """Recompute the results of the reads in some runs from the merged version sets."""
     batch = pending.batch
+    # These bytes are common to a key and its elements. A newer key can hide an element on which all replicas
+    # agree, so all reads under the key are recomputed.
     keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in pending.merged}
     for run in runs:
         # The addresses at which a write has had no effect.
@@ -91,12 +98,15 @@ def answer_from_merged(
                 batch.answer(i, columns.OK if result else columns.AGAIN, result[0] if result else b"")
                 continue
             read = _Read(pending, i, key, key_at, now_ms)
+            # A read that follows an ineffective write, to its address or to its collection's key, must run
+            # again after the handler has repeated that write.
             if (
                 address in ineffective
                 or (read.kind and batch.digest(key_at) in ineffective)
                 or not read.answer()
             ):
                 batch.status[i] = columns.AGAIN
+                # An increment that is part of the merged sum stays in effect, and only its read is repeated.
                 if read.write >= 0 and not read.is_counted():
                     ineffective.add(address)
                     # A delete keeps its status, because its tombstone still hides some values.
@@ -163,7 +173,11 @@ class _Read:
         return True
 
     def is_counted(self) -> bool:
-        """Return True if this read's increment is part of the merged sum, so that it must not be repeated."""
+        """Return True if this read's increment is part of the merged sum, so that it must not be repeated.
+
+        It is not if the key has become a collection or a non-numeric string. Nor is it if its series began
+        before a delete that this node had missed, because the delete hides the whole series.
+        """
         if self._write_kind != columns.ADD or self._view.kind:
             return False
         is_number = amounts.units_of(amounts.visible_value(self._view) or b"") is not None
@@ -182,7 +196,8 @@ class _Read:
         (own,) = versions.decode(self._batch.set(self.write))[1]
         entries, values = versions.decode(_visible_set(pending, i))
         earlier = [value for value in values if (value.stamp, value.actor) < (own.stamp, own.actor)]
-        # A later write may have replaced the value that the local replica had.
+        # This write is the first if some write is ordered after it, and no earlier one has a live value. The
+        # local copy is checked too, because a later write may have replaced its value in the merge.
         return earlier != values and not any(
             has_value(typed.look(stored, self._hidden_through, self._now_ms, True))
             for stored in (versions.encode(entries, earlier), pending.after(i))
@@ -194,8 +209,10 @@ class _Read:
         Called only if the read has found no value.
         """
         if self._i not in self._pending_batch.merged:
+            # The replicas agree on this record, so only a newer key can have hidden it.
             return self._may_be_hidden
         seen = _visible_set(self._pending_batch, self._i)
+        # Elements, counters and the keys of a last-writer-wins bucket (``newest_only``) have no siblings.
         if self.kind or self._batch.newest_only[self._i] or typed.is_typed(seen):
             return True
         # A newer tombstone hides a concurrent value from GET, but the value is still a sibling.
@@ -209,7 +226,10 @@ class _Read:
             return self.is_counted()
         written = self._batch.set(self.write)
         if self._write_kind == columns.SET:
+            # An element is hidden unless it is newer than the last delete of its collection.
             return versions.timestamp_max(written) > self._hidden_through
+        # A DELETE covers only the versions that this node knew. It is effective if no value survives the
+        # merge with its tombstone.
         remaining = versions.merge(
             self._pending_batch.merged.get(self._i) or self._pending_batch.after(self._i), written
         )
@@ -245,9 +265,11 @@ def _without_later_increments(batch: columns.Batch, i: int, merged: bytes) -> by
     """
     if not i or batch.kinds[i - 1] != columns.ADD or not (written := batch.set(i - 1)):
         return merged
+    # The newest value of the ADD's version set is the running total that it wrote.
     own = max(versions.decode(written)[1], key=lambda value: value.stamp)
     entries, values = versions.decode(merged)
     others = [value for value in values if (value.actor, value.kind) != (own.actor, typed.TOTAL)]
+    # There is nothing to roll back if the merge has kept that total, or has no total of this series.
     if own in values or others == values:
         return merged
     return versions.encode(entries, sorted([own, *others]))
@@ -263,6 +285,8 @@ def _visible_set(pending: PendingBatch, i: int) -> bytes:
     if merged is None:
         return pending.after(i)
     merged = _without_later_increments(pending.batch, i, merged)
+    # ``latest`` is the batch's last write to this address. Nothing must be removed if it precedes the read,
+    # wrote nothing, or has not reached the replicas that replied.
     if latest < i or not (last := pending.batch.set(latest)) or versions.merge(merged, last) != merged:
         return merged
     # The merged set includes later writes of this batch. Take them out, and restore what they replaced.

@@ -42,7 +42,10 @@ class Prefetcher:
         peers.serve_later(Kind.PREFETCH, self._serve)
 
     async def fetch(self, bucket: Bucket, cold: ColdRead) -> None:
-        """Load cold records locally, and then wait at most as long again for the other replicas."""
+        """Load cold records locally, and then wait at most as long again for the other replicas.
+
+        The limit keeps one slow replica from delaying a request whose quorum may not need it.
+        """
         loop = asyncio.get_running_loop()
         started_s, replies = loop.time(), self._ask_replicas(bucket, cold.digests[:_RECORDS_MAX])
         await result_of(partial(self._cold_reads.fetch, cold))

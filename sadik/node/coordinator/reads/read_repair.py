@@ -8,6 +8,10 @@ A replica replies only with the version sets whose fingerprints differ from the 
 that has replied, but is missing from ``PendingBatch.remote_sets``, has the same copy as this node.
 ``pending.before`` and ``pending.after`` return that local copy as it was before the batch, and after one of
 its operations.
+
+A *late* reply arrives after its read was decided. Its client usually has the result by then, but it still
+serves read repair. ``Batch.latest`` has for each operation the index of the batch's last write to the same
+record, or -1.
 """
 
 from __future__ import annotations
@@ -98,10 +102,13 @@ def merge_differences(
             and last_write[i] >= 0
             and pending.batch.kinds[last_write[i]] == columns.ADD
         ):
-            # Ignore a late reply for an increment. Its sum is final once it has its quorum, because later
-            # increments may have been answered since.
+            # INCR is an ADD, followed by this GET of the sum. A late reply may have increments that the
+            # quorum did not see, and ``differences.py`` would pass them on to other batches. But the sum is
+            # final once it has its quorum, because later increments may have been answered since.
             continue
         try:
+            # ``fetched`` has the direct reads, for which ``before`` is another replica's copy. It says
+            # nothing about the writes of this node.
             has_local_copy = i not in (pending.fetched or ())
             if (
                 readable
@@ -124,6 +131,7 @@ def merge_differences(
             if merged != known or (known and pending.bucket(i).flushed_at > flushed_at[i]):
                 pending.merged[i] = merged
                 # Advance the hybrid clock, because a write that follows the read needs a higher timestamp.
+                # A timestamp above the limit comes from a wrong clock, which this node must not follow.
                 if (timestamp := versions.timestamp_max(remote_set)) <= store.hybrid.limit():
                     store.hybrid.advance(timestamp)
         remote_sets[i] = remote_set if readable else None
@@ -138,17 +146,31 @@ def _differs_by_own_writes(
 ) -> bool:
     """Return True if a replica differs only by recent writes of this node, so that it can be ignored.
 
-    The replica may be ahead by writes from ``applied_at`` on, which came after the read. Merging them would
-    give two clients the same counter value. Or it may be behind by writes that are still in flight, and then
-    it needs no repair.
+    The replica may be ahead by writes that came after the read. Suppose that one batch increments a counter
+    to 1 and the next to 2, and that the replica has both when it answers the first. Merging its reply would
+    give both clients 2.
+
+    The replica may also be behind by writes that are still in flight to it. It then needs no repair.
+
+    ``typed.is_ahead(a, b, actor, since, ...)`` is True if ``a`` has writes that ``b`` lacks, and all of them
+    are writes of ``actor`` from the timestamp ``since`` on.
 
     Args:
-        before: The local version set before the batch.
+        before: The local version set before the batch; empty if this node has no readable copy.
+        applied_at: When the local replica ran the batch. It is 0 for the quorum read of an update.
+        in_flight_since: As in ``merge_differences``.
     """
-    actor, reach = store.actor, timestamp_at(store.backdating.reach_ms)
-    if (before or applied_at) and typed.is_ahead(remote_set, before, actor, applied_at, reach):
+    # An increment is backdated, so its timestamp may lie this far below the time at which it ran.
+    actor, backdated_max = store.actor, timestamp_at(store.backdating.reach_ms)
+    # Without ``applied_at``, only the local copy shows that a write came after the read: it has all earlier
+    # writes of this node. Without either, an old write would be ignored, and its key would read as missing.
+    if (before or applied_at) and typed.is_ahead(remote_set, before, actor, applied_at, backdated_max):
         return True
-    is_behind = in_flight_since > 0 and typed.is_ahead(before, remote_set, actor, in_flight_since, reach)
+    # The same test in the other direction. It allows the replica to have other writes that this node lacks,
+    # so the merge must rule those out.
+    is_behind = in_flight_since > 0 and typed.is_ahead(
+        before, remote_set, actor, in_flight_since, backdated_max
+    )
     return is_behind and versions.merge(before, remote_set) == before
 
 
@@ -159,9 +181,15 @@ def _proves_stale(pending: PendingBatch, i: int, late: bytes, known: bytes) -> b
 
     Each actor's vector clock entry is checked separately, so a write that began after the read does not mask
     an earlier write of another actor. Increments prove nothing, because their dots are backdated.
+
+    Args:
+        late, known: The version set in the reply, and the merge of all earlier ones.
     """
     if pending.returned_sets is None:
         pending.returned_sets = {}
+    # At the first late reply, ``known`` is the quorum's result. It is remembered, because ``known`` later
+    # includes the late replies. None replaces it once the read is counted as stale, so that it counts only
+    # once.
     returned = pending.returned_sets.setdefault(i, known)
     if returned is None or not late:
         return False
@@ -192,6 +220,7 @@ def find_stale(
     stale: dict[NodeId, list[Item]] = {}
     own: list[Item] = []
     copies = list(_stale_copies(pending, view, now_ms))
+    # An internal batch, such as the quorum read of an update, is always repaired.
     if policy is not None and not pending.is_internal:
         copies = _selected(policy, pending, copies)
     for _, node, item, cause in copies:
@@ -226,6 +255,8 @@ def _selected(policy: PolicyGuard, pending: PendingBatch, copies: list[_StaleCop
 def _may_delete(merged: bytes) -> bool:
     """Return True if a version set may hide data, which could reappear if a policy skipped its repair."""
     values = versions.decode(merged)[1]
+    # The flags mark a tombstone, and a kind other than 0 marks a counter or collection, whose delete or
+    # expiry hides other data.
     return not values or any(value.flags or value.kind or value.expires_at_ms >= 0 for value in values)
 
 
@@ -250,12 +281,15 @@ def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_S
         item = (digest, batch.name(i), merged)
         fingerprint = versions.fingerprint(digest, merged)
         bucket = pending.bucket(i)
+        # Each replica removes flushed and expired values by itself, without a tombstone. A repair would bring
+        # them back to a replica that has already done so.
         is_obsolete = is_flushed_or_expired(merged, bucket.flushed_at, now_ms)
         # Repair the local copy only on a primary. A copy on another node would miss all later writes.
         targets = view.targets(bucket.properties.n, bucket.name)
         primaries = targets.primaries[view.partition_of(digest)]
         if not is_obsolete and view.me in primaries and versions.fingerprint(digest, base) != fingerprint:
             yield _StaleCopy(i, view.nodes[view.me], item, "own")
+        # ``answered`` has no fallbacks, for the same reason.
         for node, asked in answered:
             if i not in asked:
                 continue
@@ -269,6 +303,7 @@ def _stale_copies(pending: PendingBatch, view: View, now_ms: int) -> Iterator[_S
 def repair_local_replica(store: Store, items: Sequence[Item]) -> bool:
     """Merge other replicas' version sets into the local replica. Returns True if it accepted them all."""
     try:
+        # The statuses above KNOWN are rejections.
         return max(store.merge_items(items)) <= replica.KNOWN
     except StorageError as error:
         log.warning("read repair of %d keys failed on this node: %s", len(items), error)
