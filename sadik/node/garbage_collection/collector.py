@@ -110,11 +110,13 @@ class Collector:
         """Return True if all data that was deleted or expired at ``since_ms`` is removed.
 
         The first call starts that work. Until it is done, no replica may purge the tombstones of that time.
-        Such a replica could recreate a deleted key, and the new record would replace the one that hides the
-        old data, such as the elements of a collection.
+        Suppose that one purges the tombstone of a deleted collection, and a client recreates the key there.
+        The new record would replace the tombstone on this node, and the old elements here would reappear.
         """
+        # Before the first scan has ended, `deadlines` lacks the keys from before the restart.
         if self.is_first_scan or not self._tombstones.has_swept(since_ms):
             return False
+        # `first` is the earliest deadline, and negative if there is none.
         return not 0 <= self._store.deadlines.first <= since_ms
 
     def begin_scan(self) -> None:
@@ -168,6 +170,7 @@ class Collector:
         return True
 
     def _expire_step(self, now_ms: int) -> bool:
+        # `|` runs both, so that a backlog of expired keys does not starve the tombstone sweep.
         return self._expire_page(now_ms) | self._tombstones.step(now_ms)
 
     def _expire_page(self, now_ms: int) -> bool:
@@ -198,13 +201,15 @@ class Collector:
     def _expire_records(self, records: Sequence[tuple[Entry, Bucket]], now_ms: int) -> None:
         """Prune records whose deadlines have passed, and schedule the next deadline of those that stay."""
         changed: list[tuple[Entry, bytes]] = []
+        # The records that may have a value with a later expiry.
         waiting: list[Entry] = []
         for entry, bucket in records:
             stored = entry.value or b""
             if bucket.is_strong:
                 self._check_again(entry, bucket, now_ms)
             elif 0 < versions.all_gone_at(stored) <= now_ms and not bucket.properties.lww:
-                # All values, and all that they have replaced, have expired. So no tombstone is needed.
+                # All values, and all that they have replaced, have expired. So no tombstone is needed. That
+                # does not hold with `lww`, whose merges drop concurrent values that may expire later.
                 changed.append((entry, b""))
                 continue
             elif tombstone := self._tombstone_for(entry, decoded := versions.decode(stored), bucket, now_ms):
@@ -277,6 +282,7 @@ class Collector:
             # The deadlines of these keys have passed, so schedule no new ones.
             batch.due[:] = array("q", [-1] * len(dead))
             self._store.commit_batch(batch, dead)
+        # On a full disk these records stay unpruned, which readers cannot see. A later scan prunes them.
         with suppress(StorageFull):
             self._store.commit(living)
         self.reduced += len(changed)
@@ -285,8 +291,10 @@ class Collector:
     def _keep_recent_dots(self, changes: Changes, now_ms: int) -> Changes:
         """Keep tombstones for expired values that are so recent that an update may get an older timestamp.
 
-        Updates can be backdated (``Store.backdating``). Such an update would be hidden at a replica that
-        still has the expired value.
+        Suppose that this node removes such a value without a trace, and then coordinates an update of the
+        key. The update is backdated, and may fall below the removed value. A replica that still has that
+        value would then hide the update. The tombstone keeps the update's timestamp above it until
+        ``kept_until_ms``, when backdating can no longer reach that far.
         """
         # Only a node that is alone has a horizon in the future, and it has no other replica.
         if self._store.horizon > timestamp_at(now_ms + GRACE_MS + self._horizon_ms):
@@ -297,6 +305,8 @@ class Collector:
             until_ms = (
                 0 if remaining else self._store.backdating.kept_until_ms(versions.timestamp_max(stored))
             )
+            # `all_gone_at` is the time from which a set may vanish without a tombstone, or -1 for never. All
+            # other changes are applied as they are.
             if until_ms <= now_ms or not 0 < versions.all_gone_at(stored) <= now_ms:
                 kept.append((entry, remaining))
                 continue
@@ -362,18 +372,27 @@ class Collector:
     def _horizons(self, values: Sequence[versions.Value], now_ms: int, by_age: bool) -> tuple[int, int, int]:
         """Return the timestamps below which a key's garbage may be purged.
 
-        They are for its tombstones, for its clock entries, and for purging by age alone, without a proof.
+        There are three, because they need different evidence:
+
+        * Tombstones need a proof, or else must be both ``horizon_ms`` old and below ``Store.horizon``, which
+          stands still while a node is down.
+        * Clock entries need a proof or ``Store.horizon``. On a node that is alone, that lies in the future,
+          so they go at once.
+        * The third is the limit of tombstones without the proof. Old totals of counters are folded below it.
+
+        A partial proof does not count here, because it allows only the removal of whole records.
         """
         by_age_only = timestamp_at(max(0, now_ms - self._horizon_ms))
         horizon = by_age_only if by_age else self._store.horizon
         aged, proven = min(by_age_only, horizon), self._store.proven
         if proven and max(map(pruning.proof_needed, values), default=0) >= proven:
-            # The proof does not cover all values of this key yet.
+            # A backdated or expiring value may have been written long after its timestamp, so some replica
+            # may still lack it. The proof applies to a key only once it covers all of its values.
             proven = 0
         return max(aged, proven), max(horizon, proven), aged
 
     def _record(self, entry: Entry, remaining: bytes, now_ms: int) -> Record:
-        """Build the record that replaces an entry's version set by ``remaining``.
+        """Build the record that replaces an entry's version set (``base``) by ``remaining`` (``stored``).
 
         It is made from the scanned entry, because a second read might exceed the read limit.
         """

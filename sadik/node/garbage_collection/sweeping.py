@@ -7,7 +7,7 @@
 * when ``has_swept`` requests one, which the next proof does before it completes;
 * every minute, if there are strongly consistent buckets, whose leaders purge their tombstones.
 
-``features/collections/sweeping.py`` extends the sweep, to remove the elements that a dead key hides.
+``features/collections/hidden_elements.py`` extends the sweep, to remove the elements that a dead key hides.
 """
 
 from __future__ import annotations
@@ -52,13 +52,14 @@ class TombstoneSweeper:
         self._to_leaders = to_leaders
         # The cursor of the sweep; None between two sweeps.
         self._after: bytes | None = None
-        # The lowest value of ``Store.proven_max`` during the latest sweep.
+        # The lowest value of ``Store.proven_max`` during the latest sweep. If purging was suspended during
+        # it, some pages kept their tombstones, and the difference makes another sweep due.
         self._proven = 0
         # The latest time requested through ``has_swept``: so far, when the current sweep began, and when the
         # last finished sweep began.
         self._requested_ms = self._began_ms = self._swept_ms = -1
         # The buckets in which the sweep examines all dead records, and those in which it examines the dead
-        # keys that still have elements.
+        # keys that still have elements. Only the subclass for collections fills `_hiding`.
         self._strong: set[bytes] = set()
         self._hiding: set[bytes] = set()
         # The wasted time (see `_TOMBSTONE_NS`) and the number of records of the latest sweep.
@@ -73,6 +74,7 @@ class TombstoneSweeper:
             self._requested_ms = self._began_ms = self._swept_ms = -1
         if self._swept_ms >= since_ms:
             return True
+        # A sweep that begins now cannot cover keys that die later, so never request a future time.
         self._requested_ms = max(self._requested_ms, min(since_ms, now_ms))
         return False
 
@@ -92,6 +94,7 @@ class TombstoneSweeper:
         readable = [entry for entry in engine.entries(wanted) if entry.value]
         for space, entries in by_space(readable).items():
             bucket = self._store.buckets.of(entries[0].name)
+            # A space that the bucket no longer has was flushed, and is discarded as a whole.
             if bucket.has(space) and bucket.is_strong:
                 self._to_leaders(entries, now_ms)
             elif bucket.has(space):
@@ -114,11 +117,13 @@ class TombstoneSweeper:
         # The next proof asks for a sweep anyway. If sweeps are long, that one serves this proof, too.
         if not is_asked and self._read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False
+        # `proven_max` is 0 while purging is suspended.
         is_due = is_asked or store.proven_max not in (0, self._proven)
         if not is_due and rested_ns < _STRONG_INTERVAL_NS:
             return False
         self._strong = {name for name, bucket in store.buckets.by_name.items() if bucket.is_strong}
         if not (is_due or self._strong):
+            # There is nothing to sweep, so restart the timer for strongly consistent buckets.
             self._ended_ns, self._wasted_ns = self._ended_ns + rested_ns, 0
             return False
         self._after, self._proven, self._wasted_ns = b"", store.proven_max, 0
@@ -137,4 +142,6 @@ class TombstoneSweeper:
             ]
         if entries[0].space & ELEMENTS:
             return [entry for entry in entries if versions.timestamp_max(entry.value or b"") < proven]
+        # The tombstone of an expired key may stand for a write that was made long after its timestamp.
+        # `is_proven` requires the proof to cover that time too.
         return [entry for entry in entries if is_proven(entry.value or b"", proven)]

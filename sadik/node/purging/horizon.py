@@ -40,6 +40,7 @@ class Horizon:
         self._is_manual = not exchange_interval_ms
         self._rounds_at_outage = 0
         self._horizon_ms = horizon_ms
+        # The start of the catch-up time, moved forward by the time in which hints waited; None in an outage.
         self._all_up_since_ms: int | None = None
         self._hints_wait_since_ms: int | None = None
         self._checked_ms: int | None = None
@@ -53,7 +54,8 @@ class Horizon:
         """Advance the horizon if all nodes have been up for long enough; returns ``timestamp``.
 
         Args:
-            up: Whether each node of the layout is up.
+            up: Whether each node of the layout is up. Any False restarts the catch-up time, so the caller
+                may add other conditions, such as that no rebalancing is in progress.
             rounds: The count of complete anti-entropy rounds with all other nodes, since the start.
             waiting: A live node has not received all of its hints yet, so it may lack writes.
         """
@@ -65,7 +67,8 @@ class Horizon:
         hints_are_stuck = (
             self._hints_wait_since_ms is not None and now_ms - self._hints_wait_since_ms >= self._catch_up_ms
         )
-        # A long pause of this node counts as an absence, too, although all others seem to have stayed up.
+        # If this process was suspended for long, its links still look up, although it has missed the deletes
+        # of that time. So a long gap between two calls counts as an outage.
         passed_ms = 0 if self._checked_ms is None else now_ms - self._checked_ms
         self._checked_ms = now_ms
         if passed_ms >= _CATCH_UP_MS or hints_are_stuck or not all(up):

@@ -9,9 +9,13 @@ all connected members, so it needs no election.
 **Messages** (``messages.py``). The leader sends each member (``participant.py``) a PROOF call that names a
 step, and repeats it until the member reports the step done.
 
-**States.** A series of proofs opens with SUSPEND, which stops purging and collects each member's *epoch* (a
-token of its current state), and GIVE_BACK, which hands off the keys of which a member is not a replica. Each
-proof then has these steps, with these guarantees::
+**States.** A series of proofs opens with three steps::
+
+    SUSPEND   purging has stopped, and the leader knows each member's *epoch*, a token of its current state
+    DRAIN     no earlier request or hint can still bring a key to a node that is not its replica
+    GIVE_BACK such nodes have handed those keys off. Anti-entropy would not reach their old values
+
+Each proof then has these steps, with these guarantees::
 
     DRAIN     every write made before the timestamp has reached one of its replicas
     COMPARE   anti-entropy has brought it to all of them
@@ -24,6 +28,9 @@ While members are absent, the proof is *partial* (``partial.py``), and has three
     CENSUS    the records that absent members may hold are known, and keep their tombstones
     DISCARD   no hint for these members has a value that any other tombstone replaces
     DRAIN     no message has such a value either
+
+REPORT does no work. It follows each DRAIN and COMPARE, to read the members' clocks and counters at a moment
+when all of them have finished that step.
 
 **Invariants.**
 
@@ -68,7 +75,8 @@ class ProofLeader(BackgroundWorker):
     """Leads the proofs while this node has the lowest name of the connected members.
 
     Args:
-        margin_ms: How far the timestamp of a new write may lie behind the slowest clock.
+        margin_ms: How far the timestamp of a new write may lie behind the slowest clock, because of clock
+            skew and backdating.
 
     Attributes:
         pause_s: The wait before each attempt, and between RECORD and FORGET. The nodes' copies in a backup
@@ -101,13 +109,18 @@ class ProofLeader(BackgroundWorker):
 
     async def _prove(self, nodes: list[NodeId]) -> None:
         """Run proofs among ``nodes`` until a member fails or changes its epoch, which raises."""
+        # `present()` is all members that have not left the cluster, whether they are up or down.
         is_partial, cluster = {*nodes} != self._members.present(), self._participant.cluster()
         if is_partial:
+            # This raises if some of the nodes run a release without partial proofs.
             self._members.check_level(levels.ABSENCES, "tombstone purges during an outage", among=nodes)
         self._initial_replies = await self._ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
+        # If two members had different links, one could exchange old values with a node outside the proof.
         if len({cluster, *(reply.cluster for reply in self._initial_replies.values())}) > 1:
             raise Unavailable("nodes disagree on the layout, membership or connectivity")
-        # `before` has the members' clocks from before the DRAIN that opens the next proof.
+        # `before` has the members' clocks from before the DRAIN that opens the next proof, and `drained` has
+        # their states after it. The proof's timestamp must come from `before`, because that DRAIN does not
+        # wait for later writes.
         before = await self._drain()
         await self._step(ProofStep.GIVE_BACK)
         drained = await self._drain()
@@ -118,7 +131,11 @@ class ProofLeader(BackgroundWorker):
             before = await self._compare(drained)
             # This is the second DRAIN of this proof, and the first one of the next.
             drained = await self._drain()
+            # The number must exceed every member's last one, because proofs are ordered by it, and a
+            # directory with a lower number than a used proof counts as an old copy.
             proof = Proof(1 + max(reply.recorded for reply in drained.values()), timestamp)
+            # By these times, each on its own clock, the members had every tombstone that the proof covers.
+            # They must remove what these tombstones hide, such as elements, before the tombstones go.
             times = {node: drained[node].wall_ms for node in nodes}
             if is_partial:
                 await self._step(ProofStep.CENSUS, times)
@@ -140,6 +157,8 @@ class ProofLeader(BackgroundWorker):
     async def _compare(self, replies: Replies) -> Replies:
         """Wait for as many anti-entropy rounds at every member as a write needs to reach all replicas."""
         for _ in range(max(reply.hops for reply in replies.values())):
+            # A round that has already begun may have passed a key before its write arrived, so each member
+            # must complete a later one.
             await self._step(ProofStep.COMPARE, {node: reply.rounds for node, reply in replies.items()})
             replies = await self._step(ProofStep.REPORT)
         return await self._step(ProofStep.REPORT)
@@ -150,10 +169,15 @@ class ProofLeader(BackgroundWorker):
         """Poll all members until each has finished a step, and return their replies.
 
         Args:
-            after: Each member's ``ProofRequest.after``.
+            after: A number for each member. In COMPARE it is the last anti-entropy round that does not
+                count. In CENSUS and RECORD it is a Unix time in ms, and the member must remove all data that
+                was deleted or expired by then.
+            proof: The proof that DISCARD, RECORD or FORGET is about.
         Raises:
             Unavailable: A member's epoch has changed, or it does not answer.
         """
+        # A partial proof binds only the data directories that have stored it. The members gossip their ids,
+        # so that an older snapshot of one of them is refused, while an absent member may return without it.
         directories = [
             reply.directory for reply in self._initial_replies.values() if step == ProofStep.FORGET
         ]

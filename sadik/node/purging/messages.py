@@ -34,7 +34,7 @@ class ProofStep(IntEnum):
     RECORD = 5
     """Remove the values deleted or expired at the time ``after``. Then sync, and store the proof."""
     FORGET = 6
-    """Purge the tombstones below the proof's timestamp."""
+    """Purge the tombstones below the proof's timestamp. All members have stored the proof by now."""
     CENSUS = 7
     """Note all stored records (``partial.py``), and remove the values deleted or expired at ``after``."""
     DISCARD = 8
@@ -48,8 +48,10 @@ class ProofRequest(Packed, frozen=True):
 
     Attributes:
         epoch: The member's epoch in its reply to SUSPEND.
-        after: A round number in COMPARE, and a Unix time in ms in RECORD and CENSUS.
-        directories: In FORGET, the ids of the data directories that have stored the proof.
+        after: In COMPARE, the last anti-entropy round that the member had begun before the step. In RECORD
+            and CENSUS, the member's own Unix time in ms after the last DRAIN.
+        directories: In FORGET, the ids of the data directories that have stored the proof. After a partial
+            proof, a copy of one of them without the proof is refused as an old disk copy.
         hints: In CHECK, the hints to check.
     """
 

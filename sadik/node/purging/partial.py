@@ -81,6 +81,7 @@ class PartialProofs:
         if isinstance(engine, LogEngine):
             return engine.keys_after(after, _PAGE_KEYS)
         page = engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES)
+        # Space 0 means unknown. The census then treats the record as both a key and an element.
         return [(entry.digest, 0 if entry.value is None else entry.space) for entry in page]
 
     async def discard_hints(self, proof: Proof, absent: Collection[NodeId], ask: AskPrimary) -> bool:
@@ -90,6 +91,8 @@ class PartialProofs:
         until_ns = self._now_ns() + _SLICE_NS
         while self._unchecked and self._now_ns() < until_ns:
             owner, after = min(self._unchecked.items())
+            # The empty first page only carries the cursor. `take` checks the hints out, so one that gets a
+            # new write during the check is not removed.
             pages = [HintPage([], after)]
             try:
                 while len(pages) <= _PAGES_IN_FLIGHT and (at := pages[-1].after) is not None:
@@ -137,6 +140,11 @@ class PartialProofs:
         return bytes(self._is_obsolete(hint, proven) for hint in hints)
 
     def _is_obsolete(self, hint: Item, proven: int) -> bool:
+        """Whether nothing would remain of a record after merging a hint and purging.
+
+        The hinted set is empty in the first of the two requests, where True only means that the set is worth
+        sending. A local record that is unreadable (None) never makes a hint obsolete.
+        """
         digest, name, hinted = hint
         (stored,) = self._store.sets([digest])
         if stored is not None:
@@ -144,11 +152,13 @@ class PartialProofs:
                 merged = versions.merge(stored, hinted)
                 if not merged or self.census.may_purge((digest, name, merged), proven):
                     return True
+                # An expired value is no tombstone until it is pruned, so test the pruned set too.
                 remaining = self._without_purgeable(name, merged, False)
                 if not remaining or self.census.may_purge((digest, name, remaining), proven):
                     return True
         if stored is None or hinted:
-            # The hint stays, because it has a value that this primary lacks. It may also hold a deleted
-            # value, so add the record to the census, which keeps its tombstone.
+            # The hint stays, because it may have a value that this primary lacks. It may also hold a deleted
+            # value, which would reach the absent node and return from there after the purge. So add the
+            # record to the census, which keeps its tombstone.
             self.census.pin(digest)
         return False

@@ -98,7 +98,10 @@ class ProofParticipant:
         return {members.me, *members.linked()} if members.absent() else members.present()
 
     def suspend(self) -> None:
-        """Stop removing tombstones until a new proof is complete."""
+        """Stop removing tombstones until a new proof is complete, and start a new epoch.
+
+        The census is discarded too, because a node that was absent may have received newer records since.
+        """
         self._suspensions += 1
         self._store.proven, self._store.census, self._partial = 0, None, self._make_partial()
         self._exchange.merges_busy_keys = False
@@ -113,6 +116,7 @@ class ProofParticipant:
         if self._store.engine.losses != self._losses:
             self._losses = self._store.engine.losses
             self.note_loss()
+        # The clock was set back. A new tombstone could be purged before the other replicas have it.
         if self._now_ms() < stamp_ms(self._store.proven_max):
             self.suspend()
 
@@ -130,15 +134,18 @@ class ProofParticipant:
         # A node that has just joined may not have heard of the horizon yet.
         self._record.raise_horizon(max([reply.horizon for reply in replies.values()], default=0))
         damaged = _damaged_since(replies, made_ms)
+        # Sorting keeps the greatest timestamp of each bucket.
         evicted = dict(sorted(eviction for reply in replies.values() for eviction in reply.evicted.items()))
 
         def is_outdated(item: Item) -> bool:
             key_digest, name, stored = item
             bucket, view = self._store.buckets.of(name), members.view
+            # A tombstone for a record at or above the cutoff would still exist, and wins the merge.
             if versions.timestamp_max(stored) >= self.purges.cluster_cutoff(
                 bucket, evicted.get(bucket.name, 0)
             ):
                 return False
+            # If all replicas have lost data, the record may have been lost and not deleted, so restore it.
             owners = view.owners(view.partition_of(key_digest), bucket.properties.n, bucket.name)
             return not bucket.is_strong and not damaged.issuperset(owners)
 
@@ -170,6 +177,7 @@ class ProofParticipant:
             obsolete = self._partial.find_obsolete(request.hints, request.proof.stamp)
         elif request.epoch == self._epoch():
             waits = await self._run_step(request)
+        # The epoch is read after the step, so the leader also notices a suspension during the step.
         return ProofReply(
             waits=waits,
             epoch=self._epoch(),
@@ -194,6 +202,8 @@ class ProofParticipant:
             case ProofStep.GIVE_BACK if not self._rebalancing.is_cleaned_up():
                 return "is still rebalancing"
             case ProofStep.COMPARE:
+                # Rounds normally skip the keys that clients are writing, and then do not count as complete.
+                # One hot key would block every proof.
                 self._exchange.merges_busy_keys = True
                 if self._exchange.last_complete_round <= request.after:
                     return "has not completed its next anti-entropy round"
@@ -201,11 +211,14 @@ class ProofParticipant:
                 return await self._take_census(request)
             case ProofStep.DISCARD:
                 return await self._discard_hints(request.proof)
-            # `forgotten` is the last proof by which tombstones were purged. A census exists only in a partial
-            # proof.
+            # `forgotten` is the last full proof by which some member purges. Storing an earlier one would
+            # make this directory look like an old copy. `census` is set only in a partial proof, where the
+            # CENSUS step has already waited for `_has_cleared`.
             case ProofStep.RECORD if request.proof > self._record.forgotten:
                 if census is None and not self._has_cleared(request.after):
                     return _REMOVING_ELEMENTS
+                # The first sync keeps a power failure from undoing a delete that the proof covers. The second
+                # puts the proof itself on disk, before any member purges by it.
                 await self._sync()
                 if census is None:
                     self._record.record(request.proof)
@@ -224,22 +237,28 @@ class ProofParticipant:
     async def _drain(self) -> str:
         """Run the DRAIN step. Hints for nodes that are down may stay, because DISCARD handles them."""
         down, absent = self._members.view.down, self._members.absent()
+        # `down` is the nodes of the layout that are not up, and `absent` the members without a link. A
+        # partial proof allows only for absent members, and anti-entropy would skip any other down node.
         if not down <= absent:
             return "cannot reach all nodes"
+        # Run the barrier only once no hints wait for a live node, so that it also covers their delivery.
         if down.issuperset(self._hints.waiting):
             others = sorted(self.group() - {self._members.me})
             try:
                 await self._barrier.drain(others, TIMEOUT_MS // 3, ALL_ABSENT if absent else "")
             except SadikError as error:
                 return f"is waiting: {error}"
+        # The requests that the barrier has waited for may have left new hints.
         waiting = {*self._hints.waiting} - down
         return f"still has hints for node {min(waiting)}" if waiting else ""
 
     async def _take_census(self, request: ProofRequest) -> str:
         state = self._partial
+        # A suspension during the scan replaces `_partial`, and the old census must not be used.
         if not await state.take_census() or state is not self._partial:
             return "is still scanning its records"
         if self._store.census is None:
+            # Earlier partial proofs may have purged tombstones of records that this census contains.
             state.census.purged_before = self._record.purged_here
         self._store.census = state.census
         return "" if self._has_cleared(request.after) else _REMOVING_ELEMENTS
@@ -261,6 +280,8 @@ class ProofParticipant:
     def cluster(self) -> bytes:
         """Return a digest of the layout, members and links, on which a proof's members must agree."""
         present, group = self._members.present(), self.group()
+        # `present` is all members, up or down. The second list has the absent members, and any linked node
+        # that is no member.
         names = [*sorted(present), *sorted(present ^ group)]
         return digest.digest(" ".join([str(self._members.state.layout.mark), *names]).encode())
 
@@ -274,5 +295,5 @@ class ProofParticipant:
 
 
 def _damaged_since(replies: Mapping[NodeId, ProofReply], time_ms: int) -> set[NodeId]:
-    """Return the members that may have lost data at or after a Unix time."""
+    """Return the members that may have lost data at or after a Unix time. A ``lost_ms`` of 0 is never."""
     return {node for node, reply in replies.items() if reply.lost_ms >= max(1, time_ms)}

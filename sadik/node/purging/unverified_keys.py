@@ -42,6 +42,8 @@ async def accept_lost_regions(
         unverified += [entry.digest for entry in page if entry.value is None]
         await throttle.rest(store.clock.monotonic_ns() - began_ns)
         after, began_ns = page[-1].digest, store.clock.monotonic_ns()
+    # Note the loss first, so that `outdated_since` counts this node among those that have lost data. A record
+    # is then kept if all its other replicas have lost data too, or if it has no other replica.
     participant.note_loss()
     is_outdated = await participant.outdated_since(stamp_ms(purged))
     # No request may run between accepting the loss and removing the outdated records.
@@ -54,4 +56,5 @@ async def accept_lost_regions(
     ]
     engine.remove_many(outdated)
     store.observer.remove(outdated)
+    # This draws a new actor, because this node may no longer have all writes of the old one.
     store.check_losses()

@@ -174,6 +174,8 @@ class PartitionCleanup:
             for entry in page:
                 if entry.value is not None:
                     continue
+                # The N of the record's bucket, or of all buckets if its space is unknown. A node that is no
+                # replica for `n` is none for a smaller N either. `is_rotten` excludes a transient I/O error.
                 known = self._store.buckets.copies(entry.space)
                 if all(is_within(copies, n) for copies in known) and engine.is_rotten(entry.digest):
                     engine.remove(entry.digest)
@@ -190,12 +192,14 @@ class PartitionCleanup:
         is_stored = await self._hand_over(page, fingerprints, nodes, layout, failed)
         if is_stored.any():
             await self._before_removal(bytes(page.digests), partial(_items, page))
+        # The layout may have changed during the waits, and made this node a replica again. There must be no
+        # `await` between this check and the removal.
         if self._layout() != layout:
             return page.taken
         if self._actor_layout != layout:
-            # An actor id may issue dots for a key only while its node holds all of that actor's writes to the
-            # key. This node is about to remove some, and may become a replica again, so it needs a new actor
-            # id.
+            # This node is about to remove some of its own writes, and may become a replica again. Its next
+            # write of such a key under the same actor would claim to supersede them, and delete them on the
+            # other replicas. So it needs a new actor.
             self._store.actor = draw_actor(self._entropy)
             self._actor_layout = layout
         return page.taken - self._remove(n, page, fingerprints, is_stored)
@@ -242,6 +246,7 @@ class PartitionCleanup:
             different = np.flatnonzero(~is_stored).tolist()
             items = _items(page, different)
             await self._rest(sum([len(version_set) for _, _, version_set in items]))
+            # With the reason "hint", the receiver replies only once it has the keys on disk.
             statuses = await self._oversized.send(partial(push, self._peers, node, reason="hint"), items)
             self._began_ns = self._clock.monotonic_ns()
             self.progress.keys_sent += len(items)
@@ -262,6 +267,7 @@ class PartitionCleanup:
 
     def _remove(self, n: Copies, page: PackedScan, fingerprints: Fingerprints, is_stored: KeyMask) -> int:
         """Remove the keys of a page that were handed over and have not changed since; returns how many."""
+        # A late write may have changed a key during the handover, and the replica would lack that write.
         stored = self._store.engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
         current = _fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
         removable = np.flatnonzero(is_stored & (current == fingerprints))

@@ -88,7 +88,11 @@ class CopyProgressStore:
         return self._by_copies.setdefault(n, PartitionProgress())
 
     def discard_comparisons(self) -> None:
-        """Drop the results of all comparisons, because a bucket has changed its N. Copied pages are kept."""
+        """Drop the results of all comparisons, because a bucket has changed its N.
+
+        The comparisons for its new N did not include it. Copied pages are kept, because the new comparisons
+        fetch whatever they lack.
+        """
         if any(state.compared for state in self._by_copies.values()):
             for state in self._by_copies.values():
                 state.compared.clear()

@@ -148,6 +148,7 @@ class PartitionFetcher:
         await self._copy(n, state, {**sources, **with_neighbours})
         await self._compare(n, state, sources)
         self._progress_store.write()
+        # The caller reports the partitions as complete, so a power failure must not take their data.
         await self._sync.secure(self._store.ticket_last)
         return {
             partition: frozenset(
@@ -213,6 +214,8 @@ class PartitionFetcher:
         after = state.in_flight.get(partitions[0], b"")
         while partitions:
             page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, 2), after))
+            # An empty cursor marks the last page. Otherwise a partition is done once the cursor has passed
+            # its last digest.
             after = page.last
             done = [p for p in partitions if not after or digest_range(p, self._bits)[1] <= after]
             state.finish(done)
@@ -263,6 +266,7 @@ class PartitionFetcher:
                 call=partial(self._call, node),
                 push=partial(self._push, node),
                 pause=self._pause,
+                # A key that clients keep writing may have an older sibling that only the old replica has.
                 merge_busy_keys=True,
             )
             self._resumed_ns = self._clock.monotonic_ns()
@@ -270,6 +274,8 @@ class PartitionFetcher:
                 await comparison.run(n)
             except (ProtocolError, Unavailable) as error:
                 self._note_failure(node, error)
+            # `covered` has only the partitions that were compared completely, so it is valid after an error
+            # too.
             compared |= comparison.covered
 
     async def _ask(self, node: NodeId, kind: Kind, payload: bytes) -> bytes:
@@ -305,7 +311,10 @@ class PartitionFetcher:
 
 
 def _groups(partitions: Sequence[int], state: PartitionProgress) -> list[list[int]]:
-    """Group partitions into requests. Only the first partition of a group may be partly copied."""
+    """Group partitions into requests.
+
+    A request has one cursor, so only the first partition of a group may be partly copied.
+    """
     groups: list[list[int]] = []
     for partition in partitions:
         if not groups or len(groups[-1]) == PARTITIONS_MAX or partition in state.in_flight:

@@ -86,6 +86,8 @@ class Refill:
             )
             self._progress.keys_repaired += statuses.count(replica.MERGED)
             self._progress.bytes_sent += len(page.packet)
+            # Lower statuses concern single version sets, which the exchange finds again afterwards. From
+            # `NOT_STORED` on, the peer's storage has failed, so further pages would be wasted.
             if max(statuses, default=0) >= NOT_STORED:
                 raise Unavailable(
                     "cannot store the transferred records: out of disk space or memory, or the disk is "

@@ -79,8 +79,9 @@ class RebalancingService(BackgroundWorker):
         oldest_view: Returns the number of the oldest view that a request in flight still uses.
         sync_layout: Returns once the layout is on disk.
         live_bytes: Returns the size of this node's data.
-        has_late_writes: Returns whether this node may still send other nodes writes from before the last
-            rebalancing. Until that ends, they do not consider the rebalancing finished.
+        has_late_writes: Returns whether this node has undelivered hints for a key's only replica. It reports
+            its cleanup as unfinished meanwhile. Otherwise that replica would purge tombstones at once, and a
+            hint could then resurrect a value.
         blocker: Returns why a strongly consistent bucket keeps this node from finishing its copy, or ``""``.
         usage, other_work: For the statistics.
         stored: The last values given to ``store``, by name.
@@ -180,6 +181,8 @@ class RebalancingService(BackgroundWorker):
                 layout.mark, is_whole=self._cleaned_mark == layout.mark and not self._has_late_writes()
             )
             return pause_s
+        # A write that was routed before this step goes only to the replicas of its time. If this node
+        # reported the step now, a new replica could finish its copy before that write arrives, and miss it.
         if self._oldest_view() < self._first_view:
             self.waits = f"node {self._members.me} still has earlier requests in flight"
             return _POLL_S
@@ -187,9 +190,12 @@ class RebalancingService(BackgroundWorker):
             # The conversion's staged copy is on the old replicas, and may still replace the bucket.
             self.waits = "a bucket conversion is still undecided; see `sadik doctor`"
             return _POLL_S
-        # Other nodes rely on the report, so the layout must be on disk first.
+        # Other nodes rely on the report, so the layout must be on disk first. After a power failure this node
+        # could otherwise coordinate under the previous step again.
         await self._sync_layout()
         self._members.report(layout.mark, is_whole=self._fetched_mark == layout.mark)
+        # Wait for the other nodes' reports. In COPYING the fetch may begin only then, because a write of a
+        # node that has not reported might reach neither the copied pages nor this node.
         self.waits = waits_for(layout, self._members.reports, self._members.present(), self._changes(layout))
         if self.waits:
             return _POLL_S
@@ -202,6 +208,7 @@ class RebalancingService(BackgroundWorker):
                 return _POLL_S
             self._members.report(layout.mark, is_whole=True)
             self.waits = self._stopped_receiver(layout)
+            # The next step sends reads to the new replicas, so all of them must have their data.
             if self._incomplete_nodes(layout):
                 return _POLL_S
         # The resulting view wakes this loop. For a large layout, that view takes a while to compute.
@@ -211,7 +218,8 @@ class RebalancingService(BackgroundWorker):
     def _resize(self, layout: Layout) -> None:
         """Apply a layout's changes of N to the buckets.
 
-        If a concurrent commit of the same version has replaced the previous layout, its changes are undone.
+        Two concurrent commits may yield layouts with the same version and different targets, of which gossip
+        keeps one. If this node has applied the other one, its changes are undone first.
         """
         last = self._resizing
         if last is not None and last.version == layout.version and last.target != layout.target:
@@ -302,7 +310,8 @@ class RebalancingService(BackgroundWorker):
     def is_cleaned_up(self) -> bool:
         """Whether this node has removed all keys of which it is no replica, including late arrivals.
 
-        The first call for a layout starts another cleanup of all keys.
+        The first call for a layout starts another cleanup of all keys. A tombstone purge proof needs that,
+        because a late request may have left a value here after the first cleanup, which no delete reaches.
         """
         mark = self._members.state.layout.mark
         if self._rescan_mark != mark:
@@ -372,7 +381,11 @@ class RebalancingService(BackgroundWorker):
     # Fetching.
 
     def _fetch_again(self) -> None:
-        """Fetch again. Buckets are fetched by their N, so one whose N has changed may be missing."""
+        """Restart the fetch after a bucket's N has changed.
+
+        Buckets are fetched in groups by their N. One that moves from a group still to be fetched into a
+        finished one would be in no copy.
+        """
         self._fetched_mark = -1
         if self._fetching is not None:
             self._fetching.cancel()
@@ -413,11 +426,14 @@ class RebalancingService(BackgroundWorker):
                 layout.mark, change.copies, old, sites, neighbours
             )
             for partition, nodes in old.items():
-                # If all old replicas have left the cluster, their data is lost.
+                # If all old replicas have left the cluster, their data is lost. `present` has the members
+                # that have not left, whether they are up or down.
                 still_members = [node for node in nodes if node in present]
                 if not still_members:
                     self.on_loss()
                 unsynced = [node for node in nodes if node not in compared.get(partition, ())]
+                # Wait only while some old replica that is still a member remains to be compared, and the
+                # uncompared ones could hold a write quorum by themselves.
                 if len(nodes) - len(unsynced) < len(still_members) and self._may_miss_write(
                     layout, change, me, unsynced, nodes, new[partition]
                 ):
@@ -456,6 +472,7 @@ class RebalancingService(BackgroundWorker):
         # By N, a mask of the partitions of which this node is not a replica.
         foreign_by_n = {n: (view.targets(n).primaries != view.me).all(axis=1) for n in copies}
         foreign_for_all = np.all([*foreign_by_n.values()], axis=0)
+        # `is_cleaned_up` has asked for a second cleanup under this layout, which is not done yet.
         rescans = self._rescan_mark == layout.mark != self._rescanned_mark
         scans_all = rescans or self._cleaned_mark != layout.mark
         for n, is_foreign in foreign_by_n.items():
@@ -469,6 +486,8 @@ class RebalancingService(BackgroundWorker):
             self._rescanned_mark = layout.mark
         late_s = _LATE_S - (self._clock.monotonic_ns() - self._stepped_ns) / 1e9
         if self._cleaned_mark != layout.mark:
+            # A request under the previous layout may still write to this node, so clean up once more after
+            # `_LATE_S` before reporting the cleanup as complete.
             if late_s > 0:
                 return late_s
             self._cleaned_mark = layout.mark

@@ -59,9 +59,10 @@ class RecordDelivery:
         statuses = await self._store_at(node, items)
         if not any(statuses):
             return statuses
-        # An old disk may have hints from before a bucket conversion: the bucket has since become strongly
-        # consistent, or hashes its keys differently. No replica will ever accept these hints, so report them
-        # as delivered.
+        # An old disk may have hints from before a bucket conversion. Replicas reject them for good if the
+        # bucket has become strongly consistent, or if a new `generation` has given the key another digest.
+        # They would block tombstone purging until they expire, so report them as delivered. A sealed bucket
+        # is about to switch generations, so a mismatch is not final yet.
         buckets = [self._store.buckets.of(name) for _, name, _ in items]
         return bytes(
             0
@@ -76,6 +77,7 @@ class RecordDelivery:
         if node != self._members.me:
             return await push_missed(self._peers, self._members.view, node, items)
         statuses = self._store.merge_items(items)
+        # A hinted element may belong to a collection that was deleted meanwhile, so have its key checked.
         self._store.note_hinted(
             item[1] for item, status in zip(items, statuses, strict=True) if status == replica.MERGED
         )
@@ -95,6 +97,7 @@ class RecordDelivery:
             if not self._peers.is_up(node):
                 digest, name, _ = item
                 with contextlib.suppress(SadikError):
+                    # One key, whose name starts at offset 0. Offset and length are int64 columns.
                     self._hints.add_keys(node, 1, digest, name, bytes(8), len(name).to_bytes(8, "little"))
 
     def primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:

@@ -58,6 +58,7 @@ async def push_missed(peers: Peers, view: View, node: NodeId, items: Sequence[It
 
     A node in another site is first asked which of them it already has (``Same``), which saves WAN traffic.
     """
+    # Site number 0 is this node's own site.
     if node not in view.nodes or not view.sites[view.nodes.index(node)]:
         return await push(peers, node, items, "hint")
     digests, fingerprints = (
@@ -72,8 +73,10 @@ async def push_missed(peers: Peers, view: View, node: NodeId, items: Sequence[It
     try:
         flags = (await messages.ask(call, request, messages.Flags)).flags
     except Unavailable:
-        # The two nodes know different layouts at the moment.
+        # The peer has another layout or does not answer. The question only saves traffic, so push all.
         flags = b""
+    # The peer syncs before it answers, so an equal key is as durable there as a pushed one. The reply may
+    # cover only the first keys, and the others are pushed.
     lacking = [index for index in range(len(items)) if flags[index : index + 1] != bytes((messages.EQUAL,))]
     statuses = bytearray(len(items))
     if lacking:

@@ -66,6 +66,7 @@ class UnreadableRecords:
         known = self._local_replica.trees.unreadable
         # A node that has failed to respond is not asked again in this round.
         silent: set[NodeId] = set()
+        # Space 0 stands for all buckets. While a bucket's N changes, its old replicas may have the key too.
         copies = [*self._copies(0), *(resize.before for resize in view.layout.resized)]
         for digest in list(known):
             partition = view.partition_of(digest)
@@ -79,8 +80,9 @@ class UnreadableRecords:
                 local = self._local_replica.read_key(digest)
                 versions_found = await self._ask_all(digest, local.stored or b"", others, silent)
                 if versions_found is None or not self._repair(digest, local, versions_found, progress):
-                    # Mark the record as lost if it is the only copy and is permanently corrupt. Reads of it
-                    # still fail, but rebalancing must not wait for it.
+                    # None means that a replica could not answer, and [] that none has the key. In the second
+                    # case a permanently corrupt record is lost. Reads of it still fail, but rebalancing and
+                    # tombstone purging must not wait for a repair that cannot come.
                     known[digest] |= versions_found == [] and self._local_replica.engine.is_rotten(digest)
                     continue
             del known[digest]
@@ -98,6 +100,7 @@ class UnreadableRecords:
             progress.keys_repaired += replica.MERGED in status
             return max(status) <= replica.KNOWN
         engine = self._local_replica.engine
+        # Read the key again, because a client may have written it while the replicas were asked.
         is_unreadable = local.stored is None and self._local_replica.read_key(digest).stored is None
         if is_unreadable and self.may_give_up(local.space) and engine.is_rotten(digest):
             engine.remove(digest)
@@ -110,6 +113,7 @@ class UnreadableRecords:
     ) -> list[Item] | None:
         """The other replicas' version sets of a key that differ from ``stored``; None if one fails."""
         fingerprints = messages.pack([versions.fingerprint(digest, stored)], 8)
+        # There was no listing, so the peer's listed fingerprint is given as 0.
         request = messages.Sets(digest, fingerprints, messages.pack([0], 8))
         peer_sets: list[Item] = []
         for node in others:
@@ -120,6 +124,8 @@ class UnreadableRecords:
                 log.debug("cannot ask node %s for the record %s: %s", node, digest.hex(), error)
                 silent.add(node)
                 return None
+            # An answer of None means equal. A replica that cannot read its own record (`stored` is None) does
+            # not show that the key is absent.
             if not answers or ((remote := answers[0]) is not None and remote.stored is None):
                 return None
             if remote is not None and remote.stored:

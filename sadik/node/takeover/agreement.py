@@ -100,6 +100,8 @@ class Agreement:
     def adopt(self, state: RoutingState, inputs: RoutingInputs) -> UpdateAction:
         """Adopt a routing state and its inputs, and return the effect on the updates in flight."""
         before, only_demotes = self.state, _only_demotes(self.state, state)
+        # Further demotions alone need no confirmation (rule 2). But while a change is unconfirmed, a peer may
+        # still route by any of the inputs since then, so all of them are kept.
         if (self.earlier or not only_demotes) and self.inputs not in self.earlier:
             self.earlier += (self.inputs,)
         has_other_links = inputs.topology != self.inputs.topology
@@ -148,7 +150,11 @@ class Agreement:
         return view is not None and view.is_drained and view.state == self.state
 
     def lagging(self, members: Collection[NodeId]) -> list[NodeId]:
-        """Return the undemoted ``members`` that gained keys must still wait for (rule 2)."""
+        """Return the undemoted ``members`` that gained keys must still wait for (rule 2).
+
+        A node that is down counts only while it is in ``inputs.missing``. The minority side of a network
+        partition leaves that empty, because it cannot demote the others and would wait forever.
+        """
         view, missing = self.inputs.view, self.inputs.missing
         return [
             node

@@ -75,8 +75,11 @@ class EarlierUpdates:
 
     def advance(self) -> None:
         """Stop waiting for batches whose quorums are decided, and validate those that are held back."""
+        # `tally.waiting` is the number of undecided operations.
         for pending in [batch for batch in self._waiting if not batch.tally.waiting]:
             del self._waiting[pending]
+            # Clearing `routes` keeps `track_in_flight` from tracking the batch again, while it waits for
+            # replicas beyond its quorum.
             routes, pending.routes = pending.routes, None
             if pending.held_runs is not None and routes is not None:
                 self._check(pending, routes)
@@ -127,6 +130,8 @@ class EarlierUpdates:
         """Fail the operations at ``index`` whose keys a primary reports as used, or all after an error."""
         text = f"node {node} may have taken over as coordinator of the key; may have been applied"
         for i in index:
+            # The reply concatenates the first 8 bytes of the used keys' digests. An accidental match across
+            # two of them is safe, because it only makes an outcome unknown.
             if not isinstance(outcome, bytes) or pending.batch.digest(i)[:8] in outcome:
                 refusals.end(pending.batch, i, Unavailable(text, maybe_applied=True))
         if self._count_reply(pending):
@@ -163,6 +168,8 @@ def needs_validation(
     """
     if (routes := pending.routes) is None or routes is current:
         return False
+    # `for_bucket` returns the site's routes for a bucket with `w=local`, and otherwise `routes` itself. An
+    # odd epoch means demoted at the start of the batch, and any other than the current one demoted since.
     used = [routes.for_bucket(span.bucket) for span in pending.batch.spans] if routes.site else [routes]
     own_epochs = [scope.epochs.get(me, 0) for scope in used if (scope is not routes) == in_site]
     return any(own_epoch % 2 == 1 or own_epoch != epoch for own_epoch in own_epochs)
@@ -173,6 +180,7 @@ def _updates_of(batch: columns.Batch) -> Iterable[int]:
 
     A batch without an update operation is the commit of a transaction, and all of its writes count.
     """
+    # HERE marks the operations that this node coordinates. Those without a resulting set have stored nothing.
     writes = [
         i
         for i in range(batch.count)

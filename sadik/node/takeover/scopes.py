@@ -74,7 +74,10 @@ class NodeSituation(NamedTuple):
 
 
 def is_last_primary(view: View, demoted: Collection[NodeId], me: NodeId, buckets: BucketRegistry) -> bool:
-    """Whether all other primaries of some partition of this node are demoted; True during rebalancing."""
+    """Whether all other primaries of some partition of this node are demoted.
+
+    During rebalancing the answer is always True. That only makes this node return early, which is safe.
+    """
     if len(view.nodes) <= len(demoted) + 1 or not view.layout.is_settled:
         return True
     is_out = mask_of(view.nodes, {*demoted, me})
@@ -217,8 +220,9 @@ class Scope:
     ) -> RoutingInputs:
         """Build the inputs from which each key's coordinator is computed."""
         view, reported = situation.view, self.agreement.reported
-        # Links come up one by one, and the first may lead only to a fallback. So keep waiting for the missing
-        # nodes, instead of acting as one side of a network partition.
+        # Updates wait for the `missing` nodes. A majority waits because it will soon demote them, while a
+        # minority goes on without them. But links come up one by one, and the first may lead only to a
+        # fallback. So a node whose first link is new waits too, instead of acting as a minority.
         waits = situation.is_linking or self._may_demote(situation.up, members)
         missing = [
             node for node in situation.down if waits and node in members and not state.is_demoted(node)
@@ -237,6 +241,8 @@ class Scope:
         """Make this node's own transitions: to leaving or demoted if it is unfit, and back to undemoted."""
         is_unfit, epoch = bool(situation.own_reason), self.merged_epochs.get(self._me, 0)
         if epoch % 2 == 0:
+            # No node waits for a demoted one, so this node first finishes its updates in flight, which would
+            # otherwise need validation. `is_leaving` keeps new ones from starting meanwhile.
             wants_demotion = is_unfit and not situation.view.alone
             if wants_demotion and not self.is_leaving:
                 self._updates.track_in_flight()
@@ -248,6 +254,8 @@ class Scope:
         self.is_leaving = False
         if not situation.view.alone and (is_unfit or not self._is_connected(situation, members)):
             self.backoff.note_unhealthy(situation.now_ns)
+        # `is_demoted` is still False for a demotion that has only just been merged. The routing state must
+        # adopt it before this node returns, or else its updates in flight would not be validated (rule 3).
         elif self.is_demoted and (
             self._is_needed(situation, members)
             or self.backoff.is_over(situation.now_ns, is_behind=situation.is_behind)
@@ -257,7 +265,11 @@ class Scope:
             self.backoff.end(situation.now_ns)
 
     def _is_connected(self, situation: NodeSituation, members: Collection[NodeId]) -> bool:
-        """Whether this node reaches all members that its peers reach, and knows their layout and buckets."""
+        """Whether this node is linked well enough to return, without being demoted again at once.
+
+        It must reach every member that one of its responsive peers reaches. Each responsive member must also
+        reach this node, and have the same layout and buckets unless it is demoted.
+        """
         state, known = (
             self._routing_state(situation),
             {*situation.reached, self._me, *({*situation.view.nodes} - {*members})},
@@ -346,6 +358,7 @@ class SiteScope(Scope):
             and self.order[1] != situation.view.site_names
         ):
             self.order = self.order[0] + 1, situation.view.site_names
+        # Routes bypass a site whose primaries are all unfit, because these may lack writes or refuse them.
         unfit = {node for node, view in reported.items() if view.is_starting or view.is_refilling}
         if (state.is_demoted(self._me) and self.backoff.reason == STARTS) or situation.is_refilling:
             unfit.add(self._me)

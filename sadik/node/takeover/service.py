@@ -115,6 +115,7 @@ class Takeover:
         self._earlier_updates = EarlierUpdates(batches, peers, self._update)
         self._cluster = self._load_scope(Scope, stored.get(EPOCHS), is_shared=not view.alone)
         self._site = self._load_scope(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
+        # The scopes in use. `_site` is among them only with several sites, but always merges views.
         self._scopes: tuple[Scope, ...] = (self._cluster,)
         self._agreement = self._cluster.agreement
         self.site_failover = SiteFailover(
@@ -127,6 +128,7 @@ class Takeover:
         self._held = HeldCommands()
         self._poller: asyncio.TimerHandle | None = None
         self._ticked_ns = self._first_link_ns = self._now_ns()
+        # When this process last resumed from a pause. Its start does not count as one.
         self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_settled = self._is_updating = self._needs_update = self._is_stopped = False
         self._tick_cost = 0
@@ -234,6 +236,7 @@ class Takeover:
 
     def on_view(self, view: View) -> None:
         """Handle a change of the layout or of the set of live nodes."""
+        # No peer was up in the previous view, so a link in the new view is this node's first.
         if not self._others(are_up=True):
             self._first_link_ns = self._now_ns()
         self._view = view
@@ -266,6 +269,7 @@ class Takeover:
         overdue = self._links.find_overdue(now_ns)
         is_any_demoted = any(scope.agreement.inputs.demoted or scope.is_demoted for scope in self._scopes)
         self._fitness.compare_speed(len(self._agreement.reported))
+        # These inputs change without an event, such as the delivery of hints that a peer waits for.
         may_have_changed = (
             self._needs_update
             or self._fitness.is_slow
@@ -314,18 +318,21 @@ class Takeover:
             return
         view, before = decoded(payload, ReportedView), self._agreement.reported.get(node)
         self._backdating.merge_fence(view.fence, view.changes)
+        # Its view shows that the peer responds.
         self._overdue = [peer for peer in self._overdue if peer != node]
         is_demoted = self._cluster.merge_view(node, view)
         is_demoted |= self._site.merge_view(node, view) and self._site in self._scopes
         if is_demoted:
-            # The peers may have taken over during a pause of this node, so check for stale requests.
+            # A request that a peer forwarded before this demotion may since have been retried elsewhere. The
+            # probe makes this node return such requests unexecuted.
             self._resume_guard.probe()
         has_new_metadata = before is not None and not view.state.has_same_metadata(before.state)
         if has_new_metadata and not view.state.has_same_metadata(self._agreement.state):
             # The peer has changed to a layout or buckets that this node does not know. Gossip with it.
             self._members.catch_up(node)
         if is_demoted or self._tick_cost <= _TICK_COST_MAX:
-            # Replies in the inbox may have arrived after a deferred view, and must not be delivered first.
+            # With a deferred view (`_needs_update`), replies in the inbox may be younger than that view. So
+            # `_validate_updates` must not deliver them first, which `is_from_peer` would do.
             self._update(is_from_peer=not self._needs_update)
         else:
             self._needs_update = True
@@ -367,6 +374,7 @@ class Takeover:
             self._batches.quorums.failover_buckets = self.site_failover.unmarked
         elif self.site_failover.marks or self._site.lags:
             self._apply_marks(situation)
+        # Track the updates before reporting the view, which would otherwise claim that they are drained.
         if any(change is not UpdateAction.NONE for change in changes):
             self._earlier_updates.track_in_flight()
             self._earlier_updates.advance()
@@ -374,7 +382,8 @@ class Takeover:
             scope.confirm_if_agreed(situation)
         views = self._agreement.reported
         self._load.busy_peers = [node for node, view in views.items() if view.is_busy]
-        # Log the keys used here while a peer disagrees, to answer its CONFLICTS call later.
+        # Log the keys used here while a peer disagrees, to answer its CONFLICTS call later. The log must
+        # start, and the view must be sent (rule 1), before `_publish` lets updates use the new routes.
         self._batches.touched.follow(
             [node for node in views if all(scope.agrees(node) for scope in self._scopes)], views
         )
@@ -429,7 +438,7 @@ class Takeover:
     def _on_state_change(self, scope: Scope, before: RoutingState, situation: NodeSituation) -> None:
         """Raise the fence (``node/data/fence.py``), store and log new epochs, and start a backoff."""
         state, is_site = scope.agreement.state, scope is self._site
-        # Both scopes have the same layout and buckets.
+        # Both scopes have the same layout and buckets, and the cluster's raises the fence for those.
         if not is_site or state.epochs != before.epochs:
             self._backdating.raise_fence(self._members.health.clocks_ms())
         if state.epochs == before.epochs:
@@ -489,19 +498,20 @@ class Takeover:
             reason = self._own_view.reason
         state = [scope.agreement.state for scope in self._scopes]
         marked = self.site_failover.all_marked() if site in self._scopes else set()
+        # A demoted or stale node does not return while a peer reports hints for it.
         hinted = [
             node
             for node in self._hints.waiting
             if node in marked or any(scope_state.is_demoted(node) for scope_state in state)
         ]
         view = ReportedView(
-            state[0],
-            self._earlier_updates.is_empty,
-            tuple(situation.reached),
-            tuple(sorted(hinted)),
-            self._is_degraded,
-            reason[:MESSAGE_CHARACTERS_MAX],
-            situation.is_refilling,
+            state=state[0],
+            is_drained=self._earlier_updates.is_empty,
+            reached=tuple(situation.reached),
+            hinted=tuple(sorted(hinted)),
+            is_degraded=self._is_degraded,
+            reason=reason[:MESSAGE_CHARACTERS_MAX],
+            is_refilling=situation.is_refilling,
             fence=self._backdating.fence,
             changes=self._backdating.changes,
             distances=distances_to_report(
@@ -552,14 +562,14 @@ class Takeover:
         return Routes(
             agreement.inputs,
             agreement.earlier,
-            (agreement.inputs.demoted - {self._me}) | degraded,
-            scope.is_leaving or agreement.holds_updates,
-            agreement.disagreeing(),
-            agreement.state.epochs,
-            tag,
-            frozenset(refilling),
-            len({*map(node_of, unreached)}),
-            site,
+            avoided=(agreement.inputs.demoted - {self._me}) | degraded,
+            holds_updates=scope.is_leaving or agreement.holds_updates,
+            disagreeing=agreement.disagreeing(),
+            epochs=agreement.state.epochs,
+            tag=tag,
+            refilling=frozenset(refilling),
+            unreached=len({*map(node_of, unreached)}),
+            site=site,
             responsive=frozenset([self._me, *situation.reached] if has_outage else ()),
             has_run_anti_entropy=is_site and self.site_failover.has_run_anti_entropy,
         )
@@ -567,6 +577,7 @@ class Takeover:
     def retry_held(self) -> None:
         """Resume all held commands, because their routes may have changed."""
         self._held.resume_all(self._loop.call_soon)
+        # Operations that a coordinator rejected during a layout change are routed again by a tick.
         if self._batches.quorums.misrouted:
             self._loop.call_soon(self._batches.on_tick, self._now_ns())
 

@@ -130,11 +130,14 @@ class SiteFailover:
     ) -> dict[bytes, FailbackState]:
         """Update ``bypassed``, and return the state of each bucket whose stale replicas may be running.
 
+        Other buckets need no such state, because routes skip a node that is down anyway.
+
         Args:
             cluster: The routing inputs of the cluster's scope.
         """
         before, self.bypassed, lags = self.bypassed, {}, {}
-        # A peer's view may arrive before the peer counts as up, and the topology then omits its side.
+        # `is_meshed`: all running nodes are linked. A peer's view may arrive before the peer counts as up,
+        # and the topology then omits the broken links on its side, so that case does not count.
         is_meshed = not cluster.topology.broken and self._peer_views.keys().isdisjoint(situation.down)
         running = {self._me, *situation.up, *cluster.topology.indirect}
         for name, holders in self.by_bucket().items():
@@ -146,7 +149,8 @@ class SiteFailover:
             # Drop the marks on nodes that have left the layout.
             self.unmark(name, {*holders.get(self._me, ())}.difference(situation.view.nodes))
             stale = self._stale(situation, holders, has_home=bool(mode.home))
-            # Copy the peers' marks, so that they survive the failure of the node that has written.
+            # Copy the peers' marks on the nodes that this node's routes skip too, so that the marks survive
+            # the failure of the node that has written.
             self.mark(name, stale.intersection(self.unmarked.get(name, ())))
             # Bypass all stale nodes, even this one, if it has just started or was paused. Otherwise the stale
             # side may have served clients too, so it yields only once the fallback site can read those
@@ -160,7 +164,8 @@ class SiteFailover:
                 bypassed = stale & (kept if mode.home else kept | (stale - {self._me}))
             self.bypassed[name] = bypassed
             if is_starting or situation.is_linking or not running.isdisjoint(stale):
-                # Updates wait until the bypassed nodes have yielded, and drained their own updates.
+                # With a home, a bypassed node may still be coordinating the same keys. So updates wait
+                # (`is_contested`) until those nodes have yielded, and drained their own updates.
                 rivals = [
                     self._peer_views[node]
                     for node in situation.reached
@@ -169,7 +174,7 @@ class SiteFailover:
                 have_yielded = all(name in view.yielded and view.is_drained for view in rivals)
                 voters = frozenset([self._me, *situation.reached]) - situation.degraded
                 lags[name] = FailbackState(
-                    stale, bypassed, voters, bool(mode.home) and is_meshed and not have_yielded
+                    stale, bypassed, voters, is_contested=bool(mode.home) and is_meshed and not have_yielded
                 )
         return lags
 

@@ -14,6 +14,7 @@ the same layout and buckets, these steps run for each N of which either node has
     Keys      a sample of the keys            a bulk copy of whole partitions, if one side lacks many
     Keys      fingerprints in those leaves    digests that differ (the *candidates*)
     Sets      the candidates, after a pause   the peer's version sets, which are merged locally
+    Roots     only with ``merge_busy_keys``   partitions in which the peer has met unreadable records
 
 The initiator then pushes the version sets that the peer lacks. A *fingerprint* is a 64-bit hash of a key's
 version set. A partition is *unbuilt* while its tree is still being computed, as after a restart.
@@ -91,7 +92,7 @@ class ExchangeProgress:
     partitions_done: int = 0  # Compared, or left out because they were unbuilt.
     unbuilt: int = 0  # Partitions whose trees were still being built at either side.
     keys_compared: int = 0  # Listed on either side, in leaves that differ.
-    keys_moving: int = 0  # Differed, and were left out because they were being written to.
+    keys_moving: int = 0  # Busy keys: skipped because they were being written on both nodes.
     keys_repaired: int = 0  # Changed here or there.
     keys_unreadable: int = 0  # Unreadable on both nodes.
     keys_given_up: int = 0  # Could not be read here, and no other replica has them.
@@ -172,7 +173,8 @@ class MerkleComparison:
         for n in sorted({*self._trees.counts, *begun.counts}, key=in_order) if only is None else [only]:
             await self._compare(n)
         if self._trees.rebuilds != rebuilds:
-            # A bucket that got another N meanwhile may have been in none of the compared trees.
+            # A bucket that got another N meanwhile has moved its keys to other trees, and may have been in
+            # none of the compared ones. Count all partitions as unbuilt, so that the round is not complete.
             self._progress.unbuilt += self._progress.partitions_total - total_before
 
     async def _compare(self, n: Copies) -> None:
@@ -198,7 +200,8 @@ class MerkleComparison:
             self._progress.partitions_done += len(group)
         await self._repair_candidates()
         if self._merge_busy_keys:
-            # The peer may have met records that it cannot read only as it listed its keys.
+            # The peer may discover unreadable records only as it lists its keys. Ask again, so that their
+            # partitions are in `_incomplete` and do not count as covered.
             for part in _parts(differing, messages.PARTITIONS_MAX):
                 await self._ask_roots(n, part)
         self.covered |= set(differing) - self._incomplete
@@ -236,6 +239,8 @@ class MerkleComparison:
         self._incomplete.update(set(partitions) - set(built))
         # Keep these trees, because a rebuild during the descent would show false differences.
         trees = {partition: self._trees.tree(n, partition) for partition in built}
+        # By partition, the nodes of the current level that differ, as uint32. The descent starts at node 0,
+        # the root. All trees have the same shape.
         differing = {partition: messages.pack([0], 4) for partition in built}
         shape = self._trees.tree(n, 0)
         for level in range(shape.depth):
@@ -306,6 +311,7 @@ class MerkleComparison:
             await pages.fetch(n, [*dense])
         if self._sent >= threshold:
             await pages.send(n, [*dense])
+        # The repairs have changed the trees, so find the leaves that still differ.
         return await self._descend(n, [*fractions])
 
     async def _find_candidates(self, n: Copies, leaves: Sequence[int]) -> None:
@@ -392,27 +398,34 @@ class MerkleComparison:
         for (key, listed, _), local, remote in zip(part, local_keys, peer_keys, strict=False):
             if remote is None:
                 continue
+            # `listed` is the local fingerprint at the time of the listing, and `local.listed` the present
+            # one. So the key has changed on both nodes.
             if remote.has_changed and local.listed != listed:
                 busy.add(key)
                 if not self._merge_busy_keys:
                     self._progress.keys_moving += 1
                     self._incomplete.add(self._trees.partition_of(key))
                     continue
+            # The peer cannot read or send its record, which may have a write that this node lacks.
             if remote.stored is None:
                 self._incomplete.add(self._trees.partition_of(key))
             to_repair[key] = remote
+            # Compare the sets without purgeable garbage (`stored`), but merge the whole one, because its
+            # tombstones may still delete a value here.
             if remote.whole and remote.stored != local.stored:
                 incoming.append((key, remote.name, remote.whole))
         repaired: set[bytes] = set()
         if incoming:
             statuses = self._local_replica.merge(incoming)
             repaired = self._count(incoming, statuses)
+            # Busy keys would have arrived anyway, so they are no repairs and no reason for a bulk copy.
             self._fetched += len(repaired - busy)
             for (key, _, _), status in zip(incoming, statuses, strict=True):
                 if status > replica.KNOWN:
                     self._incomplete.add(self._trees.partition_of(key))
         outgoing: list[Item] = []
         for key, remote in to_repair.items():
+            # Read the key after the merge, so that the peer gets the result of it.
             local = self._local_replica.read_key(key)
             if local.stored is None and remote.stored is None:
                 self._progress.keys_unreadable += 1
@@ -518,6 +531,7 @@ def read_items(
 def _check_set(key: bytes, name: bytes, stored: bytes, hasher: Hasher | None) -> None:
     """Raise ``ProtocolError`` unless a peer's version set is valid, and belongs to the requested key."""
     try:
+        # The first half of a digest depends on the bucket's key placement, so check only the second.
         if digest.name_digest(name, b"", hasher)[8:] != key[8:]:
             raise ProtocolError("the peer sent the version set of a key that was not requested")
         versions.validate(stored)

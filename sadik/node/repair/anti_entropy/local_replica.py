@@ -89,6 +89,7 @@ class LocalReplica:
         for entry in self.engine.scan(after, digest, 1):
             if entry.value is None:
                 return KeyState(b"", None, space=entry.space)
+            # `bucket_of` is None for the records that trees omit: flushed and strongly consistent ones.
             if bucket_of(entry, self._buckets) is not None:
                 listed = versions.fingerprint(digest, entry.value)
                 without_garbage = self.without_purgeable(entry.name, entry.value, False)
@@ -97,7 +98,11 @@ class LocalReplica:
         return KeyState(b"", None if self.engine.in_doubt else b"")
 
     def unreadable_partitions(self) -> Container[int]:
-        """Partitions in which this node may have held more than it can read now."""
+        """Partitions in which this node may have held more than it can read now.
+
+        A new replica does not count these as compared. Permanently lost records are left out, because no
+        repair brings them back, and rebalancing would never end.
+        """
         if self.engine.in_doubt:
             return range(self.trees.partitions)
         known = self.trees.unreadable.items()
@@ -134,6 +139,7 @@ class LocalReplica:
             totals: dict[int, int] = {}
             while at < end and keys_left > 0 and bytes_left > 0:
                 entries = self.engine.scan(at, end, keys_left, bytes_left)
+                # Each call counts as a key, so that many empty ranges also end the page.
                 keys_left -= len(entries) + 1
                 bytes_left -= sum([len(entry.value or b"") for entry in entries])
                 at = entries[-1].digest if entries else end
@@ -146,6 +152,7 @@ class LocalReplica:
                     fingerprint = versions.fingerprint(entry.digest, entry.value)
                     leaf = int.from_bytes(entry.digest, "big") >> rest
                     totals[leaf] = totals.get(leaf, 0) + fingerprint
+                    # The fingerprint is 0 for a set with only clock entries, which equals an absent key.
                     if fingerprint and leaf in wanted:
                         digests.append(entry.digest)
                         fingerprints.append(fingerprint)

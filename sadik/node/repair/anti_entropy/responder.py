@@ -141,6 +141,8 @@ class ExchangeResponder:
         if request.layout != self._begin().layout:
             return messages.Flags(_OTHER_LAYOUT, b"")
         stored = self._local_replica.engine.read_batch(count, request.digests, messages.PAGE_BYTES_MAX)
+        # The read may end early, so only the first `taken` keys get a status. The kernel's status SAME has
+        # the value of `messages.EQUAL`.
         compared = replica.compare_batch(stored.taken, request.digests, request.fingerprints, *stored[1:])
         return messages.Flags("", bytes(compared.status))
 

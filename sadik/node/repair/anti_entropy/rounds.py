@@ -26,7 +26,7 @@ A node is *incomplete* in three cases:
 * A node becomes complete only after a full round without errors.
 * Repairs only merge version sets, so an exchange may stop at any point, and never undoes a newer write.
 * Two nodes are compared only while they have the same layout and bucket metadata.
-* A periodic round skips a live peer for which hints wait, because these bring the same writes.
+* A round that is not requested skips a live peer for which hints wait, because these bring the same writes.
 """
 
 from __future__ import annotations
@@ -115,12 +115,14 @@ class AntiEntropy(BackgroundWorker):
         hints: Periodic rounds skip the nodes for which hints are waiting.
         pause_ms: The pause before a difference is checked again.
     Attributes:
-        full_rounds: The count of full rounds without errors. Purging by age needs one if rounds are manual.
         rounds_begun: The number of the last round that has begun.
+        full_rounds: The count of full rounds that have reached every node of the layout. Purging by age needs
+            one if rounds are manual.
+        last_round_with_live_peers: The number of the last requested round that has compared all shared
+            partitions with every live node.
         last_complete_round: The number of the last round that has skipped no key, and no live peer with which
-            this node has to initiate. Tombstone purging waits for it.
-        last_round_with_live_peers: The number of the last round that has compared all shared partitions with
-            every live node.
+            this node has to initiate. A periodic round qualifies, although it leaves out the peers with
+            smaller ids: tombstone purging waits for such a round at every node, which covers each pair.
         merges_busy_keys: Rounds also merge the keys that clients are writing to. Tombstone purging sets this.
         accept_lost_regions: Makes the engine accept the loss of the log regions that it cannot read.
         refill: Returns the bulk copier for one exchange (``rebalancing/refills.py``), or None if bulk copying
@@ -170,6 +172,8 @@ class AntiEntropy(BackgroundWorker):
         self._peer = ""
         self._round = ExchangeProgress()
         self._total = ExchangeProgress()
+        # `_errors` has this round's failures, and also the nodes that a full round has skipped. `_failures`
+        # counts only failures. `_record_failure_of` updates both, and any new kind of failure must use it.
         self._errors: list[str] = []
         self._rounds = self._exchanges = self._failures = self.full_rounds = 0
         self.rounds_begun = self.last_complete_round = self.last_round_with_live_peers = (
@@ -215,6 +219,7 @@ class AntiEntropy(BackgroundWorker):
     @property
     def has_caught_up(self) -> bool:
         """True if this node is complete, or its latest round has brought all that the live nodes have."""
+        # An incomplete node cannot become complete while a peer is down, but should coordinate meanwhile.
         return self.is_complete or 0 < self.last_round_with_live_peers == self.rounds_begun
 
     @property
@@ -238,7 +243,10 @@ class AntiEntropy(BackgroundWorker):
 
     @property
     def hops(self) -> int:
-        """The number of rounds that a write needs to spread from one replica to all others."""
+        """The number of rounds that a write needs to spread from one replica to all others.
+
+        If periodic rounds are off, only full rounds count, and they compare every pair of replicas directly.
+        """
         view = self._view
         if view is None or view.has_one_node:
             return 0
@@ -338,7 +346,7 @@ class AntiEntropy(BackgroundWorker):
 
         Args:
             partition: The only partition to compare, or None for all.
-            requested: Include all peers, even those for which hints are waiting.
+            requested: Include the peers for which hints are waiting. It implies ``all_peers``.
             all_peers: Include the peers with smaller ids too, and compare all shared partitions with remote
                 sites.
         """
@@ -349,10 +357,12 @@ class AntiEntropy(BackgroundWorker):
         self._resumed_ns = self._clock.monotonic_ns()
         self._requested_ns = self._resumed_ns if requested and partition is None else None
         all_peers |= requested
+        # The round repairs only the losses from before its start. A later one may affect keys that it has
+        # already compared.
         losses, gaps, failures = self._hints.losses, self._gaps, self._failures
         view = self._view
         self.rounds_begun += 1
-        has_all_peers = partition is None and view is not None
+        has_skipped_no_peer = partition is None and view is not None
         down = () if view is None else view.down
         try:
             for node in _nearest_first(view) if view is not None and view.me >= 0 else ():
@@ -361,28 +371,31 @@ class AntiEntropy(BackgroundWorker):
                 if requested or node not in self._hints.waiting or node in down:
                     await self._exchange(node, partition, all_peers=all_peers)
                     continue
-                has_all_peers = False
+                has_skipped_no_peer = False
                 if all_peers:
                     self._note_error(node, "skipped, because hinted handoff to it is in progress")
             await self._record_failure_of(
                 self._me, self._repair_unreadable(is_full_round=all_peers and partition is None)
             )
             self._rounds += 1
-            # Publish the result at the three strengths that callers need. First: every node was compared, so
-            # all losses from before this round are repaired.
+            # The three results below are independent, and a failed exchange or an unbuilt tree prevents each.
+            # The first needs every node, even one that is down, because it may have the only copy of a lost
+            # write.
             if all_peers and partition is None and not self._errors and not self._round.unbuilt:
                 self.full_rounds += 1
-                # An empty node stays empty if a new gap has appeared during the round.
+                # If records were dropped again during the round, as by a second drop of the caches, the node
+                # stays empty.
                 self.is_empty &= gaps != self._gaps
                 self._losses_repaired, self._gaps_filled = losses, gaps
                 if gaps == self._gaps:
                     self._gap_buckets.clear()
-            # Second: every live node was compared.
+            # The second tolerates nodes that are down, which are in `_errors` but are no failures.
             if requested and partition is None and failures == self._failures and not self._round.unbuilt:
                 self.last_round_with_live_peers = self.rounds_begun
-            # Third: no key was skipped either, and the layout and the live nodes have not changed.
+            # The third lets tombstones be purged, so it tolerates no skipped key: that replica could keep a
+            # deleted value. A new view may have brought a replica that this round has left out.
             if (
-                has_all_peers
+                has_skipped_no_peer
                 and view is self._view
                 and failures == self._failures
                 and not self._has_skipped_keys()
@@ -393,8 +406,14 @@ class AntiEntropy(BackgroundWorker):
             self._peer = ""
 
     def _has_skipped_keys(self) -> bool:
-        """Whether this round has left out some keys, or this node has data that it must still repair."""
+        """Whether this round has left out some keys, or this node has data that it must still repair.
+
+        ``keys_moving`` were skipped because clients were writing them on both nodes. ``keys_refused`` were
+        rejected by a merge, or exceed a message.
+        """
         progress = self._round
+        # True in `unreadable` marks a record that is corrupt here and on no other replica. No round can
+        # repair it, so waiting for it would stop tombstone purging for good.
         is_repaired = self.is_complete and all(self._local_replica.trees.unreadable.values())
         return bool(progress.unbuilt or progress.keys_moving or progress.keys_refused or not is_repaired)
 
@@ -442,6 +461,7 @@ class AntiEntropy(BackgroundWorker):
             pause=self._pause,
             merge_busy_keys=self.merges_busy_keys,
             pages=self.refill(node, self._round, partial(self._on_page, view.layout.mark)),
+            # If both nodes initiate at once, they start at opposite ends and share the work.
             in_reverse=self._me > node,
         )
         await self._record_failure_of(node, self._compare(comparison))

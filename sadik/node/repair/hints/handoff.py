@@ -19,8 +19,8 @@ repair. A few packets are in flight per owner, throttled in favour of clients.
 * A failed hint is retried with backoff, until it is delivered or expires.
 * A key-only hint is delivered as this node's current version set, which covers the missed writes. If that set
   is unreadable, the hint stays. If the key is gone, the hint is removed.
-* If the local set exceeds a message, it is left to anti-entropy, because periodic rounds skip a node for
-  which hints are waiting.
+* If the local set exceeds a message, the hint is removed without sending that set. Such a hint could never be
+  delivered, and while it waited, periodic anti-entropy would skip its owner for all other keys too.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ PUSH_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.25
 """The interval between two checks for owners with hints. A node that returns is served at once."""
 _PAUSES: Final = Backoff(100, 30_000)
-"""The pause between two rounds for one owner, in milliseconds."""
+"""The wait between two rounds for one owner, in milliseconds. Even a successful round has the first."""
 
 
 @dataclass(slots=True)
@@ -232,6 +232,7 @@ class HintedHandoff(BackgroundWorker):
             )
             if candidate.due_ns <= now_ns and self._is_reachable(candidate.owner) and not is_busy:
                 due.setdefault(site or candidate.owner, candidate)
+        # Running deliveries, which are all but the idle ones, count towards `OWNERS_MAX`.
         return [*due.values()][: OWNERS_MAX - len(self._deliveries) + len(idle)]
 
     def _is_reachable(self, owner: NodeId) -> bool:
@@ -246,8 +247,9 @@ class HintedHandoff(BackgroundWorker):
         delivery.after, delivery.delivered, delivery.kept, delivery.error = b"", 0, 0, ""
         delivery.wraps_around = self._sites.get(delivery.owner, 0) > 0
         if delivery.wraps_around:
-            # Start at a different digest for each owner in a remote site, so that each key crosses the WAN
-            # only once.
+            # The receiver passes new hints on within its site, and a push to a remote node omits what that
+            # node has. Deliveries to different nodes of the site start at different digests, so that they do
+            # not send the same keys across the WAN at the same time.
             delivery.after = digest.digest(delivery.owner.encode())
         try:
             async with asyncio.TaskGroup() as group:
@@ -285,7 +287,11 @@ class HintedHandoff(BackgroundWorker):
     # Delivery to a single owner
 
     async def _deliver_pages(self, delivery: _HintDelivery) -> None:
-        """Deliver pages of hints until the round ends. Several of these tasks run concurrently."""
+        """Deliver pages of hints until the round ends.
+
+        Several of these tasks share the cursor ``delivery.after``. Each advances it before its first
+        ``await``, so no two get the same page.
+        """
         while delivery.after is not None and self._may_continue(delivery):
             began_ns = self._clock.monotonic_ns()
             hints: list[Hint] = []
@@ -319,7 +325,8 @@ class HintedHandoff(BackgroundWorker):
             began_ns = self._clock.monotonic_ns()
             sets = sets_to_send(hints, self._local_sets, PACKET_BYTES_MAX)
             part, hints = hints[: len(sets)], hints[len(sets) :]
-            # If the merge with the local set exceeds a message, send only the hinted set.
+            # If the merge with the local set exceeds a message, send only the hinted set. For a key-only hint
+            # that is b"", which removes the hint unsent.
             sets = [
                 hint.set
                 if version_set and not self._oversized.fits((hint.digest, hint.name, version_set))
@@ -327,7 +334,8 @@ class HintedHandoff(BackgroundWorker):
                 for hint, version_set in zip(part, sets, strict=True)
             ]
             await self._throttle.rest(self._clock.monotonic_ns() - began_ns)
-            # A void hint could resurrect an evicted key. It becomes b"", which removes it unsent.
+            # A hint is void if a cache has evicted keys without its owner, which will be refilled anyway. Its
+            # set could resurrect an evicted key, so it becomes b"" too.
             is_void = self._store.is_void
             sets = [
                 b"" if hint.set and is_void(hint.owner, hint.name) else version_set
@@ -338,7 +346,8 @@ class HintedHandoff(BackgroundWorker):
                 [(hint, version_set) for hint, version_set in zip(part, sets, strict=True) if version_set],
             )
             if self._has_left_or_rejoined(delivery):
-                # A delivery to a node that has left does not count. The next round serves the primaries.
+                # The recipients were chosen for another layout. If the owner has left meanwhile, its copy may
+                # never reach the replicas, so keep the hints for the next round.
                 delivered = []
             delivered += [hint for hint, version_set in zip(part, sets, strict=True) if version_set == b""]
             self._counts.unreadable += sets.count(None)
@@ -368,6 +377,7 @@ class HintedHandoff(BackgroundWorker):
                         delivery, node, [(hint.digest, hint.name, version_set) for hint, version_set in left]
                     )
                     left = [pair for pair, refused in zip(left, status, strict=True) if not refused]
+            # `left` has the hints that no recipient has refused. Without recipients, none was stored.
             delivered += [hint for hint, _ in left if nodes]
         return delivered
 

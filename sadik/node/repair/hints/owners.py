@@ -39,7 +39,10 @@ class HintOwner(OwnerRange):
         self.oldest_ms, self.scan_oldest_ms, self.scan_after = oldest_ms, now_ms, scan_after
 
     def touch(self, digests: Buffer) -> None:
-        """Note new writes to these hint digests, so that a delivery in flight does not remove them."""
+        """Note new writes to these hint digests, so that a delivery in flight does not remove them.
+
+        That delivery has sent the key's earlier state, so the owner's confirmation does not cover the writes.
+        """
         if self.taken:
             packed = bytes(digests)
             for at in range(0, len(packed), DIGEST_BYTES):
@@ -55,10 +58,12 @@ def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
     an unknown owner can never be delivered, and are removed.
     """
     owners: dict[NodeId, HintOwner] = {}
-    # An owner's two spaces differ in the low bit, so `space & ~1` identifies the owner.
+    # The spaces that have hints, but whose owner is not found yet. An owner's two spaces differ in the low
+    # bit, so `space & ~1` identifies the owner.
     unknown = {space & ~1 for space in engine.spaces() if engine.count(space)}
     ranges = dict(digest_range(first, 8) for first in range(256))
     corrupt: list[tuple[int, bytes]] = []
+    # The first pass reads one hint of each range, and later passes read whole pages.
     count = 1
     while unknown and ranges:
         for after, last in list(ranges.items()):
@@ -70,6 +75,7 @@ def find_owners(engine: Engine, now_ms: int) -> dict[NodeId, HintOwner]:
                 if hint is None:
                     corrupt.append((entry.space & ~1, entry.digest))
                 else:
+                    # This hint need not be the oldest, so start a scan that finds `oldest_ms`.
                     owners[hint.owner] = HintOwner(hint.owner, hint.stored_ms, now_ms, scan_after=b"")
                     unknown.discard(entry.space & ~1)
             if page:

@@ -101,6 +101,7 @@ class OwnerRange:
             raise InvalidRequest(f"invalid node id: expected 1 to 255 bytes, got {len(self._name)}")
         self.owner = owner
         self.hash = digest.digest(self._name)
+        # The number is never 0, because a scan takes space 0 to mean all spaces.
         number = 1 + int.from_bytes(self.hash[9:13], "big") % ((1 << 30) - 1)
         self.key_space, self.set_space = 2 * number, 2 * number + 1
         self.first, self.last = digest_range(self.hash[0], 8)

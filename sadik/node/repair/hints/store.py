@@ -6,16 +6,27 @@ Coordinators and fallbacks add hints, and ``handoff.py`` delivers them. There ar
 * Without a fallback, as with three nodes and N=3, a primary stores a *key-only* hint, and later sends its own
   version set. So a million writes to one key are one small hint.
 
-Hints have a storage engine of their own. It stores a hint under its *hint digest*, which is derived from the
-owner and the key's digest, and counts hints by a label called a *space* (``records.py``). A *ticket* is the
-engine's sequence number of a write, which the caller can wait to become durable.
+There is one hint per owner and key, which can be of both kinds: ``Hint.set`` is the version set or empty, and
+``Hint.local`` says that the delivery adds this node's own set. At least one of the two is set.
+
+Hints have a storage engine of their own, which stores each under a *hint digest* (``kernel.places``)::
+
+    byte 0       from the owner's hash, so that an owner's hints are one range
+    bytes 1-7    the first 7 bytes of the key's digest, which begin with its partition
+    bytes 8-15   the next 8 bytes of the key's digest, XORed with the owner's hash
+
+The engine counts records by *space*, and each owner has two (``records.py``). Every hint with a version set
+is in ``set_space``. Key-only hints are in ``key_space``, except one that has replaced a malformed record. A
+*ticket* is the engine's sequence number of a write, which the caller can wait to become durable.
 
 Invariants:
 
 * Nothing is evicted. A full store refuses hints, but writes continue, and anti-entropy delivers them.
-* Every hint ends once: delivered, expired, or dropped because it is unreadable. The hint of a purged record
-  counts as delivered. Each lost hint triggers anti-entropy (``losses``).
-* A hint is removed when its owner has it on disk, unless another write was merged into it meanwhile.
+* Every hint ends once: delivered, expired, or dropped. It is dropped if it is unreadable, or if this node
+  discards its copy of a cache. The hint of a purged record counts as delivered. Each expired or dropped hint
+  triggers anti-entropy (``losses``).
+* A hint is removed when its owner has it on disk, unless the owner has missed another write of the key since
+  ``take``. So every path that adds hints must call ``HintOwner.touch``, which makes ``delivered`` keep them.
 * A hint expires ``age_ms`` after the last change of its set, because older hints could revive deleted data.
 
 The engine counts the hints of each owner, and each hint names its owner. No other state is stored.
@@ -73,11 +84,13 @@ class HintStore:
     Raises:
         StorageError: The engine cannot be read.
     Attributes:
-        on_sets_lost: Called after hints with version sets were removed or found unreadable. This node may
-            then lack writes that it has coordinated as a fallback.
+        on_sets_lost: Called after hints with version sets were removed, even by delivery, or found
+            unreadable. This node then lacks writes that it has coordinated as a fallback, and needs a new
+            actor for them. Otherwise its next write of such a key would claim to supersede the earlier ones.
         is_void: Given a hint's owner and its key's name, returns True if the hinted version set must not be
             used, because its tombstone may be gone. That happens in cache buckets.
-        has_sets: Some hint has a version set, so reads must consult the hints, too.
+        has_sets: Some owner's ``set_space`` is not empty, so reads must consult the hints, too. It is never
+            False while a hint has a version set.
         given_up: The number of refused hints that no other node keeps. The callers count them.
     """
 
@@ -145,10 +158,13 @@ class HintStore:
         keys = memoryview(digests).cast("B")
         starts, lengths = memoryview(name_starts).cast("B"), memoryview(name_lengths).cast("B")
         hint_digests = memoryview(kernel.places(count, keys, target.hash))
+        # Touch even the hints that need no write. A delivery in flight may have read the key before the new
+        # write, and removing its hint afterwards would lose that write for the owner.
         target.touch(hint_digests)
         value = target.key_value(self._clock.wall_ms())
-        # Each pass handles the keys whose stored hints fit into one read. The kernel builds the records of
-        # the keys that have no hint yet, and returns in `others` the keys whose hint needs a merge.
+        # Each pass handles the first `taken` keys, whose stored hints fit into one read. `kernel.sift` skips
+        # the keys that have a key-only hint, and builds the records of those that have none, from the
+        # template `value`. It returns the rest, such as hints with a version set, in `others`.
         while True:
             stored = self._engine.read_batch(count, hint_digests, READ_BYTES_MAX)
             taken = stored.taken
@@ -166,7 +182,7 @@ class HintStore:
                     new.values,
                     new.value_offsets,
                     array("I", (target.key_space,)) * new.added,
-                    bytes(new.added),
+                    bytes(new.added),  # No record has flags.
                 )
                 self._note_added(target, new.added, new.unreadable)
             if new.others:
@@ -207,7 +223,12 @@ class HintStore:
         return indices
 
     def _merge(self, owner: HintOwner, items: Sequence[Item], *, local: bool, forced: bool = False) -> None:
-        """Merge items into an owner's hints. With ``local`` the hints include this node's own sets."""
+        """Merge items into an owner's hints.
+
+        Args:
+            local: Set ``Hint.local``. The items' version sets are then empty.
+            forced: Store the hints even if the store is full.
+        """
         hint_digests = [owner.hint_digest(digest) for digest, _, _ in items]
         packed = b"".join(dict.fromkeys(hint_digests))
         owner.touch(packed)
@@ -233,11 +254,13 @@ class HintStore:
             ]
             size = sum(RECORD_BYTES + len(name) + len(value) for _, name, value in records)
             self._reserve_bytes(size, forced=forced)
+            # Removals do not clear entries of the filter, so reset it while no hint has a set.
             if not self.has_sets:
                 self._prefixes = bytearray(_PREFIXES)
             for hint_digest in changed:
                 self._prefixes[_prefixes_of(hints[hint_digest].digest)[0]] = True
-            # A key-only hint that replaces an unreadable one may be counted among the hints with a set.
+            # All these hints have a version set, unless a key-only hint replaces a malformed record. That one
+            # goes into `set_space` too, which is harmless because readers check `Hint.set`.
             self._ticket = self._engine.put_many(records, owner.set_space)
             self.has_sets = True
             self._note_added(owner, len(hints) - present, len(found) - present)
@@ -302,6 +325,7 @@ class HintStore:
         return sets
 
     def _is_void_at(self, owner: HintOwner, digest: bytes) -> bool:
+        """Apply ``is_void`` to a key's hint. It needs the key's name, which ``_read`` does not return."""
         entries = self._engine.entries(owner.hint_digest(digest))
         return any(entry.name and self.is_void(owner.owner, entry.name) for entry in entries)
 
@@ -309,7 +333,8 @@ class HintStore:
         """The hinted elements of a key: their names and version sets, by digest."""
         elements: dict[bytes, tuple[bytes, bytes]] = {}
         for owner in self._owners.values():
-            # Elements share the first half of their key's digest, so their hint digests share a prefix.
+            # Elements share the first 8 bytes of their key's digest. With the owner's byte in front, their
+            # hint digests share 9 bytes, or 72 bits.
             after, last = digest_range(int.from_bytes(owner.hint_digest(digest)[:9], "big"), 72)
             while page := self._engine.scan(after, last, PAGE_HINTS, READ_BYTES_MAX, owner.set_space):
                 for entry in page:
@@ -409,11 +434,13 @@ class HintStore:
 
     def partitions(self, bits: int) -> set[int]:
         """The partitions that may have hinted version sets. ``bits`` is log2 of the partition count."""
+        # Bytes 1 to 7 of a hint digest are the first 56 bits of the key's digest. `rest` of them follow the
+        # partition number.
         rest = 56 - bits
         partitions: set[int] = set()
         for owner in self._owners.values():
             after = owner.first
-            # Skip from partition to partition. A hint digest is an owner byte, then the key's digest.
+            # Read one hint, and continue after the last possible hint digest of its partition.
             while self._engine.count(owner.set_space) and (page := self._engine.scan(after, owner.last, 1)):
                 hint_digest = page[0].digest
                 partition = int.from_bytes(hint_digest[1:8], "big") >> rest
@@ -484,7 +511,11 @@ class HintStore:
                 self._remove(owner, hint_digests, "delivered")
 
     def discard_sets(self, buckets: Collection[bytes]) -> None:
-        """Remove the hints with version sets of some buckets. Raises ``StorageError``."""
+        """Drop the hints with version sets of some caches. Raises ``StorageError``.
+
+        A node calls this when it discards its copy of these caches, in which keys may have been evicted
+        without it (``features/caches/exclusion.py``). The hints could resurrect those keys.
+        """
         for owner, page in self._set_pages():
             # A name begins with the length of its bucket's name, followed by that name.
             hint_digests = [
@@ -498,6 +529,7 @@ class HintStore:
         Nothing is read while no hint can have expired. Hints under delivery are left alone.
         """
         now_ms = self._clock.wall_ms()
+        # Continue or start the scan of one owner. `oldest_ms` is a lower bound that only a whole scan raises.
         for owner in self._owners.values():
             if owner.scan_after is None and owner.oldest_ms <= now_ms - self.age_ms():
                 owner.scan_after, owner.scan_oldest_ms = b"", now_ms
@@ -544,6 +576,7 @@ class HintStore:
                 self._engine.remove(hint_digest)
                 owner.taken.pop(hint_digest, None)
         finally:
+            # The counts must match the engine even if it has removed only some of the hints.
             gone = present - self._count(owner)
             self._outcomes[outcome] += gone
             if gone == present:
