@@ -293,7 +293,9 @@ async def serve(
         loop.add_signal_handler(number, log.info, "ignoring %s; send SIGTERM to stop the node", number.name)
     if warning := weakness_of_secret(config.secret or b""):
         log.warning(
-            "the secret %s; they are part of the secret, so every client and node must include them", warning
+            "the secret %s; these characters are part of the secret, so every client and node must include "
+            "them",
+            warning,
         )
     for address in (config.peer, *config.seed_nodes):
         # Raises before anything is written, if an address has the wrong form.

@@ -211,8 +211,7 @@ class Tracer:
         """
         if self._trace is not None:
             raise InvalidRequest(
-                f"node {self._node} is already recording a trace. A trace ends after {UNREAD_S:.0f} s "
-                "without a read"
+                f"node {self._node} is already recording a trace (idle traces expire after {UNREAD_S:.0f} s)"
             )
         name = self._entropy.random_bytes(8).hex()
         trace = self._trace = TraceBuffer(
@@ -232,8 +231,8 @@ class Tracer:
         """
         if self._trace is None or self._trace.name != name:
             raise InvalidRequest(
-                f"node {self._node} has no trace {name[:32]!r}. A trace ends when its node stops, or after "
-                f"{UNREAD_S:.0f} s without a read"
+                f"node {self._node} has no trace {name[:32]!r} (traces expire on restart, or after "
+                f"{UNREAD_S:.0f} s idle)"
             )
         if self._unread is not None:
             self._unread.cancel()

@@ -89,5 +89,5 @@ def test_users_are_listed_and_removed(sadik, scripted):
     assert ["bob", "*"] in rows
     assert sadik("user", "remove", "ann").out == "ann is removed\n"
     assert scripted.asked[-1].json() == {"action": "remove", "name": "ann"}
-    scripted.on("POST", "/v1/users", problem(404, "NOTFOUND", "there is no user 'ann'"))
+    scripted.on("POST", "/v1/users", problem(404, "NOTFOUND", "user 'ann' does not exist"))
     assert sadik("user", "remove", "ann").code == 1

@@ -51,7 +51,7 @@ def test_no_data_command_runs_with_the_wrong_bucket_or_quorums(failing, unrelate
         async with serving(1, "plain") as nodes:
             client = nodes.caller("n1")
             await client(*failing)
-            assert f"{failing[0]} has failed" in (await client("SET", "k", "v")).text
+            assert f"{failing[0]} failed" in (await client("SET", "k", "v")).text
             assert (await client.pipeline([unrelated, *TRANSACTION]))[-1] == ABORTED
             await client.pipeline([remedy, ["MULTI"], failing, ["SET", "k", "v"], ["EXEC"]])
             assert (await client.pipeline([remedy, ["GET", "k"]]))[-1] is None

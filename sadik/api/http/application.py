@@ -76,9 +76,7 @@ class Application:
                     response = await self._answer(request, target, reservation, user)
                     large = request.method == "GET" and route.policy.serves_keys
                     if large and not reservation.take(body_bytes(response)):
-                        raise problems.busy(
-                            "the node is transferring too many request and response bodies; try again"
-                        )
+                        raise problems.busy("too many request and response bodies in flight; try again")
                 except Exception as error:  # noqa: BLE001  Whatever a request meets, its client gets an answer.
                     problem = problems.handle_error(error, request.method)
                     self._instruments.count_problem(problem, route, request.method)

@@ -69,9 +69,7 @@ def run(config: NodeConfig, guard: Guard) -> int:
     if not needs_supervisor(config, files):
         return process.run(config)
     if not sys.platform.startswith("linux"):
-        raise InvalidRequest(
-            "--processes above 1 requires Linux, which balances a port's connections across processes"
-        )
+        raise InvalidRequest("--processes above 1 is only supported on Linux")
     configure_logging(config.log)
     with contextlib.closing(DataDirectory(config, files)) as directory:
         count = max(directory.wanted, *directory.found, 1)

@@ -150,7 +150,9 @@ class Admission:
             raise CommandError(LOADING)
         if session.failed_settings and (command.level or command.reads or command.writes):
             name = next(iter(session.failed_settings.values()))
-            raise CommandError(f"ERR {name} has failed on this connection; repeat it or send RESET first")
+            raise CommandError(
+                f"ERR an earlier {name} failed on this connection; retry it or send RESET first"
+            )
         return command
 
     def _queue(self, session: Session, command: Command, arguments: list[bytes]) -> Reply:

@@ -234,7 +234,7 @@ def _condition(call: Call, options: list[bytes]) -> bytes | None:
     if not words:
         return None
     if len(words) > 1 or words[0] not in (*_CONDITIONS, _UNCHANGED):
-        raise InvalidRequest("option ONLY can be given once, and must be NEW, KNOWN or UNCHANGED")
+        raise InvalidRequest("invalid or repeated ONLY option: expected NEW, KNOWN or UNCHANGED")
     if not call.replication.is_linearizable:
         raise InvalidRequest("a conditional write requires a strongly consistent bucket (consistent=true)")
     return words[0]

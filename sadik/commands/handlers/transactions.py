@@ -271,8 +271,8 @@ async def run_in_order(call: Call) -> Reply:
     if call.replication.is_linearizable:
         if obstacle is not None:
             raise CommandError(
-                f"EXECABORT in a strongly consistent bucket, {obstacle.name} cannot be in a transaction "
-                "with WATCH"
+                f"EXECABORT {obstacle.name} is not allowed in a transaction with WATCH in a strongly "
+                "consistent bucket"
             )
         raise cross_slot_error(call, _WATCHED, "; nothing was done")
     async with watching.unchanged(call, watched) as may_run:

@@ -167,7 +167,9 @@ def test_a_transaction_over_several_slots_runs_in_order_unless_it_watches():
                 b"-CROSSSLOT in a strongly consistent bucket"
             )
             await client.call(b"WATCH", b"a")
-            assert b"select cannot be in a transaction" in await transaction(client, "SET a 3", "SELECT 1")
+            assert b"select is not allowed in a transaction" in await transaction(
+                client, "SET a 3", "SELECT 1"
+            )
             assert await client.call(b"MGET", b"a", b"b") == b"*2\r\n" + bulk(b"1") + bulk(b"2")
 
     run(scenario())

@@ -42,7 +42,7 @@ from tests.kernels.fuzz_resp import Limits, cut, damage, mixed_case, one_command
 MIB = 1 << 20
 CLIENTS = 40
 CHANNELWISE = tuple(name for name, row in table.COMMANDS.items() if row.changes_subscriptions)
-REFUSALS = (b"has failed on this connection", b"not allowed inside a transaction")
+REFUSALS = (b"failed on this connection", b"not allowed inside a transaction")
 SECRET = b"sixteen bytes or more"
 LIMITS = Limits(bulk_bytes_max=64 << 10, request_bytes_max=128 << 10, arguments_max=1000)
 # A command that waits has no answer to count, and a published message would count as an answer.

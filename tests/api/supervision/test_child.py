@@ -107,7 +107,7 @@ def test_an_operator_deals_with_whole_nodes(tmp_path: Path) -> None:
         assert (made["nodes"], made["missing"]) == (["n1", "n2", "n3"], [])
         assert sadik(first, "verify", tmp_path / "backup")["records"] >= 2 * len(KEYS)
         assert len(content(tmp_path / "backup")) == len(KEYS)
-        with pytest.raises(HttpProblem, match="this node has several processes"):
+        with pytest.raises(HttpProblem, match="required for a multi-process node"):
             second.document("POST", "/v1/checkpoints", {"of": "log"})
 
         wait_until(lambda: first.document("GET", "/v1/can-stop?node=n2"), TIMEOUT_S, "n2 may stop")

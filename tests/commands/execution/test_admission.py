@@ -105,7 +105,7 @@ UNSET = {"failed_settings": {"bucket": "SELECT"}}
         ({"channels": {b"c": None}, "protocol": 3}, "get k", "", ""),
         ({"is_monitor": True}, "ping", "get k|set k v", "MONITOR"),
         ({"queue": []}, "exec|discard", "subscribe c", "not allowed inside"),
-        (UNSET, "ping|select 1|reset", "get k|flushdb|watch k", "SELECT has failed"),
+        (UNSET, "ping|select 1|reset", "get k|flushdb|watch k", "SELECT failed"),
     ],
 )
 def test_the_state_of_a_session_decides_what_is_refused(session, state, passing, refused, text):

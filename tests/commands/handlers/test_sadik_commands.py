@@ -102,7 +102,7 @@ def test_use_and_select_choose_the_bucket(sadik: Harness) -> None:
     assert decode(sadik("GET", "k")) == b"there"
     for bucket in ("", "b" * 256):
         assert sadik("SADIK.USE", bucket).startswith(b"-ERR invalid bucket name: expected 1 to 255 bytes")
-    assert sadik("GET", "k").startswith(b"-ERR SADIK.USE has failed")
+    assert sadik("GET", "k").startswith(b"-ERR an earlier SADIK.USE failed")
     assert sadik("SADIK.USE", "users \xff") == OK
     assert decode(sadik("GET", "k")) == b"there"
 

@@ -208,7 +208,7 @@ def test_a_removal_during_the_hashing_of_a_password_refuses_the_change():
                 return b"hash"
 
             slow.hash_password = hash_password
-            with pytest.raises(ProblemError, match="no user"):
+            with pytest.raises(ProblemError, match="does not exist"):
                 await user_routes.apply_order(slow, user_routes.UserOrder("set", "ann", new_password=True))
             assert account(cluster) is None
 

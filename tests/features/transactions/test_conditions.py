@@ -85,8 +85,11 @@ def test_wrong_conditions_write_nothing():
             await call(cluster, "n1", "SADD", "set", "a")
             for name in cluster.names:
                 for words, start in (
-                    (("SADIK.PUT", "k", "", "v", "ONLY", "old"), b"-ERR option ONLY can be given once"),
-                    (("SADIK.PUT", "k", "", "v", "ONLY", "new", "ONLY", "new"), b"-ERR option ONLY can"),
+                    (("SADIK.PUT", "k", "", "v", "ONLY", "old"), b"-ERR invalid or repeated ONLY"),
+                    (
+                        ("SADIK.PUT", "k", "", "v", "ONLY", "new", "ONLY", "new"),
+                        b"-ERR invalid or repeated ONLY",
+                    ),
                     (("SADIK.PUT", "k", "", "v", "ONLY"), b"-ERR option 'ONLY' has no value"),
                     (("SADIK.GET", "k", "ONLY", "new"), b"-ERR option only is not valid"),
                     (("SADIK.DEL", "set", "", "ONLY", "known"), b"-WRONGTYPE"),

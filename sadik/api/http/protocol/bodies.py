@@ -89,7 +89,7 @@ def encode_metadata(content_type: str | None, fields: Iterable[tuple[str, str]])
     for name, value in fields:
         lower = name.lower()
         if not _NAME.match(lower):
-            raise InvalidRequest(f"{METADATA_PREFIX} must be followed by a name")
+            raise InvalidRequest(f"missing or invalid metadata name after {METADATA_PREFIX}")
         if not _TEXT.match(value):
             raise InvalidRequest(
                 f"{METADATA_PREFIX}{name[:64]} must be UTF-8 text without control characters"
@@ -102,7 +102,8 @@ def encode_metadata(content_type: str | None, fields: Iterable[tuple[str, str]])
     encoded = msgspec.msgpack.encode(Metadata(media_type, dict(sorted(by_name.items()))))
     if len(encoded) > METADATA_BYTES_MAX:
         raise LimitReached(
-            f"content type and metadata take {len(encoded)} bytes; the limit is {METADATA_BYTES_MAX}"
+            f"content type and metadata are too large: {len(encoded)} bytes; the limit is "
+            f"{METADATA_BYTES_MAX}"
         )
     return encoded
 
@@ -123,7 +124,7 @@ def decode_metadata(data: bytes) -> Metadata:
         _NAME.match(name) and _TEXT.match(value) for name, value in metadata.fields.items()
     )
     if not is_valid:
-        raise CorruptRecord("metadata of a stored value cannot be sent in headers")
+        raise CorruptRecord("the stored metadata of this value is not valid in HTTP headers")
     return metadata
 
 

@@ -94,9 +94,7 @@ async def read_body(
                 if received > bytes_max:
                     raise _too_large(bytes_max)
                 if not reservation.take(len(chunk)):
-                    raise busy(
-                        "the node is transferring too many request and response bodies; try again", close=True
-                    )
+                    raise busy("too many request and response bodies in flight; try again", close=True)
                 chunks.append(chunk)
                 timeout.reschedule(deadline + received / limits.transfer_bytes_s_min)
     except TimeoutError:

@@ -86,8 +86,8 @@ async def hold_checkpoint(request: Request[CheckpointOrder]) -> web.Response:
     order = request.document()
     if not order.checkpoint and not order.process and backups.processes.names():
         raise InvalidRequest(
-            "this node has several processes, and each has its own logs: name the process, or use the "
-            "`sadik backup` of this version"
+            "the 'process' field is required for a multi-process node; upgrade `sadik backup` to this "
+            "node's version"
         )
     step = relay.AwaitCheckpoint(order.checkpoint) if order.checkpoint else relay.MakeCheckpoint(order.of)
     return json_response(await backups.relay.run(order.process, step), no_cache=False)
@@ -125,7 +125,9 @@ async def _restore(backups: Backups, request: Request[None]) -> bytes:
         return msgspec.json.encode(await backups.restoring.write_strong(body))
     process = "" if body else given.pop("process", "")
     if given.keys() - {"cluster_id", "made_ms"}:
-        raise InvalidRequest(f"{request.template} takes exact=1, or cluster_id and made_ms")
+        raise InvalidRequest(
+            f"invalid query parameters for {request.template}: expected exact=1, or cluster_id and made_ms"
+        )
     cluster_id, made_ms = given.get("cluster_id", ""), parse_number(given.get("made_ms", "0"), "made_ms")
     if given and not body:
         return await backups.relay.run(process, relay.BeginRestore(cluster_id, made_ms))

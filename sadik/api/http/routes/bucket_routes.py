@@ -56,7 +56,7 @@ async def remove(request: Request[None]) -> None:
     Most nodes must be up. A later write makes the bucket anew.
     """
     if not await request.services.node.bucket_changes.remove(request.bucket):
-        raise ProblemError(404, "NOTFOUND", "there is no such bucket")
+        raise ProblemError(404, "NOTFOUND", "no such bucket")
 
 
 async def cancel_conversion(request: Request[None]) -> None:

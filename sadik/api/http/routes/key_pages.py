@@ -65,7 +65,7 @@ def _query(query: bytes) -> tuple[int, int, bytes, bool]:
     for name, text in parse_query(query):
         if name not in parameters or name in seen:
             raise InvalidRequest(
-                "a key listing takes only cursor, count, prefix and details, each at most once"
+                "unknown or repeated query parameter; available: cursor, count, prefix, details"
             )
         seen.add(name)
         parameters[name] = text

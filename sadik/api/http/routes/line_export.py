@@ -208,7 +208,8 @@ class Lines:
                         return lines, reached
                     if size > _WHOLE_BYTES_MAX:
                         raise LimitReached(
-                            "the collection is too large for one page; start the export with cursor=0:"
+                            "the collection is too large for one page; restart the export with 'cursor=0:' "
+                            "to split it across pages"
                         )
         except LimitReached as error:
             raise LimitReached(f"key {escape(record.key[:200])}: {error}") from error

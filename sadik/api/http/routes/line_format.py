@@ -102,7 +102,7 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
         try:
             return binascii.a2b_base64(text, strict_mode=True)
         except ValueError:
-            raise InvalidRequest("with encoding base64, all names and values must be valid base64") from None
+            raise InvalidRequest("invalid base64 in a name or value") from None
 
     def check(self, now_ms: int) -> None:
         """Raise InvalidRequest if the fields of the line are inconsistent."""
@@ -115,13 +115,15 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
             raise InvalidRequest("content_type and metadata are allowed only with value")
         if self.expires_at_ms not in NO_EXPIRY:
             if self.siblings is not None:
-                raise InvalidRequest("a line with siblings must set expires_at_ms on each sibling instead")
+                raise InvalidRequest(
+                    "expires_at_ms is not allowed on a line with siblings; set it on each sibling"
+                )
             _check_expiry(self.expires_at_ms, now_ms)
         for sibling in self.siblings or ():
             _check_expiry(sibling.expires_at_ms, now_ms)
         for name in self.fields_expire_at_ms:
             if name not in (self.hash or ()):
-                raise InvalidRequest("fields_expire_at_ms may name only fields of the hash in the same line")
+                raise InvalidRequest("fields_expire_at_ms names a field that is not in the hash")
             _check_expiry(self.fields_expire_at_ms[name], now_ms, _FIELD_EXPIRY_MAX_MS)
 
     def kind(self) -> int:
@@ -167,9 +169,9 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
             return _position(name), value
         time_ms, sequence = int(entry_id[1]), int(entry_id[2] or 0)
         if not 0 < max(time_ms, sequence) < 1 << 64:
-            raise InvalidRequest(f"stream id {name} must be above 0-0 and consist of two 64-bit numbers")
+            raise InvalidRequest(f"invalid stream id {name}: expected two 64-bit numbers, greater than 0-0")
         if not texts or len(texts) % 2:
-            raise InvalidRequest(f"stream entry {name} needs at least one field, and a value for each field")
+            raise InvalidRequest(f"invalid stream entry {name}: expected one or more field-value pairs")
         return resp.stream_name(time_ms, sequence, 0), value
 
 
@@ -269,6 +271,6 @@ def _position(text: str) -> bytes:
         return bytes.fromhex(text)
     except ValueError:
         raise InvalidRequest(
-            f"{text[:50]!r} is not a hexadecimal position: write a list as an array, and the entries "
-            "of a stream under ids such as 1700000000000-0"
+            f"invalid element position {text[:50]!r}: expected hexadecimal; write lists as arrays, and "
+            "stream entries with ids such as 1700000000000-0"
         ) from None

@@ -138,7 +138,9 @@ async def can_stop(request: Request[None]) -> CanStop:
         if not user.may(Permission.OPERATE):
             raise ProblemError(403, "NOPERM", user.refusal(Permission.OPERATE, b""))
         if node not in ("", document["node"]):
-            raise InvalidRequest(f"this node is {document['node']}: send terminating=1 to {node} itself")
+            raise InvalidRequest(
+                f"terminating=1 must be sent to node {node}, but this node is {document['node']}"
+            )
         overview.note_terminating()
     try:
         verdict = await administration.can_stop(

@@ -79,7 +79,7 @@ class RequestedKey:
         try:
             return base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
-            raise InvalidRequest("with encoding=base64, all names and values must be valid base64") from None
+            raise InvalidRequest("invalid base64 in a name or value") from None
 
     def encode(self, raw: bytes) -> str:
         """Encode a name or value for the answer."""

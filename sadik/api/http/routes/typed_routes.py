@@ -294,7 +294,9 @@ async def change_list(request: Request[ListChange]) -> typed.ListChanged:
             or change.remove
             or key.parameter("ttl_ms")
         ):
-            raise InvalidRequest("wait_ms requires a request that only pops, without ttl_ms")
+            raise InvalidRequest(
+                "wait_ms requires pop, and cannot be combined with push_left, push_right, remove or ttl_ms"
+            )
         return _list_changed(key, 0, await key.blocking_pop(end, change.pop, wait_ms))
     *replies, popped = await key.change(
         [b"LPUSH", *map(key.decode, change.push_left)],

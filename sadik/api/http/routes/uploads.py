@@ -29,7 +29,9 @@ class Upload:
 
     def __init__(self, values: SiblingValues, run: CommandRunner, bucket: bytes, upload_id: str) -> None:
         if not re.fullmatch("[0-9A-Za-z_-]{1,64}", upload_id):
-            raise InvalidRequest("upload must have 1 to 64 letters, digits, hyphens or underscores")
+            raise InvalidRequest(
+                "invalid upload id: expected 1 to 64 letters, digits, hyphens or underscores"
+            )
         self._values, self._run, self._bucket = values, run, bucket
         self._key = b"sadik:upload:" + upload_id.encode()
 

@@ -79,7 +79,7 @@ async def apply_order(logins: Logins, order: UserOrder) -> User:
     if not logins.is_required:
         with conflicts():
             raise InvalidRequest(
-                "this node has no secret, so it cannot have users: start all nodes with --secret-file"
+                "cannot manage users without a cluster secret: start all nodes with --secret-file"
             )
     # Hashing a password takes long, so it comes before the user's record is read.
     changes, generated = ({}, {}) if order.action == "remove" else await _changes_of(logins, order)
@@ -89,7 +89,7 @@ async def apply_order(logins: Logins, order: UserOrder) -> User:
             if order.action == "add" and existing is not None:
                 raise InvalidRequest(f"user {order.name!r} already exists")
             if order.action != "add" and existing is None:
-                raise InvalidRequest(f"there is no user {order.name!r}")
+                raise InvalidRequest(f"user {order.name!r} does not exist")
         if order.action == "remove":
             await logins.store(Account(order.name, 0, removed=True))
             return {"name": order.name, "removed": True}

@@ -177,7 +177,7 @@ def _metadata(request: web.BaseRequest) -> bytes:
 
 def _flag(values: list[str], name: str) -> bool:
     if len(values) > 1 or (values and values[0].lower() not in (*_TRUE, *_FALSE)):
-        raise InvalidRequest(f"{name} must be 1 or 0, and may be given only once")
+        raise InvalidRequest(f"invalid {name}: expected a single value, 1 or 0")
     return bool(values) and values[0].lower() in _TRUE
 
 

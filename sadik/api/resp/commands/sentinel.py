@@ -34,7 +34,7 @@ def _name_of(call: Call) -> str:
     name, names = as_text(call.arguments[2]), server_of(call).sentinel.names
     if name not in names:
         raise CommandError(
-            f"ERR No such master with that name: --resp-sentinel-names of this node is {','.join(names)}"
+            f"ERR No such master with that name; available (--resp-sentinel-names): {','.join(names)}"
         )
     return name
 

@@ -87,8 +87,8 @@ def _merged_prefixes(known: list[bytes], given: list[bytes]) -> list[bytes]:
     """Add prefixes to those of a connection, and sort them. The empty prefix stands for all keys."""
     if len(known) + len(given) > PREFIXES_MAX or sum(map(len, known + given)) > PREFIX_BYTES_MAX:
         raise LimitReached(
-            f"a connection can track at most {PREFIXES_MAX} prefixes, with a total of {PREFIX_BYTES_MAX} "
-            "bytes"
+            f"too many tracking prefixes: the limit per connection is {PREFIXES_MAX} prefixes and "
+            f"{PREFIX_BYTES_MAX} bytes in total"
         )
     if not given:
         return [b""]

@@ -145,8 +145,8 @@ class SentinelConnection(asyncio.Protocol):
         own = session.patterns if word.startswith(b"p") else session.channels
         if adds and not (names and len({*own, *names}) <= _SUBSCRIPTIONS_MAX):
             raise CommandError(
-                f"ERR a connection to the Sentinel port can subscribe to 1 to {_SUBSCRIPTIONS_MAX} channels "
-                "or patterns"
+                f"ERR invalid number of subscriptions: the Sentinel port allows 1 to {_SUBSCRIPTIONS_MAX} "
+                "channels or patterns"
             )
         if not (names or own):
             yield push([word, None, session.subscriptions], session.protocol)

@@ -179,7 +179,7 @@ def import_elements(
     if len(positions) != len(values):
         raise wrong_arity_error(name.decode().lower())
     if not all(map(is_valid, positions, values)):
-        raise CommandError("ERR invalid element position or value; use those from an export")
+        raise CommandError("ERR invalid element position or value")
     check_value_bytes(call.server, max(map(len, values)))
     target, count = OrderedCollection(call, call.record, kind), part_of(values)
     target.open()

@@ -356,7 +356,10 @@ def pick(
     if shows_values and abs(count) > INT64_MAX // 2:
         raise CommandError("ERR value is out of range")
     if count < -REPEATS_MAX:
-        raise LimitReached(f"a negative count can request at most {REPEATS_MAX} random elements")
+        raise LimitReached(
+            f"count is out of range: at most {REPEATS_MAX} random elements can be requested with a negative "
+            "count"
+        )
     collection = call.members(kind)
     if collection is None:
         return []

@@ -230,7 +230,9 @@ async def move(call: Call) -> Reply:
             return 0
         if await source.remove(pages, destination):
             return 1
-    raise CommandError("ERR the key kept changing during the move, and remains in its original database")
+    raise CommandError(
+        "ERR the key was modified repeatedly during the move; it remains in the source database"
+    )
 
 
 async def run(call: Call, *arguments: bytes) -> Any:

@@ -112,7 +112,7 @@ def restore_steps(call: Call, payload: bytes, expires_at_ms: int) -> Steps[Handl
     name_bytes_max = NAME_BYTES_MAX - len(digest.name_under(record.name, kind, b""))
     for count, (name, text) in enumerate(items, 1):
         if len(name) > name_bytes_max:
-            raise LimitReached(f"an element of this key must be at most {name_bytes_max} bytes")
+            raise LimitReached(f"element too long: the limit for this key is {name_bytes_max} bytes")
         check_value_bytes(server, len(text))
         if not count % STEP:
             yield

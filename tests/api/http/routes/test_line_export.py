@@ -265,7 +265,7 @@ def test_large_values_are_read_some_at_a_time() -> None:
         (b'{"key":"k","value":"a","encoding":"hex"}', "hex"),
         (b'{"key":"?","value":"a","encoding":"base64"}', "valid base64"),
         (b'{"key":"k","sorted_set":{"a":"high"}}', "high"),
-        (b'{"key":"k","value":"a","metadata":{"a b":"c"}}', "followed by a name"),
+        (b'{"key":"k","value":"a","metadata":{"a b":"c"}}', "invalid metadata name"),
         (b'{"key":"k","value":"' + b"x" * (VALUE_BYTES_MAX + 1) + b'"}', "the limit is 1048576"),
         (b'{"key":"text","set":["a"]}', "wrong kind of value"),
         (b'{"key":"k","value":"\xff"}', "UTF-8"),
@@ -363,15 +363,15 @@ def test_streams_take_the_ids_of_redis(stream):
 @pytest.mark.parametrize(
     ("members", "reason"),
     [
-        ({"stream": {"0-0": ["f", "v"]}, "replace": True}, "above 0-0"),
-        ({"stream": {"1-1": ["f"]}, "replace": True}, "a value for each field"),
+        ({"stream": {"0-0": ["f", "v"]}, "replace": True}, "greater than 0-0"),
+        ({"stream": {"1-1": ["f"]}, "replace": True}, "field-value pairs"),
         ({"stream": {"*": ["f", "v"]}}, "ids such as"),
         ({"list": {"00": "v"}, "replace": True}, "position"),
         ({"stream": {"ff": ["f", "v"]}, "replace": True}, "position"),
         ({"sorted_set": {"a": "nan"}, "replace": True}, "nan"),
         ({"list": ["x" * (VALUE_BYTES_MAX + 1)]}, "a value has"),
         ({"set": ["x" * 65536], "replace": True}, "an element has 65536 bytes"),
-        ({"hash": {"f": "v"}, "fields_expire_at_ms": {"g": -1}}, "only fields of the hash"),
+        ({"hash": {"f": "v"}, "fields_expire_at_ms": {"g": -1}}, "not in the hash"),
         ({"stream": {"1-1": ["f", "v"]}, "expires_at_ms": 4 * 10**12}, "wrong kind"),
     ],
 )

@@ -153,7 +153,7 @@ def test_errors_name_their_causes() -> None:
             client = cluster.caller("n1")
             for word in ("MASTER", "REPLICAS", "SLAVES", "SENTINELS", "CKQUORUM"):
                 assert await client("SENTINEL", word, b"\xffother") == Error(
-                    "ERR No such master with that name: --resp-sentinel-names of this node is mymaster"
+                    "ERR No such master with that name; available (--resp-sentinel-names): mymaster"
                 )
             assert "nodes choose the master" in (await client("SENTINEL", "FAILOVER", NAME)).text
             assert "wrong number of arguments" in (await client("SENTINEL", "MASTER")).text

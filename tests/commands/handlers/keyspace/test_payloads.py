@@ -72,7 +72,7 @@ def test_a_refused_payload_leaves_the_old_value():
         encode_payload(rdb.RdbStream([((0, 0), [b"f", b"v"])], (0, 0), 1)): b"not in ascending order",
         encode_payload(b"x" * 1001): b"--value-bytes-max",
         encode_payload(rdb.RdbHash(many | {b"last": b"x" * 1001})): b"value_bytes_max",
-        encode_payload(rdb.RdbSet([*many, b"x" * 70_000])): b"an element of this key must be at most",
+        encode_payload(rdb.RdbSet([*many, b"x" * 70_000])): b"element too long: the limit",
         encode_payload(rdb.RdbList([b""] * 30_000)): b"(--collections-bytes-max)",
     }
     with Harness(value_bytes_max=1000, collections_bytes_max=1 << 20) as sadik:

@@ -38,7 +38,7 @@ def test_no_write_during_a_move_is_lost(bucket, monkeypatch):
             before(monkeypatch, "remove", events)
             assert await mover("MOVE", "a", 1) == 1
             events += [lambda: writer("INCR", "b")] * 5
-            assert "remains in its original database" in (await mover("MOVE", "b", 1)).text
+            assert "remains in the source database" in (await mover("MOVE", "b", 1)).text
             events.append(lambda: writer("MOVE", "c", 2))
             assert await mover("MOVE", "c", 1) == 0
             assert await writer("MGET", "a", "b", "c") == [None, "5", None]

@@ -47,7 +47,7 @@ def test_ids_rise_and_a_long_trim_runs_in_parts():
 @pytest.mark.parametrize("value", [b"*2\r\n$1\r\nf\r\n", b"+OK\r\n", b"$x", b"*1\r\n$1\r\nf\r\n"])
 def test_an_import_writes_no_value_that_would_break_a_reply(value):
     (reply,) = replies([[b"SADIK.XPLACE", b"s", b"\1" * 20, value]])
-    assert reply == b"-ERR invalid element position or value; use those from an export\r\n"
+    assert reply == b"-ERR invalid element position or value\r\n"
 
 
 def test_all_readers_that_wait_get_a_new_entry():
