@@ -29,7 +29,7 @@ def several(given: _Given, what: str) -> _Given:
     if type(given) in _COLLECTION_TYPES:
         return given
     if isinstance(given, _STRING_TYPES) or not isinstance(given, Iterable | Container):
-        raise InvalidRequest(f"{what} must be a list, even of one item, not {type(given).__name__}")
+        raise InvalidRequest(f"{what} must be a list, not {type(given).__name__}")
     return given
 
 

@@ -750,7 +750,7 @@ class NodeConfig(Component):
         if self.placement is not None:
             self.parts.placements.check(self.placement)
         if self.vnodes is not None and self.placement in (None, "balanced"):
-            raise InvalidRequest("the balanced placement has no vnodes: use --placement tokens or copysets")
+            raise InvalidRequest("--vnodes requires --placement tokens or copysets")
         self._check_sizes()
         self._check_times()
         self._check_transports()
@@ -924,7 +924,7 @@ def build(values: Mapping[str, Any], available: Parts = INSTALLED) -> NodeConfig
     for name, value in given.items():
         option = SETTINGS.get(name)
         if option is None:
-            raise InvalidRequest(f"there is no option {name!r}")
+            raise InvalidRequest(f"unknown option {name!r}")
         parts[option.component][option.field] = value
     ports = [getattr(given.get(name), "port", 0) for name in ("http", "peer", "probe", "resp_sentinel")]
     # An explicit address suggests several nodes on one machine, and another may need the default port.

@@ -50,7 +50,7 @@ def text_of(data: bytes) -> str:
         return data.decode("utf-16" if data[:2] in UTF16_MARKS else "utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise InvalidRequest(f"is not UTF-8 in line {line}: save it as UTF-8") from None
+        raise InvalidRequest(f"is not valid UTF-8 (line {line})") from None
 
 
 def utf8_of(data: bytes) -> bytes:
@@ -69,7 +69,7 @@ def from_json(data: bytes, kind: type[_Document]) -> _Document:
         InvalidRequest: The document is invalid. The message says why.
     """
     if not data or data.isspace():
-        raise InvalidRequest("it is empty")
+        raise InvalidRequest("the document is empty")
     data = utf8_of(data)
     try:
         return msgspec.json.decode(data, type=kind)

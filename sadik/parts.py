@@ -58,8 +58,8 @@ class PartGroup:
             return point.load()
         except Exception as error:
             raise InvalidRequest(
-                f"the {self.noun} {name!r} of the package {_package(point)} cannot be loaded: "
-                f"{type(error).__name__}: {error}"
+                f"cannot load {self.noun} {name!r} from package {_package(point)}: {type(error).__name__}: "
+                f"{error}"
             ) from error
 
     def _find(self, name: str) -> EntryPoint:
@@ -67,7 +67,7 @@ class PartGroup:
         if not found:
             advice = ", not even the built-in ones, so reinstall Sadik" if self.has_built_ins else ""
             names = ", ".join(self.names()) or f"none{advice}"
-            raise InvalidRequest(f"there is no {self.noun} {name!r}; installed are: {names}")
+            raise InvalidRequest(f"unknown {self.noun} {name!r}; available: {names}")
         if len({point.value for point in found}) > 1:
             packages = " and ".join(sorted(map(_package, found)))
             raise InvalidRequest(f"the packages {packages} each provide a {self.noun} {name!r}; remove one")

@@ -16,7 +16,7 @@ RING = Ring.from_nodes(["node1", "node2"])
 
 @pytest.mark.parametrize("one", ["node1", b"node1", bytearray(b"n"), memoryview(b"n"), "", None, 3])
 def test_one_thing_is_no_list(one):
-    with pytest.raises(InvalidRequest, match=r"^names must be a list, even of one item, not \w+$"):
+    with pytest.raises(InvalidRequest, match=r"^names must be a list, not \w+$"):
         several(one, "names")
 
 
@@ -86,7 +86,7 @@ def test_engines_store_bytes_and_nothing_else(engine, tmp_path):
         with pytest.raises(TypeError):
             opened.remove(16)
         for call in (opened.get_many, opened.put_many, opened.remove_many, opened.declare_spaces):
-            with pytest.raises(InvalidRequest, match="must be a list, even of one item, not bytes"):
+            with pytest.raises(InvalidRequest, match="must be a list, not bytes"):
                 call(DIGEST)
         assert opened.get(DIGEST) is None
         opened.put(DIGEST, b"key", memoryview(b"value"))

@@ -47,7 +47,7 @@ def test_quotes_around_numbers_may_be_missing_or_too_many(written: str, meant: D
 @pytest.mark.parametrize(
     ("written", "reason"),
     [
-        (" \n", "it is empty"),
+        (" \n", "the document is empty"),
         ('{"text": true}', "text must be text in quotes, not true or false"),
         ('{"text": 1, "number": 1.5}', "number must be a whole number"),
         ('{"number": "five"}', "number must be a whole number"),

@@ -21,7 +21,7 @@ def test_part_is_found_while_its_package_is_installed(tmp_path):
 def test_unknown_name_gets_the_installed_ones(tmp_path):
     with (
         installed(tmp_path, {"sadik.resolvers": {"mine": "json:loads"}}),
-        pytest.raises(InvalidRequest, match=r"there is no resolver 'mien'; installed are: .*mine"),
+        pytest.raises(InvalidRequest, match=r"unknown resolver 'mien'; available: .*mine"),
     ):
         RESOLVERS.check("mien")
 
@@ -29,7 +29,9 @@ def test_unknown_name_gets_the_installed_ones(tmp_path):
 def test_broken_part_names_its_package_and_harms_no_other(tmp_path):
     (tmp_path / "broken_part.py").write_text("1 / 0")
     with installed(tmp_path, {"sadik.resolvers": {"bad": "broken_part:one", "good": "json:loads"}}):
-        with pytest.raises(InvalidRequest, match="'bad' of the package guest cannot be loaded: ZeroDivision"):
+        with pytest.raises(
+            InvalidRequest, match="cannot load resolver 'bad' from package guest: ZeroDivision"
+        ):
             RESOLVERS.load("bad")
         assert RESOLVERS.load("good") is json.loads
 

@@ -134,7 +134,7 @@ def _placement_of(directory: str, bucket: Bucket) -> Callable[[bytes], bytes]:
     try:
         record = identity.read_versioned(SystemFiles(), path, identity.IdentityRecord, identity.FORMAT)
     except DECODE_ERRORS as error:
-        raise WrongFormat(f"{path} cannot be read: {error}") from None
+        raise WrongFormat(f"cannot read {path}: {error}") from None
     rule = KeyPlacement(record.partitions).rule(bucket.prefix, bucket.properties, bucket.generation)
     hasher = hash_with(record.hash_label).hasher
     return lambda name: digest.name_digest(name, rule, hasher)

@@ -61,5 +61,5 @@ def opened_backup(
         for damage in damages:
             on_damage(damage)
         if not data:
-            raise WrongFormat(f"nothing in {directory} can be read")
+            raise WrongFormat(f"no readable data found in {directory}")
         yield BackupContents(directories, Merged(data), hints, damages)

@@ -142,8 +142,8 @@ def copies_in(files: Files, directory: str) -> list[str]:
                 f"the files of {directory} are compressed with gzip: unpack them with `gunzip -r`"
             )
         raise WrongFormat(
-            f"{directory} is neither a finished backup, which has a file {FILE_NAME}, nor a node's data "
-            f"directory, which has {identity.FILE_NAME}"
+            f"{directory} is not a finished backup or a data directory: found neither {FILE_NAME} nor "
+            f"{identity.FILE_NAME}"
         )
     check_unused(files, directory)
     if b'"engine": "log"' not in read_file(files, path):
@@ -156,7 +156,7 @@ def copies_in(files: Files, directory: str) -> list[str]:
     numbers = {1, *process_directories.found_in(files, directory), *(record.directories if record else ())}
     directories = [process_directories.directory_of(directory, number) for number in sorted(numbers)]
     if lost := [path for path in directories if not files.exists(f"{path}/{identity.FILE_NAME}")]:
-        raise WrongFormat(f"{lost[0]} is missing or empty, but should hold part of this node's data")
+        raise WrongFormat(f"incomplete data directory: {lost[0]} is missing or empty")
     return directories
 
 

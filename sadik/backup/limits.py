@@ -35,4 +35,4 @@ def check_file(path: str) -> None:
     if not stat.S_ISREG(status.st_mode):
         raise WrongFormat(f"{path} is not a regular file")
     if status.st_size > bytes_max:
-        raise WrongFormat(f"{path} has {status.st_size:,} bytes, and the limit is {bytes_max:,}")
+        raise WrongFormat(f"{path} is too large: {status.st_size:,} bytes (limit {bytes_max:,})")

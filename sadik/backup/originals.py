@@ -29,7 +29,7 @@ class _ReadOnlyLinks(SystemFiles):
 
     def open(self, path: str, *, create: bool = False, write: bool = False) -> File:
         if write and os.path.islink(path):
-            raise PermissionError(f"{os.path.realpath(path)} must not be modified")
+            raise PermissionError(f"cannot write to {os.path.realpath(path)}: the original file is read-only")
         return super().open(path, create=create, write=write)
 
 

@@ -160,8 +160,7 @@ def _refuse(text: bytes, digest: bytes, key: bytes) -> NoReturn:
     if form is None or not (form.cleared_at or len(body) > form.first):
         raise InvalidContext("the context has a format that this node does not support")
     raise InvalidContext(
-        "the context does not hold a valid vector clock: it needs at most 64 sorted actors, with positive "
-        "timestamps"
+        "invalid vector clock in the context: expected at most 64 sorted actors with positive timestamps"
     )
 
 

@@ -41,7 +41,5 @@ def load_resolver(name: str) -> Resolver:
     """The installed resolver of a name. Raises ``InvalidRequest`` if there is none, or if it is broken."""
     resolver: Resolver = RESOLVERS.load(name)
     if not callable(resolver):
-        raise InvalidRequest(
-            f"the resolver {name!r} must be a function, but has the type {type(resolver).__name__}"
-        )
+        raise InvalidRequest(f"the resolver {name!r} must be a function, not {type(resolver).__name__}")
     return resolver

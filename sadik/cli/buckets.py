@@ -209,7 +209,9 @@ def _as_option(ctx: click.Context, word: str) -> str:
     options = {option.name: option for option in _PROPERTIES}
     if not has_value or (option := options.get(name.replace("-", "_"))) is None:
         raise click.UsageError(
-            f"{word!r} is not PROPERTY=VALUE; the properties are {', '.join(map(str, options))}", ctx
+            f"invalid argument {word!r}: expected PROPERTY=VALUE; available properties: "
+            f"{', '.join(map(str, options))}",
+            ctx,
         )
     if not value:
         raise click.UsageError(f"{name}= needs a value", ctx)

@@ -12,7 +12,7 @@ from sadik.cli.demo_cluster import HOST, NODES_MAX, QUORUM_NODES, STRIDE, Demo, 
 from sadik.config import SETTINGS
 from sadik.env.slow_links import FAR_MS_MAX
 from sadik.errors import InvalidRequest
-from sadik.plurals import counted, plural
+from sadik.plurals import counted
 from sadik.shell import quoted
 
 
@@ -109,8 +109,7 @@ def demo(
         raise click.UsageError("--far-ms has no effect with one site; add --sites 3")
     if base_port + STRIDE * (nodes - 1) + 2 > 65_535:
         raise click.UsageError(
-            f"{counted(nodes, 'node')} {plural(nodes, 'does', 'do')} not fit above port {base_port}; "
-            "lower --base-port"
+            f"--base-port {base_port} is too high for {counted(nodes, 'node')}: ports would exceed 65535"
         )
     from sadik.node.identity import FILE_NAME
 

@@ -151,7 +151,7 @@ class Demo:
     def __post_init__(self) -> None:
         given = options_of(self.more)
         if own := [name for name in _PER_NODE_OPTIONS if name in given]:
-            raise InvalidRequest(f"{flag_of(own[0])} differs for each node, so the demo sets it itself")
+            raise InvalidRequest(f"{flag_of(own[0])} cannot be overridden: the demo sets it for each node")
         if self.sites > 1 and (clash := sorted(given.keys() & {"zone", "slow_links", "processes"})):
             raise InvalidRequest(f"{flag_of(clash[0])} cannot be used with --sites")
         self._links = os.path.abspath(os.path.join(self.data, "links.json"))

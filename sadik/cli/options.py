@@ -134,9 +134,8 @@ def _check_shared(
         )
     if environment.get("SADIK_TLS_CA") and "tls_ca" not in flags and not values.get("tls_cert"):
         raise InvalidRequest(
-            "SADIK_TLS_CA is set, perhaps for the `sadik` command, but this node has no certificate: "
-            "give --tls-cert, or "
-            "unset SADIK_TLS_CA for a node without TLS"
+            "SADIK_TLS_CA is set, but this node has no certificate: set --tls-cert, or unset SADIK_TLS_CA "
+            "to run without TLS"
         )
 
 
@@ -177,7 +176,7 @@ def from_toml(path: str) -> dict[str, object]:
         raise InvalidRequest(f"--config: {path} {error}") from None
     if not data.strip() and os.path.isfile(path):
         # A full disk may leave an empty file. That must not start a new node in the default directory.
-        raise InvalidRequest(f"--config: {path} is empty; leave it out for the defaults")
+        raise InvalidRequest(f"--config: {path} is empty; omit --config to use the defaults")
     values: dict[str, object] = {}
     for heading, key, raw in _entries(document):
         known = _options_under(heading)

@@ -139,7 +139,7 @@ def _new_file(path: Path) -> Iterator[None]:
     try:
         path.touch(exist_ok=False)
     except FileExistsError:
-        raise click.UsageError(f"{path} exists; a trace needs a new file") from None
+        raise click.UsageError(f"trace file {path} already exists") from None
     except OSError as error:
         raise click.UsageError(f"cannot write {path}: {error.strerror}") from None
     try:

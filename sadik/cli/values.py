@@ -131,12 +131,12 @@ def get(
     elif sibling is None and len(siblings) > 1:
         session.note(f"context: {document['context']}", style="dim")
         raise _refusal(
-            f"{quoted(key)} has {len(siblings)} siblings. --sibling 1 prints the newest, and --json "
-            "prints all. `sadik put` with this --context replaces them"
+            f"{quoted(key)} has {len(siblings)} siblings: use --sibling 1 for the newest or --json for all, "
+            "and resolve them with `sadik put --context`"
         )
     elif (sibling or 1) > len(siblings):
         raise _refusal(
-            f"{quoted(key)} has only {counted(len(siblings), 'value')}, so there is no sibling {sibling}"
+            f"sibling {sibling} is out of range: {quoted(key)} has only {counted(len(siblings), 'value')}"
         )
     else:
         _write_output(base64.b64decode(siblings[(sibling or 1) - 1]["value"]), file)
@@ -181,8 +181,8 @@ def put(
             raise
         key_words, kind = _key_words(bucket, key), error.document.get("holds", "collection")
         raise _refusal(
-            f"{quoted(key)} holds a {kind}, and `sadik put` cannot replace it. "
-            f"`sadik get {key_words}` prints it, and `sadik delete {key_words}` deletes it"
+            f"cannot overwrite {quoted(key)}: the key holds a {kind}. Read it with `sadik get {key_words}`, "
+            f"or delete it with `sadik delete {key_words}`"
         ) from None
     if not done:
         session.note(
@@ -268,7 +268,7 @@ def _write(
     if context:
         if not (context.isascii() and context.isprintable()):
             raise click.UsageError(
-                "--context must be a context printed by an earlier read or write: one word of ASCII text"
+                "invalid --context: expected the ASCII token printed by an earlier read or write"
             )
         fields[CONTEXT_HEADER] = context
     answer = session.remote.ask(

@@ -170,7 +170,7 @@ def _seed(address: str | Address) -> Address:
         try:
             seed = Address.parse(address.strip(), "rediss" if _is_secure(address) else "redis")
         except InvalidRequest as error:
-            raise InvalidRequest(f"an address {error}") from None
+            raise InvalidRequest(f"address {error}") from None
     else:
         raise InvalidRequest(f"an address must be a HOST:PORT string, not {type(address).__name__}")
     if seed.port == 0:

@@ -213,7 +213,7 @@ class Cluster:
             InvalidRequest: The secret or the bucket is refused, or it is open already.
         """
         if self._is_own_loop():
-            raise InvalidRequest("the client is open already")
+            raise InvalidRequest("the client is already open")
         self._reset()
         loop = self._loop = asyncio.get_running_loop()
         until = loop.time() + self.limits.timeout_ms / 1000
@@ -226,7 +226,7 @@ class Cluster:
                 failures += 1
                 pause_s = self.pause_s(failures)
                 if loop.time() + pause_s >= until:
-                    raise Unavailable(f"no node answers: {best_reason}")
+                    raise Unavailable(f"no node is reachable: {best_reason}")
                 await asyncio.sleep(pause_s)
             if self._loop is None:
                 raise Unavailable("the client was closed while it was connecting")
@@ -272,7 +272,7 @@ class Cluster:
         """
         if not self.is_open:
             ended = " any more: the event loop that it was opened in has ended" if self._loop else ""
-            raise InvalidRequest(f"the client is not open{ended}; use `async with`, or `open`")
+            raise InvalidRequest(f"the client is not open{ended}; use `async with` or call open()")
         loop = asyncio.get_running_loop()
         failures = 0
         left = list(operations)
@@ -447,7 +447,7 @@ class Cluster:
                 reason = str(refused)
             # A series of failures is logged only once.
             if reason is not None and fresh:
-                log.warning("the layout cannot be refreshed: %s", reason)
+                log.warning("cannot refresh the layout: %s", reason)
             fresh = reason is None
             for pool in [*self._pools.values(), *self._retired]:
                 pool.tend()
@@ -517,7 +517,7 @@ class Cluster:
             ProtocolError: The layout is from another cluster, whose node has taken over a known address.
         """
         if self._routes is not None and self._routes.cluster != routes.cluster:
-            raise ProtocolError("this address now belongs to another cluster")
+            raise ProtocolError("cluster id mismatch: the node belongs to another cluster")
         self.has_resolver |= routes.has_resolver
         self.ttl_ms_min = min(filter(None, (self.ttl_ms_min, routes.ttl_ms)), default=0)
         if self._routes is not None and routes.version < self._routes.version:
@@ -553,4 +553,4 @@ class Cluster:
 
 def _log_refresh_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (bug := task.exception()) is not None:
-        log.error("the background refresh of the layout has stopped after an error: %s", bug, exc_info=bug)
+        log.error("background layout refresh failed: %s", bug, exc_info=bug)

@@ -116,10 +116,10 @@ class Connection(asyncio.Protocol):
                 await names.connect(lambda: connection, address, greeting.tls)
                 await connection._greet(greeting)
         except TimeoutError:
-            connection.abort("does not answer")
+            connection.abort("did not respond")
             if names.lacks(address.host):
-                raise NotReached(f"cannot resolve {address}: the DNS server does not answer") from None
-            raise NotReached(f"{address} does not answer") from None
+                raise NotReached(f"cannot resolve {address}: DNS lookup timed out") from None
+            raise NotReached(f"{address} did not respond") from None
         except ssl.SSLError as error:
             raise NotReached(f"{address}: {reason_of(error)}") from None
         except OSError as error:
@@ -149,7 +149,7 @@ class Connection(asyncio.Protocol):
                 # A full node answers HELLO with "ERR max number of clients reached". That is worth a retry.
                 if isinstance(failure, InvalidRequest) and (reply.code != "ERR" or command[0] != b"HELLO"):
                     raise failure
-                raise NotReached(f"{self._address} answers: {reply.text}")
+                raise NotReached(f"{self._address} returned an error: {reply.text}")
 
     def ask(self, request: bytes) -> asyncio.Future[object]:
         """Send a request. Returns a future of its reply or of ``Lost``, which need not be awaited."""

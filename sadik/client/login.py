@@ -24,7 +24,7 @@ class Login(NamedTuple):
         merged: list[Any] = []
         for name, own_value, other_value, default in zip(self._fields, self, other, Login(), strict=True):
             if default not in (own_value, other_value) and own_value != other_value:
-                raise InvalidRequest(f"the URLs and arguments specify more than one {name}")
+                raise InvalidRequest(f"conflicting values for {name} in the URLs and arguments")
             merged.append(other_value if own_value == default else own_value)
         return Login(*merged)
 

@@ -143,7 +143,7 @@ class Pool:
             finally:
                 del self._calls[call]
         for number in call.unanswered:
-            call.replies[number] = Lost(f"{self.address} does not answer", sent=True)
+            call.replies[number] = Lost(f"{self.address} did not respond", sent=True)
         if Lost in map(type, call.replies):
             self._on_failure()
         return call.replies + [Lost(reason, sent=False) for _ in requests[len(call.replies) :]]
@@ -264,7 +264,7 @@ class Pool:
                     return self._ready_connection(writes, pipelined) or await self._writable_connection()
             now = asyncio.get_running_loop().time()
             if all(self._is_silent(connection, now) for connection in self._connections):
-                raise NotReached(f"{self.address} does not answer")
+                raise NotReached(f"{self.address} did not respond")
 
     async def _writable_connection(self) -> Connection:
         """The least loaded connection, preferring those that are not silent.

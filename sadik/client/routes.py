@@ -255,7 +255,7 @@ class Routes:
 
 @cache
 def _warn_once(reason: str) -> None:
-    log.warning("requests may take one more hop, because this client lacks the cluster's hash: %s", reason)
+    log.warning("cannot use the cluster's hash function, so requests may take an extra hop: %s", reason)
 
 
 def node_hint(node: str) -> int:

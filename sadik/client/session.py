@@ -337,7 +337,7 @@ class Session:
         given = {} if contexts is None else by_key(contexts, "contexts")
         names = [as_bytes(key, "a key") for key in payloads]
         if len(set(names)) < len(names):
-            raise InvalidRequest("a key is given twice, as text and as bytes")
+            raise InvalidRequest("duplicate key: the same key is given as both text and bytes")
         if unknown := [key for key in given if key not in payloads]:
             raise InvalidRequest(
                 f"a context is given for {unknown[0]!r}, which is not among the keys to write"
@@ -370,7 +370,9 @@ class Session:
             arguments = [b"SADIK.DEL", name, covered]
         else:
             if len(payload) > self._cluster.limits.value_bytes_max:
-                raise LimitReached(f"a value must be at most {self._cluster.limits.value_bytes_max} bytes")
+                raise LimitReached(
+                    f"value is too large: {len(payload)} bytes (limit {self._cluster.limits.value_bytes_max})"
+                )
             arguments = [b"SADIK.PUT", name, covered, payload]
         hint = decode_hint(covered) if covered else None
         return Operation(

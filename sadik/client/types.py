@@ -102,7 +102,7 @@ class Handle:
         until = self._cluster.deadline(self._timeout_ms)
         longest = self._cluster.limits.value_bytes_max
         if any(len(argument) > longest for argument in arguments):
-            raise LimitReached(f"an element must be at most {longest} bytes")
+            raise LimitReached(f"element exceeds the limit of {longest} bytes")
         operation = Operation(self._digest, encode([name, self.key, *arguments]), writes=writes, key=self.key)
         await self._cluster.run([operation], until)
         if operation.failure is not None:
@@ -415,13 +415,13 @@ def check_whole(number: int, what: str, least: int = 1) -> None:
 
 def _whole(number: int) -> bytes:
     if type(number) is not int:
-        raise InvalidRequest(f"a whole number is needed, not {number!r}")
+        raise InvalidRequest(f"expected an integer, got {number!r}")
     return b"%d" % number
 
 
 def _number(number: float) -> bytes:
     if not isinstance(number, int | float) or isinstance(number, bool) or math.isnan(number):
-        raise InvalidRequest(f"a number is needed, not {number!r}")
+        raise InvalidRequest(f"expected a number, got {number!r}")
     # Subclasses of float may have another repr.
     return repr(float(number)).encode()
 

@@ -64,7 +64,8 @@ class Update:
             pause_s, took_s = self._cluster.pause_s(self._rounds, _PAUSES), loop.time() - self._begun
             if loop.time() + pause_s + 2 * took_s + _SPARE_S >= self._until:
                 raise ConditionFailed(
-                    f"other clients changed the key in each of {self._rounds} round(s); nothing was done"
+                    f"update failed: concurrent writes changed the key in all {self._rounds} attempt(s); "
+                    "nothing was done"
                 ) from None
             await asyncio.sleep(pause_s)
             return False

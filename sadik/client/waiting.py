@@ -54,7 +54,7 @@ class LoopThread:
         self._check_process()
         with self._lock:
             if self._loop is not None:
-                raise InvalidRequest("the client is open already")
+                raise InvalidRequest("the client is already open")
             self._process = os.getpid()
             self._loop = asyncio.new_event_loop()
             self._thread = threading.Thread(target=self._loop.run_forever, name="sadik-client", daemon=True)
@@ -91,7 +91,7 @@ class LoopThread:
         with self._lock:
             if self._loop is None:
                 work.close()
-                raise InvalidRequest("the client is not open; use `with`, or `open`")
+                raise InvalidRequest("the client is not open; use `with` or call open()")
             loop = self._loop
             loop.call_soon_threadsafe(start)
         try:

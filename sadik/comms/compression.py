@@ -73,9 +73,9 @@ def unpacked(message: frames.Frame, bytes_max: int) -> list[frames.Frame]:
             raise ProtocolError(f"a compressed frame expands to {size} bytes, but the limit is {bytes_max}")
         data = decompressor.decompress(message.payload)
     except zstandard.ZstdError as error:
-        raise ProtocolError(f"a compressed frame cannot be read: {error}") from None
+        raise ProtocolError(f"cannot decompress frame: {error}") from None
     reader = frames.Reader(bytes_max)
     unpacked_frames = reader.feed(data)
     if reader.held_bytes or any(frame.kind == Kind.COMPRESSED for frame in unpacked_frames):
-        raise ProtocolError("a compressed frame does not hold whole frames")
+        raise ProtocolError("invalid compressed frame: contains a truncated or nested frame")
     return unpacked_frames

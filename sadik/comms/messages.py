@@ -309,4 +309,4 @@ def decoded(payload: Buffer, kind: type[_Message]) -> _Message:
         return decode(payload)
     except DECODE_ERRORS as error:
         # A union of types has no name.
-        raise ProtocolError(f"a {getattr(kind, '__name__', 'message')} cannot be read: {error}") from None
+        raise ProtocolError(f"cannot decode {getattr(kind, '__name__', 'message')}: {error}") from None

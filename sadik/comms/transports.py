@@ -85,7 +85,8 @@ def transport_for(address: Address, transports: PartGroup = TRANSPORTS) -> type[
     if transport_class.has_paths != bool(address.path):
         form = "/PATH" if transport_class.has_paths else "HOST:PORT"
         raise InvalidRequest(
-            f"the transport {address.scheme!r} takes {address.scheme}://{form}, not {address}"
+            f"invalid address for transport {address.scheme!r}: expected {address.scheme}://{form}, got "
+            f"{address}"
         )
     return transport_class
 

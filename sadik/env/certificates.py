@@ -123,7 +123,7 @@ class Certificates:
                 log.error("cannot load the new certificates, so the old ones stay in use: %s", error)
         else:
             self._loaded_versions, self._last_error = versions, ""
-            log.info("new certificates are in use, from %s", self._cert)
+            log.info("reloaded TLS certificates from %s", self._cert)
 
     def _file_versions(self) -> list[tuple[int, int, int]]:
         versions = []
@@ -177,7 +177,7 @@ class Certificates:
                 f"{self._cert} {self._explain_refusal(error)}{_flaw_in(self._cert, self._ca)}"
             ) from None
         except ssl.SSLError as error:
-            raise InvalidRequest(f"{self._cert} cannot be used: {reason_of(error)}") from None
+            raise InvalidRequest(f"cannot use certificate {self._cert}: {reason_of(error)}") from None
         certificate = client.getpeercert()
         assert certificate is not None, "a completed handshake has a peer certificate"
         return certificate
@@ -250,7 +250,7 @@ def _context(protocol: ssl._SSLMethod, cert: str | None, key: str | None) -> ssl
             f"{files} is damaged{_flaw_in(cert, key or cert) or f': {reason_of(error)}'}"
         ) from None
     except OSError as error:
-        raise InvalidRequest(f"{cert} or {key} cannot be read: {error.strerror}") from None
+        raise InvalidRequest(f"cannot read {cert} or {key}: {error.strerror}") from None
     return context
 
 
@@ -288,7 +288,7 @@ def _read(path: str) -> bytes:
         with open(path, "rb") as file:
             data = file.read(_FILE_BYTES_MAX)
     except OSError as error:
-        raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from None
+        raise InvalidRequest(f"cannot read {path}: {error.strerror}") from None
     if data.startswith(_BYTE_ORDER_MARKS):
         # OpenSSL would skip the first block without an error.
         raise InvalidRequest(f"{path} begins with a byte order mark: save it as ASCII")

@@ -27,7 +27,7 @@ class PolicyGuard:
         try:
             result = getattr(self._policy, method)(*arguments)
             if valid is not None and not valid(result):
-                raise InvalidRequest(f"{name}.{method} returned the invalid result {reprlib.repr(result)}")
+                raise InvalidRequest(f"{name}.{method} returned an invalid result: {reprlib.repr(result)}")
         except Exception:
             self.has_failed = True
             log.exception("policy %s failed in %s, and is disabled until the node restarts", name, method)

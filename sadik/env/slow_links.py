@@ -53,7 +53,7 @@ def read_plan(path: str) -> LinkPlan:
 def write_plan(path: str, plan: LinkPlan) -> None:
     """Replace the plan's file atomically. Raises InvalidRequest."""
     if unknown := sorted(set(plan.cut) - set(plan.sites.values())):
-        raise InvalidRequest(f"there is no site {unknown[0]!r}")
+        raise InvalidRequest(f"unknown site {unknown[0]!r}")
     try:
         (draft := Path(f"{path}.{os.getpid()}")).parent.mkdir(parents=True, exist_ok=True)
         draft.write_bytes(msgspec.json.encode(plan))

@@ -56,12 +56,12 @@ def address_hash(name: str, hashes: PartGroup = HASHES) -> AddressHash:
     if name == DEFAULT and function is blake3:
         return AddressHash(name, DEFAULT_LABEL, None)
     if not re.fullmatch(NAME_PATTERN, name):
-        raise InvalidRequest(f"the name of the hash {name!r} does not match the pattern {NAME_PATTERN}")
+        raise InvalidRequest(f"invalid hash function name {name!r}: must match {NAME_PATTERN}")
     digests = [_checked_digest(name, function, sample) for sample in _SAMPLES]
     if digests != [_checked_digest(name, function, sample) for sample in _SAMPLES]:
-        raise InvalidRequest(f"the hash {name!r} gives different digests for the same input")
+        raise InvalidRequest(f"hash function {name!r} returned different digests for the same input")
     if len(set(digests)) < len(digests):
-        raise InvalidRequest(f"the hash {name!r} gives the same digest for different inputs")
+        raise InvalidRequest(f"hash function {name!r} returned the same digest for different inputs")
     return AddressHash(name, f"{name}-128@{blake3(b''.join(digests))[:4].hex()}", function)
 
 
@@ -69,10 +69,10 @@ def _checked_digest(name: str, function: Hasher, sample: bytes) -> bytes:
     try:
         result: object = function(sample)
     except Exception as error:
-        raise InvalidRequest(f"the hash {name!r} fails: {type(error).__name__}: {error}") from error
+        raise InvalidRequest(f"hash function {name!r} failed: {type(error).__name__}: {error}") from error
     if not isinstance(result, bytes) or len(result) < kernel.DIGEST_BYTES:
         given = f"{len(result)} bytes" if isinstance(result, bytes) else type(result).__name__
-        raise InvalidRequest(f"the hash {name!r} must return 16 bytes or more, but returned {given}")
+        raise InvalidRequest(f"hash function {name!r} must return 16 bytes or more, but returned {given}")
     return result[: kernel.DIGEST_BYTES]
 
 
@@ -91,7 +91,7 @@ def hash_with(label: str, hashes: PartGroup = HASHES) -> AddressHash:
     found = address_hash(name_in(label), hashes)
     if found.label != label:
         raise InvalidRequest(
-            f"the installed hash {found.name!r} gives different digests than the cluster's ({found.label}, "
-            f"not {label}): install the version with which the cluster was created"
+            f"hash function {found.name!r} does not match the cluster's (expected {label}, got "
+            f"{found.label}): install the version with which the cluster was created"
         )
     return found

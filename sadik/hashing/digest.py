@@ -134,9 +134,7 @@ def hash_function(name: str) -> HashFunction:
     try:
         return HASHES[name]
     except KeyError:
-        raise InvalidRequest(
-            f"no hash function {name!r}; the available ones are {', '.join(HASHES)}"
-        ) from None
+        raise InvalidRequest(f"unknown hash function {name!r}; available: {', '.join(HASHES)}") from None
 
 
 def token_of(digest: bytes) -> Token:

@@ -82,7 +82,7 @@ class Ring:
                 64 if strategy is None else strategy.partition_bits,
             )
         except (ValueError, OverflowError, TypeError) as error:
-            raise InvalidRequest(f"not a ring: {error}") from None
+            raise InvalidRequest(f"invalid ring: {error}") from None
         self.tokens.flags.writeable = False
         self.owners.flags.writeable = False
 
@@ -202,7 +202,7 @@ class Ring:
         try:
             return self._indexes[name]
         except KeyError:
-            raise InvalidRequest(f"no node {name!r} in the ring") from None
+            raise InvalidRequest(f"node {name!r} is not in the ring") from None
 
     def token(self, key: bytes | str) -> int:
         """The position of a key on the ring."""
@@ -285,7 +285,7 @@ def checked_nodes(nodes: Iterable[str | Node]) -> tuple[Node, ...]:
         InvalidRequest: Text in the place of a list, two of one name, an empty name, or a negative weight.
     """
     if isinstance(nodes, Node):
-        raise InvalidRequest("nodes must be a list, even of one item, not Node")
+        raise InvalidRequest("nodes must be a list, not a single Node")
     if isinstance(nodes, Ring):
         return nodes.nodes
     if isinstance(nodes, Mapping):

@@ -50,7 +50,7 @@ WARNING_ATTEMPTS: Final = 15
 ATTEMPTS_PER_LOG_LINE: Final = 60
 """Number of attempts, about a minute, after which the log repeats the line."""
 
-RULE: Final = "the first seed founds the cluster once all other seeds report that they belong to no cluster"
+RULE: Final = "the first seed creates the cluster once all other seeds report that they belong to no cluster"
 
 _NO_NODE: Final = NodeId("")
 
@@ -166,8 +166,8 @@ def open_layout(node_info: NodeInfo, stored: Mapping[str, bytes]) -> LayoutState
     load_layout(state, stored)
     if state.layout.version and node_info.placement not in (None, state.layout.placement):
         log.warning(
-            "the cluster's placement is %s, not %s: the options apply only when a cluster is founded, "
-            "and `sadik plan --placement` changes it",
+            "ignoring the configured placement strategy: the cluster already uses %s, not %s; change it "
+            "with `sadik plan --placement`",
             *(state.layout.placement, node_info.placement),
         )
     return state
@@ -274,7 +274,9 @@ async def join(
             joining.own.add(answer.awaits)
         joining.awaited = awaited(me, seeds, joining.node_at, waiting)
         if not joining.awaited:
-            log.info("this node founds the cluster: %s", RULE)
+            log.info(
+                "bootstrapping a new cluster: this is the first seed, and no other seed belongs to a cluster"
+            )
             return frozenset(waiting)
         attempt += 1
         text = ", ".join(
@@ -326,7 +328,7 @@ class _Joining:
     def answer(self, sender: NodeId, payload: bytes) -> bytes:
         """Answer the JOIN of another node. Raises Unavailable if this node does not wait for that one."""
         if self.node_at(self._first) != sender:
-            raise Unavailable(f"it is itself waiting for {', '.join(map(str, self.awaited))}")
+            raise Unavailable(f"this seed is still waiting for {', '.join(map(str, self.awaited))}")
         return encode(JoinAnswer("", "", 0, "", 0, b"", b"", awaits=str(self._first)))
 
 

@@ -98,10 +98,15 @@ class Commits:
         """
         current = self._state.layout
         if current.step != COPYING:
-            raise InvalidRequest("no data is being copied: plan the opposite changes, and commit them")
+            raise InvalidRequest(
+                "cannot revert: no data transfer is in progress; plan and commit the opposite changes instead"
+            )
         await self._win_vote(current.version + 1, current, force)
         if self._state.layout != current:
-            raise InvalidRequest("the data has just been copied: plan the opposite changes, and commit them")
+            raise InvalidRequest(
+                "cannot revert: the data transfer already finished; plan and commit the opposite changes "
+                "instead"
+            )
         self._state.take_back()
         return await self._publish(current, self._state.layout, force)
 
@@ -142,7 +147,7 @@ class Commits:
         """Commit a change that needs no plan."""
         await self._win_vote(current.version + 1, current, False)
         if self._state.layout != current:
-            raise InvalidRequest("the layout has just changed: try again")
+            raise InvalidRequest("the layout was changed concurrently: try again")
         change()
         return await self._publish(current, self._state.layout, False)
 
@@ -151,7 +156,7 @@ class Commits:
         request = VoteRequest(version, before.digest, self._state.export())
         live = [node for node in before.processes if node == self._me or self._peers.is_up(node)]
         if self.takes_turns and live and not force and (reason := await self._ask(live[0], request)):
-            raise QuorumMissed(f"node {live[0]} does not agree to layout {version}: {reason}")
+            raise QuorumMissed(f"node {live[0]} rejected layout {version}: {reason}")
         votes = await _gather_staggered(self._ask(node, request) for node in before.processes)
         error = missed(before, version, dict(zip(before.processes, votes, strict=True)))
         if not before.names and not self._may_found:
@@ -188,8 +193,11 @@ class Commits:
             current.version == layout.version and current.target != layout.target
         )
         if known < before.majority or is_lost:
-            text = f"layout {layout.version} is committed here, but only {known} nodes know it"
-            raise Unavailable(f"{text}: a concurrent commit may still replace it", maybe_applied=True)
+            raise Unavailable(
+                f"layout {layout.version} was committed locally but not confirmed by a majority ({known} "
+                "nodes responded); a concurrent commit may still replace it",
+                maybe_applied=True,
+            )
 
     async def _ask(self, node: NodeId, request: VoteRequest) -> str:
         if node == self._me:

@@ -438,8 +438,8 @@ def order_by_site(layout: Layout, copies: str) -> tuple[Order, int]:
 
 def too_many(names: Sequence[NodeId]) -> str:
     """The refusal of a layout with more than ``NODES_MAX`` holders."""
-    what = "nodes" if len(counts_of(names)) == len(names) else "processes in total"
-    return f"a layout can have at most {NODES_MAX} {what}, not {len(names)}"
+    what = "nodes" if len(counts_of(names)) == len(names) else "processes"
+    return f"too many {what} in the layout: {len(names)} (limit {NODES_MAX})"
 
 
 @lru_cache(maxsize=8)
@@ -465,7 +465,7 @@ def _check_processes(layout: Layout) -> None:
     if all(name in counts for name in names):
         return
     if {*names} != {process_name(node, at + 1) for node, count in counts.items() for at in range(count)}:
-        raise InvalidRequest("the processes of a node must be numbered consecutively from 1")
+        raise InvalidRequest("invalid layout: a node's processes are not numbered consecutively from 1")
     if (to_processes(to_nodes(layout.assignment, names), names) != layout.assignment).any():
         raise InvalidRequest("a partition is assigned to the wrong process of a node")
 
@@ -481,7 +481,7 @@ def _check_shape(layout: Layout) -> None:
     if count > NODES_MAX:
         raise LimitReached(too_many(layout.names))
     if any(node.node >= other.node for node, other in zip(layout.nodes, layout.nodes[1:], strict=False)):
-        raise InvalidRequest("the nodes of a layout must be sorted and unique")
+        raise InvalidRequest("invalid layout: the nodes are not sorted and unique")
     rows = layout.assignment
     if rows.dtype != np.uint16 or rows.shape != (partitions, _width(layout.replicas, layout.nodes)):
         raise InvalidRequest(
@@ -499,11 +499,13 @@ def _check_placement(layout: Layout) -> None:
     inherited = dict(layout.seeds)
     if layout.placement == BALANCED or not inherited.keys() <= layout.processes.keys():
         raise InvalidRequest(
-            "placement seeds are allowed only for nodes of the layout, and not with the placement balanced"
+            "invalid layout: placement seeds are set for an unknown node or for the balanced strategy"
         )
     seeds = {inherited.get(node, node) for node in layout.processes}
     if len(seeds) < len(layout.processes) or not all(0 < len(seed) <= 80 for seed in seeds):
-        raise InvalidRequest("each node of a layout must have a unique placement seed of 1 to 80 characters")
+        raise InvalidRequest(
+            "invalid layout: expected a unique placement seed of 1 to 80 characters for each node"
+        )
 
 
 def _check_step(layout: Layout) -> None:
@@ -520,5 +522,6 @@ def _check_step(layout: Layout) -> None:
         or before.partitions != layout.partitions
     ):
         raise InvalidRequest(
-            "the previous layout must be settled and older, and have the same number of partitions"
+            "invalid previous layout: expected an older, fully rebalanced layout with the same number of "
+            "partitions"
         )

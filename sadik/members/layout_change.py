@@ -104,11 +104,11 @@ def changed_nodes(layout: Layout, changes: Iterable[LayoutChange]) -> tuple[Layo
     for node in after:
         check_node(node)
     if not after:
-        raise InvalidRequest("the last node cannot leave")
+        raise InvalidRequest("cannot remove the last node of the cluster")
     if len(after) > NODES_MAX:
-        raise LimitReached(f"a layout can have at most {NODES_MAX} nodes, not {len(after)}")
+        raise LimitReached(f"too many nodes in the layout: {len(after)} (limit {NODES_MAX})")
     if (total := sum(processes[node.node] for node in after)) > NODES_MAX:
-        raise LimitReached(f"a layout can have at most {NODES_MAX} processes in total, not {total}")
+        raise LimitReached(f"too many processes in the layout: {total} (limit {NODES_MAX})")
     return after
 
 
@@ -129,10 +129,10 @@ def _check_change(change: LayoutChange) -> None:
         change.placement.check()
     is_placement = change.action == "placement"
     if is_placement != (change.placement is not None) or (is_placement and change.node):
-        raise InvalidRequest("a change must name either a node or a placement")
+        raise InvalidRequest("invalid layout change: expected either a node or a placement strategy")
     for name in (change.node, change.other):
         if node_of(name) != name:
-            raise InvalidRequest(f"{name} is a process of node {node_of(name)}: name the node instead")
+            raise InvalidRequest(f"{name} is a process of node {node_of(name)}: specify the node instead")
     if not 1 <= change.processes <= PROCESSES_MAX:
         raise InvalidRequest(f"a node must have 1 to {PROCESSES_MAX} processes, not {change.processes}")
 
@@ -141,7 +141,7 @@ def _add(
     layout: Layout, coming: dict[NodeId, LayoutNode], change: LayoutChange, name: NodeId, capacity: int
 ) -> None:
     if name in layout.names:
-        raise InvalidRequest(f"node {name} is in the layout already, and cannot replace {change.node}")
+        raise InvalidRequest(f"cannot replace {change.node}: node {name} is already in the layout")
     if name in coming:
         raise InvalidRequest(f"node {name} cannot be added twice ({change.action} {change.node})")
     coming[name] = LayoutNode(name, change.host, change.zone, capacity)

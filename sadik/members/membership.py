@@ -237,9 +237,11 @@ class Membership:
             Unavailable: The departure is stored here, but no other node knows it yet. Gossip keeps trying.
         """
         if self.state.layout.number_of(self.me) >= 0:
-            raise InvalidRequest(f"node {self.me} is in the layout: plan its leave and commit that first")
+            raise InvalidRequest(
+                f"node {self.me} is still in the layout: run `sadik leave` and commit the plan first"
+            )
         if self.me in self.state.layout.all_nodes:
-            raise InvalidRequest(f"the data of node {self.me} is still being copied to others")
+            raise InvalidRequest(f"node {self.me} is still transferring its data to other nodes")
         self._own.depart()
         self._apply_changes()
         others = self._others()
@@ -377,7 +379,9 @@ class Membership:
         node = change.node if change.action == "join" else change.other
         member = self._table.get(node)
         if member is None or member.state == "left":
-            raise InvalidRequest(f"node {node} is not a member of the cluster: start it with a seed first")
+            raise InvalidRequest(
+                f"node {node} is not a member of the cluster: start it with --seed-node first"
+            )
         capacity = change.capacity or (member.capacity if change.action == "join" else 0)
         return msgspec.structs.replace(
             change, host=change.host or member.host, zone=change.zone or member.zone, capacity=capacity
@@ -598,7 +602,7 @@ class Membership:
             if isinstance(error, InvalidRequest) and node in self._links and node not in self._gossiped:
                 self._refusals[node] = self._clock.monotonic_ns(), str(error)
                 if self._log_throttle.is_due(str(error)):
-                    log.warning("the link to node %s is refused: %s", node, error, extra={"subject": node})
+                    log.warning("link to node %s was refused: %s", node, error, extra={"subject": node})
             return False
         if node in self._links and node not in self._gossiped:
             self._gossiped[node] = None
@@ -629,11 +633,11 @@ class Membership:
             # Proofs need this node, so a peer that it has already gossiped with cannot get ahead of it.
             if node not in self._gossiped:
                 self._note_fault(partial(self._own.fail, OLD_COPY))
-            raise InvalidRequest(f"node {self.me} runs on an old copy of its data directory")
+            raise InvalidRequest(f"node {self.me} is running on an outdated copy of its data directory")
         if was_new:
             self._store_changes()
         if self.proofs.is_old_copy(self._links[node].directory if node in self._links else 0, gossiped):
-            raise InvalidRequest(f"node {node} runs on an old copy of its data directory")
+            raise InvalidRequest(f"node {node} is running on an outdated copy of its data directory")
 
     def _learn(self, node: NodeId, message: bytes, asked_ns: int | None = None) -> GossipResult:
         received, identity = decoded(message, GossipMessage), self._links.get(node)

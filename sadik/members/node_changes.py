@@ -94,7 +94,8 @@ class NodeChanges:
         if not await until(lambda: names <= members.present(), timeout_ms):
             missing = ", ".join(sorted(names - members.present()))
             raise Unavailable(
-                f"not in the cluster of node {members.me}: {missing}; start new nodes with seeds"
+                f"timed out waiting for {missing} to join the cluster of node {members.me}; start new nodes "
+                "with a seed"
             )
         await self._change("join", names, timeout_ms, force=False)
 
@@ -102,7 +103,9 @@ class NodeChanges:
         """Return once other nodes have the data of these. Those that are down also cease to be members."""
         await self._members.gossip_with_all()
         if unknown := sorted(name for name in names if self._members.member(name) is None):
-            raise InvalidRequest(f"not in the cluster of node {self._members.me}: {', '.join(unknown)}")
+            raise InvalidRequest(
+                f"unknown nodes in the cluster of node {self._members.me}: {', '.join(unknown)}"
+            )
         await self._change("leave", names, timeout_ms, force=force)
 
     async def retry(
@@ -198,9 +201,7 @@ class NodeChanges:
         self._check(plan.after, names if force else ())
         down = members.absent() | gone
         if not force and len({*plan.before.processes} - down) < plan.before.majority and plan.before.names:
-            raise Unavailable(
-                f"a majority must agree, but these nodes are down: {', '.join(sorted(down))}; {_REMEDY}"
-            )
+            raise Unavailable(f"cannot reach a majority; nodes down: {', '.join(sorted(down))}; {_REMEDY}")
         await members.commit(plan, force)
         await self._sync_layout()
 

@@ -31,7 +31,7 @@ def reading(what: str) -> Iterator[None]:
     try:
         yield
     except (*DECODE_ERRORS, InvalidRequest, ProtocolError) as error:
-        raise CorruptRecord(f"the stored {what} cannot be read: {error}") from None
+        raise CorruptRecord(f"cannot read the stored {what}: {error}") from None
 
 
 def load_members(table: MemberTable, stored: Mapping[str, bytes]) -> None:

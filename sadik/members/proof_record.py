@@ -60,7 +60,9 @@ class GossipedProofs(Packed, frozen=True):
 
     def __post_init__(self) -> None:
         if self.recorded < self.forgotten:
-            raise ValueError("a node cannot have purged tombstones by a proof that it has not stored")
+            raise ValueError(
+                "invalid tombstone purge record: the purged position is ahead of the stored position"
+            )
 
 
 class _StoredProofs(Packed, frozen=True):

@@ -233,10 +233,12 @@ class LayoutState:
             # Otherwise this node's first version would compete with the founder's.
             raise Unavailable("this node has not received the cluster's layout yet")
         if change.action == "revert":
-            raise InvalidRequest("a change must be a join, leave, weight, replace or placement")
+            raise InvalidRequest(
+                "invalid layout change 'revert': expected join, leave, weight, replace or placement"
+            )
         if change.placement == self.layout.placement:
             if all(staged.placement is None for staged in self.staged):
-                raise InvalidRequest(f"the placement is {change.placement} already")
+                raise InvalidRequest(f"the placement strategy is already {change.placement}")
             self._put([LayoutChange("revert", NO_NODE)])
             return
         others = [staged for staged in self.staged if staged.node != change.node]
@@ -318,7 +320,7 @@ class LayoutState:
         timestamped = {change.node: msgspec.structs.replace(change, stamp=timestamp) for change in changes}
         staged = {**self._staged, **timestamped}
         if len(staged) > STAGED_MAX:
-            raise LimitReached(f"at most {STAGED_MAX} changes can be planned between two commits")
+            raise LimitReached(f"too many staged changes (limit {STAGED_MAX}): commit them first")
         self._set(self.layout, staged)
 
     def _set(self, layout: Layout, staged: dict[NodeId, LayoutChange]) -> None:

@@ -92,7 +92,8 @@ def check_member(member: Member) -> None:
         raise InvalidRequest(f"incarnation must be 1 to 2**63 - 1, not {member.incarnation}")
     if len(member.former) > FORMER_MAX:
         raise InvalidRequest(
-            f"a member can have at most {FORMER_MAX} former directories, not {len(member.former)}"
+            f"too many previous data directory ids in a member record: {len(member.former)} (limit "
+            f"{FORMER_MAX})"
         )
     if not 1 <= member.capacity <= CAPACITY_MAX:
         raise InvalidRequest(f"capacity must be 1 to {CAPACITY_MAX}, not {member.capacity}")
@@ -222,7 +223,7 @@ class MemberTable(NodeRecordTable[Member]):
         check_member(record)
         if record.node not in self._records and self.is_full:
             raise InvalidRequest(
-                f"a cluster can have at most {MEMBERS_MAX} members, including those that have left"
+                f"too many cluster members (limit {MEMBERS_MAX}, including those that have left)"
             )
         return self._join([record])
 
@@ -240,11 +241,13 @@ class MemberTable(NodeRecordTable[Member]):
         """
         known = self._records.get(node)
         if known is None:
-            raise InvalidRequest(f"there is no member {node}")
+            raise InvalidRequest(f"unknown node {node}")
         if known.state == "left":
             return known
         if in_layout:
-            raise InvalidRequest(f"node {node} is in the layout: plan its leave and commit that first")
+            raise InvalidRequest(
+                f"node {node} is still in the layout: run `sadik leave` and commit the plan first"
+            )
         if is_up:
             raise InvalidRequest(f"node {node} is up: only a node that is permanently down can be removed")
         gone = departed(known, now_ms)

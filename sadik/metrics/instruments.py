@@ -66,8 +66,7 @@ class Instrument(Generic[Child]):
             )
         if len(self._children) >= CHILDREN_MAX:
             raise ValueError(
-                f"{self.name} has {CHILDREN_MAX} sets of label values, which is the limit; cannot add "
-                f"{values}"
+                f"cannot add {values} to {self.name}: too many sets of label values (limit {CHILDREN_MAX})"
             )
         child = self._children[values] = self._make()
         return child

@@ -100,7 +100,9 @@ class Registry(Collector):
                 families = list(export())
                 for family in families:
                     if family.name in seen or not _NAME.match(family.name):
-                        raise ValueError(f"family {family.name!r} is exported twice or not named sadik_...")
+                        raise ValueError(
+                            f"metric family {family.name!r} is exported twice or lacks the prefix sadik_"
+                        )
                     seen.add(family.name)
             except Exception:  # noqa: BLE001  A broken callback must not hide all other metrics.
                 self._scrape_errors.add()

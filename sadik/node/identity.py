@@ -250,7 +250,7 @@ def _check_hash(record: IdentityRecord, parts: Parts, subject: str) -> None:
     try:
         hash_with(record.hash_label, parts.hashes)
     except InvalidRequest as error:
-        raise WrongFormat(f"{subject} hash {name_in(record.hash_label)!r}, but {error}") from error
+        raise WrongFormat(f"{subject} hash {name_in(record.hash_label)!r}: {error}") from error
 
 
 def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord | None:

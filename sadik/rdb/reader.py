@@ -58,7 +58,7 @@ class RdbReader:
     def __iter__(self) -> Iterator[RdbKey | RdbSkipped]:
         source = self._source
         if (header := _HEADER.match(source.take(format.HEADER_BYTES))) is None:
-            raise UnreadableRdbError("an RDB file must begin with REDIS or VALKEY and a version", 0)
+            raise UnreadableRdbError("invalid RDB header: expected REDIS or VALKEY and a version", 0)
         self.version = int(header[1] or header[2])
         db = 0
         expires_at_ms: int | None = None
@@ -122,7 +122,7 @@ class RdbReader:
             case format.SLOT_SIZES:
                 _slot, _keys, _expiries = source.length(), source.length(), source.length()
             case _:
-                raise source.error(f"the opcode {opcode} is unknown or misplaced", back=1)
+                raise source.error(f"unexpected opcode {opcode}", back=1)
         return None
 
 
@@ -157,7 +157,7 @@ def _payload_value(source: RdbSource, version: int, size: int) -> Reading[RdbVal
     if value is None:
         raise RdbError(f"{source.omitted[-1]} is not supported")
     if source.offset != size:
-        raise source.error(f"the value must end at offset {size}")
+        raise source.error(f"invalid value length: expected {size} bytes, read {source.offset}")
     if is_empty(value):
         raise source.error("the collection is empty")
     return value

@@ -51,7 +51,7 @@ def read_stream(kind: int, source: RdbSource) -> Reading[RdbStream]:
         try:
             block = list(_entries_in(source, _RAW_ID.unpack(base), items))
         except (ValueError, IndexError, struct.error):
-            raise source.error("a block of a stream is damaged", source.offset - offset) from None
+            raise source.error("corrupt stream block", source.offset - offset) from None
         if any(
             earlier[0] >= later[0]
             for earlier, later in pairwise([entries[-1] if entries else _NO_ENTRY, *block])

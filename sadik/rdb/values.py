@@ -79,7 +79,7 @@ def _packed_list(kind: int, source: RdbSource) -> Reading[RdbList]:
         elif node == _PLAIN_NODE:
             items.append(source.string())
         else:
-            raise source.error(f"a list has a node of the unknown kind {node}")
+            raise source.error(f"unknown list node type {node}")
         yield
     return RdbList(items)
 
@@ -197,7 +197,7 @@ def skip_module_data(source: RdbSource) -> Reading[None]:
         elif tag == 5:
             source.skip_string()
         else:
-            raise source.error(f"a module's data has the unknown tag {tag}")
+            raise source.error(f"unknown tag {tag} in module data")
         yield
 
 
@@ -228,7 +228,7 @@ def _array(source: RdbSource) -> Reading[None]:
             elif tag in (1, 2):
                 source.take(8)
             else:
-                raise source.error(f"an array has the unknown tag {tag}")
+                raise source.error(f"unknown array tag {tag}")
         yield
 
 

@@ -146,7 +146,7 @@ class RdbWriter:
         self, file: IO[bytes], valkey: bool = False, server_version: ServerVersion | None = None
     ) -> None:
         if not file.seekable():
-            raise RdbError("an RDB file cannot be written to a pipe, because its header is written last")
+            raise RdbError("cannot write an RDB file to a pipe: the output must be seekable")
         self.version: int = format.REDIS_5
         self.disputed_key: bytes | None = None
         self._file = file

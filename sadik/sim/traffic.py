@@ -30,12 +30,8 @@ def ycsb(letter: str, *, keys: int = 1000, value_bytes: int = 1000, skew: float 
     if letter in _READ_SHARES:
         return Mixed(reads=_READ_SHARES[letter], keys=keys, skew=skew, value_bytes=value_bytes)
     if letter not in ("d", "f"):
-        why = (
-            "workload E scans key ranges, which Sadik does not support"
-            if letter == "e"
-            else f"not {letter!r}"
-        )
-        raise InvalidRequest(f"the supported YCSB workloads are a, b, c, d and f; {why}")
+        why = " (Sadik has no range scans)" if letter == "e" else ""
+        raise InvalidRequest(f"unsupported YCSB workload {letter!r}{why}; available: a, b, c, d, f")
     return (_ReadLatest if letter == "d" else _ReadModifyWrite)(KeyChoice(keys, skew), value_bytes)
 
 

@@ -262,7 +262,7 @@ class Appender:
         if self.is_closed:
             raise StorageFailed("the engine is closed")
         if self.failed is not None:
-            raise StorageFailed(f"writes are refused until the engine is reopened: {self.failed}")
+            raise StorageFailed(f"writes are disabled until the engine is reopened: {self.failed}")
         # A trial encoding for an empty segment gives the length, and rejects records too large for any
         # segment.
         try:

@@ -344,7 +344,7 @@ class Compactor:
                 if reader.failed and not victim.had_read_error:
                     # The read may succeed at the next attempt, so the first failure is not counted as a loss.
                     victim.had_read_error = True
-                    raise OSError(f"{victim.path} cannot be read")
+                    raise OSError(f"cannot read {victim.path}")
                 if isinstance(piece, Gap):
                     gap = piece
                     continue

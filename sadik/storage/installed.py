@@ -48,8 +48,8 @@ def opener_of(name: str, engines: PartGroup = ENGINES) -> Callable[[EngineSetup]
     engine_class = engines.load(name)
     if not _NAME.fullmatch(name):
         raise InvalidRequest(
-            f"the storage engine {name!r} has a name that is not valid for a directory: use lowercase "
-            f"letters, digits, hyphens and underscores, and neither {HINTS} nor process-N"
+            f"invalid storage engine name {name!r}: expected lowercase letters, digits, hyphens and "
+            f"underscores; {HINTS} and process-N are reserved"
         )
     if not hasattr(engine_class, "open_for"):
         raise InvalidRequest(f"the storage engine {name!r} is not a subclass of sadik.storage.KeyValueEngine")

@@ -269,14 +269,14 @@ class Tables(RecordStore):
                 if len(entries) == count or (entries and bytes_max <= 0):
                     break
         except Exception as error:
-            raise CorruptRecord(f"{self._directory} cannot be scanned: {self._error_text(error)}") from error
+            raise CorruptRecord(f"cannot scan {self._directory}: {self._error_text(error)}") from error
         return entries
 
     def system(self) -> list[tuple[bytes, bytes]]:
         try:
             return self._table(SYSTEM)
         except Exception as error:
-            raise CorruptRecord(f"the system values cannot be read: {self._error_text(error)}") from error
+            raise CorruptRecord(f"cannot read node metadata: {self._error_text(error)}") from error
 
     def release(self) -> None:
         try:

@@ -108,9 +108,7 @@ class LmdbEngine(KeyValueEngine):
                 meminit=False,
             )
         except (self._lmdb.InvalidError, self._lmdb.VersionMismatchError) as error:
-            raise WrongFormat(
-                f"{directory} holds no database that this version of LMDB can read: {error}"
-            ) from error
+            raise WrongFormat(f"{directory} is not a compatible LMDB database: {error}") from error
         self._map_bytes = self._environment.info()["map_size"]
 
     def read(self, key: bytes) -> bytes | None:
@@ -219,6 +217,6 @@ def _import_lmdb() -> ModuleType:
         import lmdb
     except ImportError as error:
         raise StorageError(
-            "the lmdb engine needs a package: pip install 'lmdb>=2.1.1,!=2.2.0,!=2.2.1'"
+            "the lmdb engine requires the lmdb package: pip install 'lmdb>=2.1.1,!=2.2.0,!=2.2.1'"
         ) from error
     return lmdb

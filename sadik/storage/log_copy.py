@@ -85,7 +85,7 @@ class LogCopy:
         unflagged: defaultdict[int, list[tuple[bytes, bytes, bytes]]] = defaultdict(list)
         for digest, space, flags, name, value in entries:
             if value is None:
-                raise CorruptRecord(f"the record {digest.hex()} cannot be read")
+                raise CorruptRecord(f"cannot read record {digest.hex()}")
             if flags:
                 self._target.put(digest, name, value, space, flags)
             else:

@@ -37,7 +37,7 @@ def lock_directory(files: Files, directory: str) -> Lock:
     except BlockingIOError as error:
         raise DirectoryLocked(f"{directory} is in use by another process") from error
     except OSError as error:
-        raise StorageError(f"{directory} cannot be opened: {error}") from error
+        raise StorageError(f"cannot open {directory}: {error}") from error
 
 
 def sync_parent_directories(files: Files, directory: str) -> None:
@@ -63,7 +63,7 @@ def recover(log: Log) -> LogRecovery:
         manifest = read_manifest(files, directory) if version != 1 else None
         segments = [name for name in files.names(directory) if segment_number(name) is not None]
     except OSError as error:
-        raise StorageError(f"{directory} cannot be opened: {error}") from error
+        raise StorageError(f"cannot open {directory}: {error}") from error
     # The manifest is written before the FORMAT file, so a missing manifest has been lost.
     lost = manifest is None and (version >= _MANIFEST_VERSION or (version == 0 and bool(segments)))
     recovery = LogRecovery(log, manifest, lost)
@@ -76,7 +76,7 @@ def recover(log: Log) -> LogRecovery:
             _write_format(files, directory)
         except OSError as error:
             if version == 0 or error.errno not in DISK_FULL_ERRNOS:
-                raise StorageError(f"{directory} cannot be opened: {error}") from error
+                raise StorageError(f"cannot open {directory}: {error}") from error
     return recovery
 
 

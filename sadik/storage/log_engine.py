@@ -329,7 +329,7 @@ class LogEngine:
             unverified_below and not known
         ):
             raise CorruptRecord(
-                "a system value is unreadable, or may be outdated because part of the log is lost"
+                "node metadata is unreadable or may be stale: the log is corrupt or incomplete"
             )
         items = [(entry.name, entry.value) for entry in self._log.system.values() if entry.value]
         return iter(sorted((name, value) for name, value in items if name not in (ACCEPTED_LOSS, HEAD_NAME)))
@@ -398,11 +398,11 @@ class LogEngine:
 
     def sync_done(self, request: SyncRequest, error: OSError | None) -> None:
         if request is not self._request:
-            raise InternalError("this sync was never started, or has already finished")
+            raise InternalError("unknown or already finished sync request")
         self._request = None
         if error is not None:
             self._sync_failed = True
-            self._appender.fail(f"a sync failed: {error}")
+            self._appender.fail(f"sync failed: {error}")
             return
         self._durable = max(self._durable, request.ticket)
         self._appender.mark_synced(self._log.finish_round())
@@ -412,7 +412,7 @@ class LogEngine:
     def sync(self) -> None:
         self._check_open()
         if self._sync_failed:
-            raise StorageFailed(f"writes are refused until the engine is reopened: {self._appender.failed}")
+            raise StorageFailed(f"writes are disabled until the engine is reopened: {self._appender.failed}")
         request = self._begin()
         if request is None:
             return
@@ -420,7 +420,7 @@ class LogEngine:
             request.run()
         except OSError as error:
             self.sync_done(request, error)
-            raise StorageFailed(f"a sync failed: {error}", maybe_applied=True) from error
+            raise StorageFailed(f"sync failed: {error}", maybe_applied=True) from error
         self.sync_done(request, None)
 
     def checkpoint(self) -> Checkpoint:

@@ -406,7 +406,7 @@ def system_flags(value: bytes) -> int:
     """The flags of a system record with this value. Raises InvalidRequest where it is too long."""
     if len(value) > SYSTEM_VALUE_BYTES_MAX:
         raise InvalidRequest(
-            f"a system value must be at most {SYSTEM_VALUE_BYTES_MAX} bytes, not {len(value)}"
+            f"metadata value is too large: {len(value)} bytes (limit {SYSTEM_VALUE_BYTES_MAX})"
         )
     return segment.FLAG_SYSTEM if value else segment.FLAG_SYSTEM | segment.FLAG_REMOVED
 
@@ -557,10 +557,10 @@ class NoSegment(LogTail):
         super().__init__(segment.Codec(bytes(16)), -1, self._refuse)
 
     def _refuse(self, data: Buffer, offset: int) -> int:
-        raise InternalError("there is no active segment")
+        raise InternalError("no active segment")
 
     def finish(self, data: bytes, taken: int) -> None:
-        raise InternalError("there is no active segment")
+        raise InternalError("no active segment")
 
 
 class ClosedIndex:

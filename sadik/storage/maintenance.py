@@ -247,7 +247,7 @@ class Maintenance:
                 finally:
                     close_quietly(file)
             except OSError as error:
-                raise StorageFailed(f"{path} cannot be synced: {error}") from error
+                raise StorageFailed(f"cannot sync {path}: {error}") from error
         return durable
 
 

@@ -104,9 +104,9 @@ class Manifest(NamedTuple):
             data
         )
         if data[length : length + _CRC.size] != _CRC.pack(segment.crc32c(data[:length])):
-            raise CorruptRecord("the manifest fails its checksum")
+            raise CorruptRecord("manifest checksum mismatch")
         if count > SEGMENTS_MAX:
-            raise CorruptRecord(f"the manifest lists {count} segments, and the limit is {SEGMENTS_MAX}")
+            raise CorruptRecord(f"too many segments in the manifest: {count} (limit {SEGMENTS_MAX})")
         offset, segments, system = _HEAD.size, [], []
         try:
             for _ in range(count):

@@ -299,7 +299,7 @@ class RecordEngine:
 
     def sync_done(self, request: SyncRequest, error: OSError | None) -> None:
         if error is not None:
-            self.__store.failure = f"a sync failed: {error}"
+            self.__store.failure = f"sync failed: {error}"
         elif self.__store.failure is None:
             self.__durable = max(self.__durable, request.ticket)
 
@@ -380,7 +380,7 @@ class RecordEngine:
     def __check_writable(self) -> None:
         self.__check_open()
         if self.__store.failure is not None:
-            raise StorageFailed(f"writes are refused until the engine is reopened: {self.__store.failure}")
+            raise StorageFailed(f"writes are disabled until the engine is reopened: {self.__store.failure}")
 
 
 def _unpack_changes(
@@ -415,9 +415,7 @@ def _unpack_changes(
 
 def _system_name(name: bytes) -> bytes:
     if not 1 <= len(name) <= SYSTEM_NAME_BYTES_MAX:
-        raise InvalidRequest(
-            f"a system value's name must be 1 to {SYSTEM_NAME_BYTES_MAX} bytes, not {len(name)}"
-        )
+        raise InvalidRequest(f"metadata name must be 1 to {SYSTEM_NAME_BYTES_MAX} bytes, not {len(name)}")
     return _bytes(name)
 
 

@@ -174,7 +174,7 @@ class LogRecovery:
                 self._read_segment(number)
             self._drop_steps()
         except OSError as error:
-            raise StorageError(f"{log.directory} cannot be read: {error}") from error
+            raise StorageError(f"cannot read {log.directory}: {error}") from error
         self._judge_headless()
         # The tails are loaded last, because of two copies of one record the index keeps the first.
         for tail in self.tails:
@@ -184,7 +184,7 @@ class LogRecovery:
             tail.removals = self._own_removals(tail)
         log.seq_next = self._seq_next()
         if log.seq_next > _SEQ_AT_START_MAX:
-            raise StorageError(f"{log.directory} has the out-of-range sequence number {log.seq_next - 1}")
+            raise StorageError(f"sequence number {log.seq_next - 1} in {log.directory} is out of range")
         log.index.settle()
         self._load_system()
         if self.manifest is not None:
@@ -476,7 +476,7 @@ class LogRecovery:
                     if entry.value is None:
                         source.damaged = True
                         log.damage(
-                            Damage(source.number, entry.offset, entry.length, "a system value is unreadable")
+                            Damage(source.number, entry.offset, entry.length, "node metadata is unreadable")
                         )
             finally:
                 close_quietly(file)

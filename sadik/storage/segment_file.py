@@ -97,11 +97,11 @@ class SegmentHeader:
             WrongFormat: The header is intact, but has a newer version.
         """
         if len(data) < HEADER_BYTES:
-            raise CorruptRecord(f"a segment header must be {HEADER_BYTES} bytes, not {len(data)}")
+            raise CorruptRecord(f"invalid segment header: expected {HEADER_BYTES} bytes, got {len(data)}")
         head = data[: _HEADER.size]
         (crc,) = _CRC.unpack_from(data, _HEADER.size)
         if head[:8] != _MAGIC or crc != segment.crc32c(head):
-            raise CorruptRecord("the segment header fails its checksum")
+            raise CorruptRecord("segment header checksum mismatch")
         _, version, kind, number, salt, created_ms, seq_first, run, previous, previous_end = _HEADER.unpack(
             head
         )
@@ -135,7 +135,7 @@ def decode_footer(value: bytes) -> Footer:
         CorruptRecord: The header copy inside fails its check.
     """
     if len(value) != FOOTER_VALUE_BYTES:
-        raise CorruptRecord(f"a segment footer must be {FOOTER_VALUE_BYTES} bytes, not {len(value)}")
+        raise CorruptRecord(f"invalid segment footer: expected {FOOTER_VALUE_BYTES} bytes, got {len(value)}")
     return Footer(SegmentHeader.decode(value[:HEADER_BYTES]), *_FOOTER.unpack_from(value, HEADER_BYTES))
 
 

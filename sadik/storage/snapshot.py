@@ -72,7 +72,7 @@ class Snapshot(NamedTuple):
         finally:
             close_quietly(file)
         if crc != self.crc:
-            raise CorruptRecord("the index snapshot's entries fail their checksum")
+            raise CorruptRecord("checksum mismatch in the index snapshot's entries")
 
 
 def load_snapshot(log: Log, number: int, *, whole: bool = True) -> Snapshot | None:
@@ -123,7 +123,7 @@ def listed_between(log: Log, source: Segment, start: int, stop: int) -> list[Ind
 def _read(file: File) -> Snapshot:
     head = file.read_at(HEAD_BYTES, 0)
     if len(head) != HEAD_BYTES or _CRC.unpack_from(head, _HEAD.size)[0] != segment.crc32c(head[: _HEAD.size]):
-        raise CorruptRecord("the index snapshot's header fails its checksum")
+        raise CorruptRecord("checksum mismatch in the index snapshot's header")
     magic, header, end, records, crc = _HEAD.unpack_from(head)
     length = records * segment.INDEX_ENTRY_BYTES
     if magic != _MAGIC or file.size() != HEAD_BYTES + length:

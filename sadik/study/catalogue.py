@@ -63,13 +63,13 @@ def find_study(name: str) -> Study:
         return _study_from_module(name, "", importlib.import_module(f"sadik.study.{name}"))
     if not is_file(name):
         known = f"{', '.join(STUDIES)}, {REPLAY} and {COMPARE}"
-        raise InvalidRequest(f"unknown study {name!r}; the studies are {known}")
+        raise InvalidRequest(f"unknown study {name!r}; available: {known}")
     try:
         module = load_file(name)
     except OSError as error:
         raise InvalidRequest(f"cannot read {name}: {error.strerror}") from None
     except Exception as error:
-        raise InvalidRequest(f"{name} cannot be loaded: {type(error).__name__}: {error}") from error
+        raise InvalidRequest(f"cannot load {name}: {type(error).__name__}: {error}") from error
     assert module is not None
     if not callable(getattr(module, "run", None)):
         raise InvalidRequest(f"{name} is not a study: it has no function run(options)")
@@ -89,11 +89,11 @@ def run_study(name: str, options: Options | None = None, /, **vary: Any) -> Tabl
     if vary and options.vary:
         raise InvalidRequest("give the values to vary as keyword arguments or in the options, not both")
     if (vary or options.vary) and name not in (COMPARE, REPLAY, VNODES):
-        raise InvalidRequest(f"only {COMPARE}, {REPLAY} and {VNODES} take settings")
+        raise InvalidRequest(f"settings can be varied only in the studies {COMPARE}, {REPLAY} and {VNODES}")
     if options.input is not None and not study.input:
-        raise InvalidRequest(f"{study.name} reads no input")
+        raise InvalidRequest(f"study {study.name} does not accept an input file")
     if (options.trace or options.sample != 1) and name != REPLAY:
-        raise InvalidRequest(f"only {REPLAY} takes a trace")
+        raise InvalidRequest(f"only the {REPLAY} study accepts a trace")
     values = {
         field: given if isinstance(given, list | tuple | range) else [given] for field, given in vary.items()
     }

@@ -39,7 +39,7 @@ _MBIT_EXPONENTS: Final = {"k": -3, "m": 0, "g": 3}
 def run(options: Options) -> Table:
     given = values_of(options.vary)
     if "workload" not in given and all(len(values) == 1 for values in given.values()):
-        raise InvalidRequest("name the values to compare, such as --vary r=1,2 --vary w=1,2")
+        raise InvalidRequest("nothing to compare: specify several values, such as --vary r=1,2 --vary w=1,2")
     table = experiment_of(given, options.input).run(options)
     logs = [
         workload.removeprefix(MONITOR)
@@ -62,7 +62,7 @@ def values_of(vary: Sequence[str] | Mapping[str, Sequence[Any]]) -> dict[str, li
         name, equals, values = (part.strip() for part in text.partition("="))
         name = name.lower().replace("-", "_")
         if not equals or not all(map(str.strip, values.split(","))):
-            raise InvalidRequest(f"--vary takes NAME=VALUE,VALUE, such as r=1,2, not {text!r}")
+            raise InvalidRequest(f"invalid --vary {text!r}: expected NAME=VALUE,VALUE, such as r=1,2")
         experiment.check_fields([name])
         if name in given or name in _OBJECT_FIELDS:
             why = (

@@ -253,7 +253,7 @@ def check_fields(names: Iterable[str]) -> None:
     known = [field.name for field in fields(Setting)]
     for name in names:
         if name not in known:
-            raise InvalidRequest(f"unknown setting {name!r}; the settings are {', '.join(known)}")
+            raise InvalidRequest(f"unknown setting {name!r}; available: {', '.join(known)}")
 
 
 def _labelled_values(field: str, values: Iterable[Any] | Mapping[str, Any]) -> list[tuple[Cell, Any]]:

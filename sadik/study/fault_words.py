@@ -63,22 +63,24 @@ def faults_of(text: str, nodes: int, sites: int, seconds: float) -> list[Planned
     for word in () if text == NO_FAULT else text.replace(" ", "").split("+"):
         if not (found := _WORD.fullmatch(word)):
             raise InvalidRequest(
-                "fault must be none, or one of kill, stop, freeze, split and cut, as in split:3@5-65; not "
-                f"{word!r}"
+                f"invalid fault {word!r}: expected none, or kill, stop, freeze, split or cut, as in "
+                "split:3@5-65"
             )
         begin_s, end_s = float(found[3] or _BEGIN_AT * seconds), float(found[4]) if found[4] else None
         fault = PlannedFault(found[1], int(found[2] or 1), begin_s, end_s)
         field, most = ("sites", sites) if fault.kind == "cut" else ("nodes", nodes)
         if not 0 < fault.size < most:
-            raise InvalidRequest(f"the fault {word} must affect at least one of {field}={most}, but not all")
+            raise InvalidRequest(
+                f"invalid fault {word}: expected a size of at least 1 and less than {field}={most}"
+            )
         if not begin_s < (seconds if end_s is None else end_s) <= seconds:
             raise InvalidRequest(
-                f"the fault {word} must begin and then end within the run's {seconds:g} s, which is seconds "
-                "times --effort"
+                f"invalid fault {word}: expected start < end <= {seconds:g} s (the run's seconds times "
+                "--effort)"
             )
         faults.append(fault)
     if any(earlier.end_s is None or earlier.end_s > later.begin_s for earlier, later in pairwise(faults)):
-        raise InvalidRequest(f"each fault of {text} must end before the next one begins")
+        raise InvalidRequest(f"overlapping faults in {text}")
     return faults
 
 

@@ -119,7 +119,7 @@ class Table:
 
     def _column_index(self, name: str) -> int:
         if name not in self.columns:
-            raise InvalidRequest(f"unknown column {name!r}; the columns are {', '.join(self.columns)}")
+            raise InvalidRequest(f"unknown column {name!r}; available: {', '.join(self.columns)}")
         return self.columns.index(name)
 
 
@@ -245,8 +245,8 @@ class Options:
                     self.on_step(len(results), len(todo))
             except BrokenProcessPool:
                 raise LimitReached(
-                    "a worker process died: memory ran out (--jobs 1 needs less), "
-                    'or a script runs the study outside `if __name__ == "__main__":`'
+                    "a worker process died, possibly out of memory (try --jobs 1) or because the script "
+                    "lacks an `if __name__ == '__main__':` guard"
                 ) from None
             except Exception:
                 pool.shutdown(wait=False, cancel_futures=True)

@@ -43,4 +43,4 @@ def pickled(value: object) -> bytes:
     try:
         return bytes(cloudpickle.dumps(value))
     except (pickle.PicklingError, TypeError) as error:
-        raise InvalidRequest(f"an object of the study cannot be sent to another process: {error}") from error
+        raise InvalidRequest(f"cannot pickle a study object for a worker process: {error}") from error

@@ -79,7 +79,7 @@ def run(options: Options) -> Table:
     given = values_of(options.vary)
     if others := [name for name in given if name not in _VARIABLE_FIELDS]:
         raise InvalidRequest(
-            f"--vary: replay has no setting {others[0]}; its settings are {', '.join(_VARIABLE_FIELDS)}"
+            f"--vary: unknown replay setting {others[0]}; available: {', '.join(_VARIABLE_FIELDS)}"
         )
     if all(len(values) == 1 for values in given.values()):
         n = given.get("n", [3])[0]

@@ -137,11 +137,11 @@ def _table_unit(header: str, titles: Sequence[str]) -> str:
         # If the unit of the times is known, a title may describe further columns.
         if (text == header or not units) and any(map(_NO_TIME.fullmatch, words)):
             raise InvalidRequest(
-                f"round-trip times: {quoted(text)} is not a time; give milliseconds, as in 'rtt_ms'"
+                f"round-trip times: {quoted(text)} is not a time unit; expected milliseconds, as in 'rtt_ms'"
             )
         if re.search("one[-_ ]?way", text, re.I) and not re.search("rtt|round", text + header, re.I):
             raise InvalidRequest(
-                f"round-trip times: {quoted(text)} is a one-way latency; give the time there and back"
+                f"round-trip times: {quoted(text)} is a one-way latency; expected a round-trip time"
             )
     if len(units) > 1:
         named = " and ".join(f"{unit} in {quoted(text)}" for unit, text in units.items())
@@ -276,7 +276,7 @@ def _parse_list(rows: Sequence[_RoundTripRow]) -> _ParsedTable:
             known = cells.setdefault((source, target), _Cell(row[time_column], number))
             if known.text != row[time_column]:
                 raise InvalidRequest(
-                    f"the round trip from {source} to {target} has two times, in lines {known.line} and "
+                    f"conflicting round-trip times from {source} to {target} on lines {known.line} and "
                     f"{number}"
                 )
     if not 2 <= len(spellings) <= SITES_MAX:

@@ -170,11 +170,13 @@ class Setting:
         if not (
             isinstance(self.work, Costs) or (type(self.work) in (int, float) and 0 <= self.work <= 10_000)
         ):
-            raise InvalidRequest(f"work must be a factor from 0 to 10,000, or Costs, not {self.work!r}")
+            raise InvalidRequest(
+                f"invalid work: expected a factor from 0 to 10,000 or a Costs object, got {self.work!r}"
+            )
         free = {field.name for field in fields(Shape)} - _OWN_FIELDS - {"processes"}
         if unknown := sorted(set(self.shape) - free):
             raise InvalidRequest(
-                f"shape has no field {unknown[0]!r}; its fields are {', '.join(sorted(free))}"
+                f"unknown cluster option {unknown[0]!r}; available: {', '.join(sorted(free))}"
             )
         if not callable(self.workload):
             workload_of(str(self.workload), 1, self.skew, 1)
@@ -355,7 +357,7 @@ async def _change_nodes(bed: Testbed, setting: Setting) -> None:
         await bed.change_layout(join=joining, leave=leaving)
     except SadikError as error:
         change = f"joins={setting.joins} leaves={setting.leaves}"
-        raise InvalidRequest(f"the simulated cluster refuses the plan for {change}: {error}") from None
+        raise InvalidRequest(f"simulated layout change ({change}) failed: {error}") from None
 
 
 def on_cluster(setting: Setting, scenario: Callable[[Testbed], Coroutine[Any, Any, T]], seed: str) -> T:
@@ -419,7 +421,7 @@ def _run_in_other_python(seed: str, setting: Setting, file: str) -> Outcome:
         raise InvalidRequest(f"cannot run {setting.python}: {error.strerror}") from None
     if done.returncode or not done.stdout.startswith(pickle.PROTO):
         cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or "it gave no result"
-        raise InvalidRequest(f"{setting.python} cannot run the setting: {cause}")
+        raise InvalidRequest(f"simulation failed under {setting.python}: {cause}")
     outcome: Outcome = pickle.loads(done.stdout)
     workload, reads = setting.workload, outcome.load.reads
     if isinstance(workload, str) and len(workload) > 1 and workload.lower() not in APPLICATIONS:

@@ -98,7 +98,7 @@ def whole_number(name: str, cell: str, default: int) -> int:
         return default
     if re.fullmatch(r"[1-9][0-9]{0,2}[.,]000", cell):
         small = cell[:-4]
-        raise InvalidRequest(f"{name} {cell!r} may be {small} or {small}000; write one of these")
+        raise InvalidRequest(f"{name} {cell!r} is ambiguous: write {small} or {small}000")
     grouped = _GROUPED_DIGITS.fullmatch(cell)
     found = _NUMBER.fullmatch(cell.replace(grouped[1], "") if grouped else cell)
     if found and (not found[2] or unit_of(found[2]) == "bytes"):

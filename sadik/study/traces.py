@@ -311,15 +311,15 @@ class _TraceReader:
             cells = [cells[0], self._delimiter.join(cells[1:-5]), *cells[-5:]]
         if len(cells) > len(columns):
             raise InvalidRequest(
-                f"it has {len(cells)} cells for {len(columns)} columns; "
-                f"a cell with {self._delimiter!r} needs quotes"
+                f"expected {len(columns)} columns, got {len(cells)}; quote cells that contain "
+                f"{self._delimiter!r}"
             )
         if any(name in _COLUMN_TITLES for name in columns[len(cells) :]):
             advice = "" if self._header else "; other columns need a header"
             if cells[-1].startswith('"'):
                 advice = "; a cell in quotes must end in its line"
             raise InvalidRequest(
-                f"it has {len(cells)} of the {len(columns)} columns {', '.join(columns)}{advice}"
+                f"expected {len(columns)} columns ({', '.join(columns)}), got {len(cells)}{advice}"
             )
         return dict(zip(columns, cells, strict=False))
 

@@ -216,7 +216,7 @@ def _checked_values(vary: Sequence[str] | Mapping[str, Sequence[Any]]) -> dict[s
             continue
         if name not in _RANGES:
             raise InvalidRequest(
-                f"--vary: the study vnodes takes {', '.join(_RANGES)}, placement, not {name}"
+                f"--vary: unknown vnodes setting {name}; available: {', '.join(_RANGES)}, placement"
             )
         low, high = _RANGES[name]
         for value in values:

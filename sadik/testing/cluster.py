@@ -145,7 +145,7 @@ class Node:
             ) from None
         except ConnectionError:
             last_line = launcher.last_line(self.log) or "its log is empty"
-            raise ClusterError(f"node {self.name} has exited: {last_line}") from None
+            raise ClusterError(f"node {self.name} exited: {last_line}") from None
         return answer
 
 
@@ -281,7 +281,7 @@ class Cluster:
 
     def _named_nodes(self, names: Iterable[str]) -> list[Node]:
         if unknown := [name for name in names if name not in self.nodes]:
-            raise InvalidRequest(f"unknown node {unknown[0]!r}; the nodes are {', '.join(self.nodes)}")
+            raise InvalidRequest(f"unknown node {unknown[0]!r}; available: {', '.join(self.nodes)}")
         return [self.nodes[name] for name in names]
 
     def _form(self) -> None:

@@ -68,7 +68,7 @@ def test_bad_record_is_refused_by_name(tmp_path: Path, change: dict[str, object]
 def test_what_is_no_backup_says_what_one_has(tmp_path: Path) -> None:
     with pytest.raises(WrongFormat, match="not a finished backup: it has no file BACKUP"):
         read_record(FILES, str(tmp_path))
-    with pytest.raises(WrongFormat, match="neither a finished backup"):
+    with pytest.raises(WrongFormat, match="not a finished backup or a data directory"):
         copies_in(FILES, str(tmp_path))
 
 

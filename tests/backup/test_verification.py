@@ -103,7 +103,7 @@ def test_an_unfinished_or_foreign_directory_is_refused_by_name(backup: Path, tmp
     (backup / "BACKUP").write_bytes(b"\xef\xbb\xbf" + record.replace("\n", "\r\n").encode())
     assert read_record(FILES, str(backup)).began_ms == 5
     (backup / "BACKUP").unlink()
-    with pytest.raises(WrongFormat, match="neither a finished backup"):
+    with pytest.raises(WrongFormat, match="not a finished backup or a data directory"):
         read(backup)
 
 

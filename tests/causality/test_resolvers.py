@@ -42,7 +42,7 @@ def test_greatest_takes_only_numbers(text: bytes) -> None:
 def test_entry_point_must_name_a_function(tmp_path: Path) -> None:
     with (
         installed(tmp_path, {"sadik.resolvers": {"mine": "json"}}),
-        pytest.raises(InvalidRequest, match="'mine' must be a function, but has the type module"),
+        pytest.raises(InvalidRequest, match="'mine' must be a function, not module"),
     ):
         load_resolver("mine")
 

@@ -54,9 +54,9 @@ def test_buckets_are_listed_and_shown(sadik, scripted):
         (["set", "carts", "--ttl-ms", "soon"], "or none"),
         (
             ["set", "carts", "tgether=true"],
-            "'tgether=true' is not PROPERTY=VALUE; the properties are n, r, w",
+            "'tgether=true': expected PROPERTY=VALUE; available properties: n, r, w",
         ),
-        (["set", "carts", "together"], "'together' is not PROPERTY=VALUE"),
+        (["set", "carts", "together"], "'together': expected PROPERTY=VALUE"),
         (["set", "carts", "together=maybe"], "'maybe' is not a valid boolean"),
         (["set", "carts", "together="], "together= needs a value"),
         (["set", "together=true"], "specify at least one property to change"),

@@ -97,7 +97,7 @@ def test_ring_of_a_partition_names_its_nodes_in_order(sadik, scripted):
         ["2", "n2", "yes"],
     ]
     ran = sadik("ring", "--partition", "4")
-    assert (ran.code, "the layout has partitions 0 to 3" in ran.err) == (2, True)
+    assert (ran.code, "out of range: expected 0 to 3" in ran.err) == (2, True)
 
 
 def test_plan_shows_before_after_bytes_and_what_is_not_met(sadik, scripted):

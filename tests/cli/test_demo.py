@@ -145,7 +145,7 @@ def test_node_is_described_by_its_arguments(tmp_path):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (["--http", "127.0.0.1:1"], "--http differs for each node, so the demo sets it itself"),
+        (["--http", "127.0.0.1:1"], "--http cannot be overridden: the demo sets it for each node"),
         (["--secret-file", "/nowhere"], "--secret-file names a file that cannot be read"),
         (["--partitions", "3"], "partitions must be a power of two"),
         (["--nonsense"], "No such option '--nonsense'"),

@@ -36,11 +36,11 @@ from tests.cli.scripted_node import MEMBERS, Answer, is_one_line
         (["put", "key", "value", "-w", "0"], "Invalid value for '-w'"),
         (
             ["put", "key", "value", "-c", "gr\u00fcn"],
-            "--context must be a context printed by an earlier read",
+            "invalid --context: expected the ASCII token printed by an earlier read",
         ),
         (["get", ""], "the bucket name and the key must not be empty"),
         (["demo", "--nodes", "0"], "Invalid value for '--nodes'"),
-        (["demo", "--base-port", "65530"], "3 nodes do not fit above port 65530"),
+        (["demo", "--base-port", "65530"], "--base-port 65530 is too high for 3 nodes"),
         (["demo", "--sync", "often"], "Invalid value for '--sync'"),
     ],
 )

@@ -170,7 +170,7 @@ def test_toml_of_an_old_code_page_names_its_line(tmp_path):
     """And what to do about it."""
     file = tmp_path / "sadik.toml"
     file.write_bytes('sync = "never"\ndata = "/données"\n'.encode("cp1252"))
-    with pytest.raises(InvalidRequest, match=r"sadik\.toml is not UTF-8 in line 2: save it as UTF-8$"):
+    with pytest.raises(InvalidRequest, match=r"sadik\.toml is not valid UTF-8 \(line 2\)$"):
         from_toml(str(file))
 
 
@@ -370,7 +370,7 @@ def test_variables_of_the_other_command_are_passed_over_or_named(tmp_path):
     with pytest.raises(InvalidRequest, match="SADIK_SECRET_FILE holds the password of SADIK_USER"):
         collect({}, both, None)
     assert collect({"secret_file": str(secret)}, both, None)
-    with pytest.raises(InvalidRequest, match="SADIK_TLS_CA is set, perhaps for the `sadik` command"):
+    with pytest.raises(InvalidRequest, match="SADIK_TLS_CA is set, but this node has no certificate"):
         collect({}, {"SADIK_TLS_CA": "ca.pem"}, None)
     assert len(collect({"tls_cert": "node.pem"}, {"SADIK_TLS_CA": "ca.pem"}, None)) == 2
 

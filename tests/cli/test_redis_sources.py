@@ -95,10 +95,10 @@ def test_a_url_names_user_and_database_and_its_password_is_never_shown(
             (f"redis://ann:hush%2F%40@{place}/3", 0, "1 key written"),
             (f"redis://hush@{place}", 0, "2 keys written"),
             (f"redis://ann:hush/@@{place}", 2, "percent-encode"),
-            (f"redis://ann:hushed@{place}", 1, "rejects this user"),
+            (f"redis://ann:hushed@{place}", 1, "rejected the user name"),
             (f"redis://bob:hush@{place}", 1, "'dump'"),
-            (f"redis://{place}?password=hush", 2, "only the options"),
-            (f"redis://:hush@{place}/99", 1, "refuses SELECT"),
+            (f"redis://{place}?password=hush", 2, "unsupported option"),
+            (f"redis://:hush@{place}/99", 1, "returned an error for SELECT"),
             (f"http://:hush@{place}", 2, "redis://"),
             (place, 1, "requires a password"),
         ):
@@ -142,7 +142,7 @@ def test_a_redis_with_tls_is_checked_and_read(sadik, imported, tmp_path):
     with server("redis-7.0", tmp_path, "--tls-port", port, *flags) as call:
         call("SET", "a", 1)
         assert "start the URL with rediss://" in sadik("import", f"redis://127.0.0.1:{port}").err
-        assert "is not trusted" in sadik("import", f"rediss://127.0.0.1:{port}").err
+        assert "failed certificate verification" in sadik("import", f"rediss://127.0.0.1:{port}").err
         options = f"ssl_ca_certs={ca}&ssl_certfile={files.cert}&ssl_keyfile={files.key}"
         assert sadik("import", f"rediss://127.0.0.1:{port}?{options}").out == "1 key written\n"
 

@@ -49,7 +49,7 @@ def test_program_gets_one_value_or_an_error(sadik, scripted, tmp_path):
         assert (ran.code, ran.out, list(tmp_path.iterdir())) == (1, "", [])
         context, error = ran.err.splitlines()
         assert context == "context: CTX"
-        assert error.startswith("sadik: key has 2 siblings. --sibling 1 prints the newest")
+        assert error.startswith("sadik: key has 2 siblings: use --sibling 1 for the newest")
 
 
 def test_sibling_is_chosen_by_its_number(sadik, scripted, tmp_path):
@@ -60,7 +60,11 @@ def test_sibling_is_chosen_by_its_number(sadik, scripted, tmp_path):
     assert sadik("get", "key", "--sibling", "2", "--file", str(file)).code == 0
     assert file.read_bytes() == b"\x00two"
     ran = sadik("get", "key", "--sibling", "3")
-    assert (ran.code, ran.out, ran.err) == (1, "", "sadik: key has only 2 values, so there is no sibling 3\n")
+    assert (ran.code, ran.out, ran.err) == (
+        1,
+        "",
+        "sadik: sibling 3 is out of range: key has only 2 values\n",
+    )
     assert sadik("get", "key", "--sibling", "1", "--json").code == 2
     scripted.on("GET", "/v1/kv/0/key", values(b"one"))
     assert sadik("get", "key", "--sibling", "1") == (0, "one", "context: CTX\n")
@@ -239,4 +243,4 @@ def test_put_does_not_replace_a_collection(sadik, scripted):
     scripted.on("PUT", "/v1/kv/0/key", refused)
     ran = sadik("put", "key", "value")
     assert (ran.code, ran.out) == (1, "")
-    assert "`sadik get key` prints it, and `sadik delete key` deletes it" in ran.err
+    assert "Read it with `sadik get key`, or delete it with `sadik delete key`" in ran.err

@@ -268,13 +268,13 @@ def test_client_that_finds_nobody_says_so():
         gone = FakeNode()
         async with gone:
             pass
-        with pytest.raises(Unavailable, match="no node answers: 127"):
+        with pytest.raises(Unavailable, match="no node is reachable: 127"):
             async with client(gone, limits=Limits(timeout_ms=100)):
                 pass
         silent = FakeNode()
         silent.hello = SILENCE
         async with silent:
-            with pytest.raises(Unavailable, match="does not answer"):
+            with pytest.raises(Unavailable, match="did not respond"):
                 async with client(silent, limits=Limits(timeout_ms=200, connect_timeout_ms=50)):
                     pass
             await until(lambda: silent.connections == 0)
@@ -377,7 +377,7 @@ def test_write_without_an_answer_is_unknown_at_the_deadline():
         async with fakes(*nodes):
             lay_out(nodes, [[0]])
             async with client(*nodes) as session:
-                with pytest.raises(Unavailable, match="does not answer; the write may") as caught:
+                with pytest.raises(Unavailable, match="did not respond; the write may") as caught:
                     await session.put(KEY, b"x", timeout_ms=500)
                 assert caught.value.maybe_applied is True
                 assert nodes[1].commands == []
@@ -534,7 +534,7 @@ def test_outage_is_logged_once(caplog):
 
     asyncio.run(scenario())
     assert [record.getMessage().split(":")[0] for record in caplog.records] == [
-        "the layout cannot be refreshed"
+        "cannot refresh the layout"
     ] * 2
 
 
@@ -621,7 +621,7 @@ def test_closing_ends_calls_and_connections():
             node.script = nothing
             async with session:
                 await session.get(b"a")
-                with pytest.raises(InvalidRequest, match="open already"):
+                with pytest.raises(InvalidRequest, match="already open"):
                     await session.open()
 
     asyncio.run(scenario())

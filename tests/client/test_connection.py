@@ -146,7 +146,7 @@ def test_name_server_that_takes_longer_than_a_connection_may(monkeypatch: pytest
     async def scenario() -> None:
         async with FakeNode(nothing) as node:
             there = f"db1.invalid:{node.port}"
-            with pytest.raises(Unavailable, match=r"db1\.invalid.* the DNS server does not answer"):
+            with pytest.raises(Unavailable, match=r"db1\.invalid.* DNS lookup timed out"):
                 await Client([there], limits=Limits(connect_timeout_ms=50, timeout_ms=300)).open()
             session = Client([there], limits=Limits(connect_timeout_ms=50))
             asked.clear()

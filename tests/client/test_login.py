@@ -29,9 +29,9 @@ def test_urls_of_other_clients_are_read_alike(url: str, address: str, login: Log
     [
         (["redis://db1:7379/carts"], {}, "must be a database number"),
         (["redis://ann~carts:hidden@db1:7379/3"], {}, "a bucket or a database, not both"),
-        (["redis://ann:hidden@db1:7379", "redis://bob:hidden@db2:7379"], {}, "more than one user"),
-        (["redis://ann:hidden@db1:7379"], {"secret": "another"}, "more than one secret"),
-        (["redis://db1:7379/3"], {"bucket": "carts"}, "more than one bucket"),
+        (["redis://ann:hidden@db1:7379", "redis://bob:hidden@db2:7379"], {}, "conflicting values for user"),
+        (["redis://ann:hidden@db1:7379"], {"secret": "another"}, "conflicting values for secret"),
+        (["redis://db1:7379/3"], {"bucket": "carts"}, "conflicting values for bucket"),
         (["redis://ann~carts@db1:7379"], {}, "a user needs a password"),
         (["db1:7379"], {"user": "ann~carts", "secret": "hidden"}, "in the `bucket` argument"),
         (["ann:hidden@db1:7379"], {}, "without a user name or password"),

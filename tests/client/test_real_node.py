@@ -205,7 +205,7 @@ def test_stopped_node_makes_a_write_unknown_and_a_read_unavailable(tmp_path):
                 with pytest.raises(Unavailable) as caught:
                     await client.put("key", b"unknown", timeout_ms=300)
                 assert caught.value.maybe_applied is True
-                with pytest.raises(Unavailable, match="does not answer"):
+                with pytest.raises(Unavailable, match="did not respond"):
                     await client.get("key", timeout_ms=300)
                 node.resume()
                 assert (await client.get("key")).values == [b"unknown"]

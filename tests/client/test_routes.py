@@ -134,7 +134,7 @@ def test_client_without_the_clusters_hash_knows_no_replicas_and_says_so_once(cap
     for _ in range(2):
         routes = Routes.decode(document(hash="elsewhere-128@01234567"))
         assert not routes.primaries_of(b"b", b"k", digest.address_digest(b"b", b"k"))
-    assert ["there is no hash 'elsewhere'" in message for message in caplog.messages] == [True]
+    assert ["unknown hash 'elsewhere'" in message for message in caplog.messages] == [True]
     assert Routes.decode(document(hash="elsewhere-128@01234567", placement="slots")).primaries_of(
         b"b", b"k", b""
     )

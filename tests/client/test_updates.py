@@ -85,7 +85,7 @@ def test_update_gives_up_in_time_with_a_known_outcome():
         return await over
 
     async def scenario(opened, nodes):
-        with pytest.raises(ConditionFailed, match=r"in each of \d+ round"):
+        with pytest.raises(ConditionFailed, match=r"in all \d+ attempt"):
             await opened.update(KEY, lambda old: "new", timeout_ms=500)
         with pytest.raises(Unavailable, match="nothing was done") as raised:
             await opened.update(KEY, slow, timeout_ms=450)

@@ -25,7 +25,7 @@ def test_client_opens_once_and_may_open_again():
         for _ in range(2):
             with client:
                 assert client.get("key").value
-                with pytest.raises(InvalidRequest, match="open already"):
+                with pytest.raises(InvalidRequest, match="already open"):
                     client.open()
 
 

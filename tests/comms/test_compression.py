@@ -57,10 +57,10 @@ def test_a_compressed_frame_that_is_none_ends_the_link() -> None:
     compressor = zstandard.ZstdCompressor()
     inner = frames.encode(Kind.COMPRESSED, 0, (compressor.compress(frame(b"x")),))
     for payload, said in (
-        (b"no zstd", "cannot be read"),
+        (b"no zstd", "cannot decompress"),
         (compressor.compress(bytes(LIMIT + 1)), "bytes, but the limit is"),
-        (compressor.compress(frame(b"x" * 100)[:-1]), "whole frames"),
-        (compressor.compress(inner), "whole frames"),
+        (compressor.compress(frame(b"x" * 100)[:-1]), "truncated or nested frame"),
+        (compressor.compress(inner), "truncated or nested frame"),
     ):
         with pytest.raises(ProtocolError, match=said):
             read(frames.encode(Kind.COMPRESSED, 0, (payload,)))

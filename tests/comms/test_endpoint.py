@@ -66,13 +66,13 @@ def test_messages_are_plain_messagepack_and_none_has_no_bytes() -> None:
         two, got = await linked(), []
         Endpoint(two.b, Kind.COUNT, Number, NoneType, lambda sender, one: got.append(one), timeout_ms=100)
         assert await two.a.call(B, Kind.COUNT, b"\x91\x07", timeout_ms=100) == b""
-        with pytest.raises(ProtocolError, match="a Number cannot be read"):
+        with pytest.raises(ProtocolError, match="cannot decode Number"):
             await two.a.call(B, Kind.COUNT, b"\x91\xa1x", timeout_ms=100)
         assert got == [Number(7)]
 
         two.b.serve(Kind.HISTORY, lambda sender, payload: got.append(payload) or b"\x91\xa1x")
         own = Endpoint(two.a, Kind.HISTORY, NoneType, Number, lambda sender, _: Number(0), timeout_ms=100)
-        with pytest.raises(ProtocolError, match="a Number cannot be read"):
+        with pytest.raises(ProtocolError, match="cannot decode Number"):
             await own.call(B, None)
         assert got[1:] == [b""]
         await stop(two)

@@ -23,12 +23,12 @@ class Numbered(Packed, frozen=True):
 def test_what_is_no_message_is_a_protocol_error(payload: bytes) -> None:
     """Whatever msgspec makes of it."""
     assert decoded(INTACT, Refuse).node == "b"
-    with pytest.raises(ProtocolError, match="a Refuse cannot be read"):
+    with pytest.raises(ProtocolError, match="cannot decode Refuse"):
         decoded(payload, Refuse)
 
 
 def test_a_malformed_member_of_a_union_is_a_protocol_error() -> None:
-    with pytest.raises(ProtocolError, match="cannot be read"):
+    with pytest.raises(ProtocolError, match="cannot decode"):
         decoded(b"", Numbered | None)
 
 

@@ -91,8 +91,8 @@ def test_wrong_address_is_refused_with_its_cause(text, reason):
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        ({"peer": peer("quic://h:1")}, "no transport 'quic'; installed are: other, tcp, unix"),
-        ({"seed_node": (peer("h:1"), peer("quic://h:1"))}, "no transport 'quic'; installed are"),
+        ({"peer": peer("quic://h:1")}, "unknown transport 'quic'; available: other, tcp, unix"),
+        ({"seed_node": (peer("h:1"), peer("quic://h:1"))}, "unknown transport 'quic'; available"),
         ({"peer": peer("other://192.0.2.1:1")}, "can be reached from other machines, but no secret"),
         ({"peer": peer("other://0.0.0.0:1"), "insecure": True}, "set --advertise"),
         ({"peer": peer("unix:///a"), "advertise": peer("h:1")}, "must have the same scheme and form"),
@@ -108,7 +108,7 @@ def test_options_are_checked_for_every_scheme(sockets, options, reason):
     ("text", "form"), [("unix://h:1", "unix:///PATH"), ("other:///a", "other://HOST:PORT")]
 )
 def test_address_of_the_other_form_is_refused(sockets, text, form):
-    with pytest.raises(InvalidRequest, match=f"takes {form}, not {text}"):
+    with pytest.raises(InvalidRequest, match=f"expected {form}, got {text}"):
         transport_for(peer(text))
 
 
@@ -160,7 +160,7 @@ def test_node_without_tls_or_the_secret_stays_out_on_another_transport(sockets, 
 
 
 @pytest.mark.parametrize(
-    ("scheme", "reason"), [("gone", "no transport 'gone'"), ("buggy", "KeyError: 'oops'")]
+    ("scheme", "reason"), [("gone", "unknown transport 'gone'"), ("buggy", "KeyError: 'oops'")]
 )
 def test_address_whose_transport_is_missing_or_fails_is_dialled_again(
     tmp_path, monkeypatch, caplog, scheme, reason

@@ -174,9 +174,9 @@ def test_files_that_are_mixed_up(authority: Authority, tmp_path: Path) -> None:
         load(Files(one.cert, one.cert), authority)
     with pytest.raises(InvalidRequest, match=r"one\.pem does not chain to a CA in .*stranger\.pem"):
         load(one, Authority(tmp_path, "stranger"))
-    with pytest.raises(InvalidRequest, match=r"gone\.pem cannot be read: No such file"):
+    with pytest.raises(InvalidRequest, match=r"cannot read .*gone\.pem: No such file"):
         load(Files(str(tmp_path / "gone.pem"), one.key), authority)
-    with pytest.raises(InvalidRequest, match="cannot be read: Is a directory"):
+    with pytest.raises(InvalidRequest, match=r"cannot read .*: Is a directory"):
         load(Files(str(tmp_path), one.key), authority)
 
 
@@ -255,7 +255,7 @@ def test_new_files_are_taken_once_they_are_at_rest(
         certificates.refresh()
     assert certificates.contexts is not before
     assert certificates.expires_s > expires_s
-    assert "new certificates are in use" in caplog.text
+    assert "reloaded TLS certificates" in caplog.text
 
 
 def test_new_files_that_do_not_fit_leave_the_old_ones_in_use(
@@ -275,7 +275,7 @@ def test_new_files_that_do_not_fit_leave_the_old_ones_in_use(
     os.remove(files.key)
     for _ in range(4):
         certificates.refresh()
-    assert "cannot be read" in caplog.records[-1].getMessage()
+    assert "cannot read" in caplog.records[-1].getMessage()
     replace(files, authority.issue("newer"))
     certificates.refresh()
     certificates.refresh()
@@ -316,7 +316,7 @@ def test_new_certificate_is_taken_when_it_can_be_read(
     certificates.refresh()
     assert certificates.contexts is not before
     assert len(caplog.records) == 1
-    assert "cannot be read: Permission denied" in caplog.text
+    assert re.search(r"cannot read .*: Permission denied", caplog.text)
 
 
 def denied(path: str, mode: str) -> NoReturn:

@@ -72,7 +72,7 @@ def test_hash_of_a_package_serves_nodes_and_rings(tmp_path):
 def test_function_that_has_changed_under_its_name_is_refused(tmp_path):
     with mine(tmp_path, "sha1"):
         label = address_hash("mine").label
-    with mine(tmp_path, "sha512"), pytest.raises(InvalidRequest, match="'mine' gives different digests"):
+    with mine(tmp_path, "sha512"), pytest.raises(InvalidRequest, match="'mine' does not match the cluster's"):
         hash_with(label)
 
 
@@ -81,17 +81,17 @@ def test_function_that_has_changed_under_its_name_is_refused(tmp_path):
     [
         ("short", "must return 16 bytes or more, but returned 15 bytes"),
         ("text", "must return 16 bytes or more, but returned str"),
-        ("salted", "gives different digests for the same input"),
-        ("constant", "gives the same digest for different inputs"),
-        ("failing", "fails: IndexError"),
-        ("os", "fails: TypeError"),
+        ("salted", "returned different digests for the same input"),
+        ("constant", "returned the same digest for different inputs"),
+        ("failing", "failed: IndexError"),
+        ("os", "failed: TypeError"),
     ],
 )
 def test_function_that_is_no_hash_is_refused_before_it_places_a_key(tmp_path, function, reason):
-    with mine(tmp_path, function), pytest.raises(InvalidRequest, match=f"the hash 'mine' {reason}"):
+    with mine(tmp_path, function), pytest.raises(InvalidRequest, match=f"hash function 'mine' {reason}"):
         address_hash("mine")
 
 
 def test_unknown_name_gets_the_list_of_those_installed():
-    with pytest.raises(InvalidRequest, match=r"no hash 'md5'; installed are: .*blake3, sha256"):
+    with pytest.raises(InvalidRequest, match=r"unknown hash 'md5'; available: .*blake3, sha256"):
         config.build({"hash": "md5"})

@@ -152,7 +152,7 @@ def test_a_seed_that_is_away_is_waited_for(late: int, caplog: pytest.LogCaptureF
         assert f"{host_of(late)}:{PEER_PORT} (not reached)" in caplog.text
         if late:
             assert (
-                f"{host_of(0)}:{PEER_PORT} (it is itself waiting for {host_of(late)}:{PEER_PORT}"
+                f"{host_of(0)}:{PEER_PORT} (this seed is still waiting for {host_of(late)}:{PEER_PORT}"
                 in caplog.text
             )
         nodes[late].start()

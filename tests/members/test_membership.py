@@ -369,7 +369,7 @@ def test_a_node_of_the_layout_does_not_leave() -> None:
         first = runners[0].members
         first.stage(LayoutChange("leave", NodeId("birch")))
         await first.commit(first.plan())
-        with pytest.raises(InvalidRequest, match="still being copied"):
+        with pytest.raises(InvalidRequest, match="still transferring its data"):
             await runners[1].members.leave()
         await moved(*runners)
         await runners[1].members.leave()

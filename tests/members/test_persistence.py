@@ -113,5 +113,5 @@ def test_a_table_that_an_older_version_kept_as_one_value_opens_whole() -> None:
 def test_a_value_that_cannot_be_read_is_an_error_at_the_start(name: str) -> None:
     kept = Kept()
     kept[name] = b"\xff"
-    with pytest.raises(CorruptRecord, match="cannot be read"):
+    with pytest.raises(CorruptRecord, match="cannot read the stored"):
         opened(kept)

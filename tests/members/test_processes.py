@@ -128,11 +128,11 @@ def test_plan_shows_whole_nodes() -> None:
 
 def test_changes_that_do_not_fit() -> None:
     state = LayoutState(layout_of(nodes_of(4)).with_processes(dict.fromkeys((A, B, C, D), 60)))
-    with pytest.raises(InvalidRequest, match=f"{A}~2 is a process of node {A}: name the node"):
+    with pytest.raises(InvalidRequest, match=f"{A}~2 is a process of node {A}: specify the node"):
         state.stage(LayoutChange("leave", NodeId(f"{A}~2")))
-    with pytest.raises(LimitReached, match="at most 256 processes in total, not 257"):
+    with pytest.raises(LimitReached, match=r"too many processes in the layout: 257 \(limit 256\)"):
         state.stage(LayoutChange("join", NodeId("new"), processes=17))
-    with pytest.raises(LimitReached, match="at most 256 processes in total, not 260"):
+    with pytest.raises(LimitReached, match=r"too many processes in the layout: 260 \(limit 256\)"):
         layout_of(nodes_of(5)).with_processes({node.node: 52 for node in nodes_of(5)})
 
 

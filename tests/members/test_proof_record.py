@@ -45,7 +45,7 @@ def test_a_directory_is_old_once_a_member_purges_by_a_proof_that_it_lacks(accept
 
 
 def test_no_member_purges_by_an_unstored_proof():
-    with pytest.raises(ValueError, match="has not stored"):
+    with pytest.raises(ValueError, match="ahead of the stored position"):
         GossipedProofs(FIRST, SECOND)
 
 

@@ -149,7 +149,7 @@ def test_members_are_bounded() -> None:
     table = MemberTable(member(f"n{number}") for number in range(MEMBERS_MAX))
     assert table.is_full
     assert table.put(member("n1", incarnation=2))
-    with pytest.raises(InvalidRequest, match="at most"):
+    with pytest.raises(InvalidRequest, match="too many cluster members"):
         table.put(member("one-more"))
     with pytest.raises(ProtocolError, match="more than"):
         table.merge(MemberTable([member("one-more")]).export())
@@ -181,10 +181,10 @@ def test_a_removed_node_has_left_whatever_it_wrote_before() -> None:
 @pytest.mark.parametrize(
     ("name", "seen", "reason"),
     [
-        ("birch", {}, "there is no member birch"),
+        ("birch", {}, "unknown node birch"),
         ("amber", {"is_up": True}, "amber is up"),
-        ("amber", {"in_layout": True}, "amber is in the layout: plan its leave"),
-        ("amber", {"in_layout": True, "is_up": True}, "amber is in the layout: plan its leave"),
+        ("amber", {"in_layout": True}, "amber is still in the layout: run `sadik leave`"),
+        ("amber", {"in_layout": True, "is_up": True}, "amber is still in the layout: run `sadik leave`"),
     ],
 )
 def test_only_a_member_that_is_down_and_holds_no_data_is_removed(

@@ -47,7 +47,7 @@ def test_label_sets_are_bounded() -> None:
     counter = Counter("sadik_keys_total", "", ("key",))
     for number in range(CHILDREN_MAX):
         counter.labels(str(number))
-    with pytest.raises(ValueError, match="which is the limit"):
+    with pytest.raises(ValueError, match="too many sets of label values"):
         counter.labels("one too many")
     assert counter.labels("0") is counter.labels("0")
 

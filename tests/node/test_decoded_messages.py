@@ -78,5 +78,5 @@ def test_garbage_is_a_protocol_error_and_nothing_else(data: bytes) -> None:
 )
 def test_fields_that_no_node_would_send_are_refused_where_they_come_in(kind: type, fields: list[Any]) -> None:
     """Later they would fail in a turn that other nodes and clients share."""
-    with pytest.raises(ProtocolError, match=f"a {kind.__name__} cannot be read"):
+    with pytest.raises(ProtocolError, match=f"cannot decode {kind.__name__}"):
         decoded(msgspec.msgpack.encode(fields), kind)

@@ -191,7 +191,7 @@ async def test_other_features_are_refused_before_anything_is_written(tmp_path, f
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        ({"colour": 1}, "no option 'colour'"),
+        ({"colour": 1}, "unknown option 'colour'"),
         ({"processes": 2}, "only to sadik-node"),
         ({"seeds": "a"}, "seeds must be a list"),
         ({"peer": "nowhere"}, "peer must be HOST:PORT"),
@@ -205,7 +205,7 @@ async def test_other_features_are_refused_before_anything_is_written(tmp_path, f
         ({"join_timeout_ms": "1s"}, "join_timeout_ms must be a number"),
         ({"secret": 7}, "secret must be bytes or text"),
         ({"hash": len}, "16 bytes"),
-        ({"placement": "absent"}, "no placement 'absent'"),
+        ({"placement": "absent"}, "unknown placement 'absent'"),
     ],
 )
 @on_real_loop
@@ -235,7 +235,7 @@ async def test_failed_layout_change_names_its_cause():
         for request in (node.get(b"key", timeout_ms=10), node.put(b"key", b"v", timeout_ms=10)):
             with pytest.raises(Unavailable):
                 await request
-        with pytest.raises(Unavailable, match="not in the cluster of node a: b"):
+        with pytest.raises(Unavailable, match="waiting for b to join the cluster of node a"):
             await node.add_nodes("b", timeout_ms=10)
         with pytest.raises(InvalidRequest, match="ZeroDivisionError"):
             await form_cluster(node)

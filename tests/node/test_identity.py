@@ -279,12 +279,10 @@ def test_directory_is_refused_if_its_hash_is_gone_or_has_changed(tmp_path: Path)
     (data := tmp_path / "data").mkdir()
     with installed(tmp_path, {"sadik.hashes": {"mine": "tests.hashing.test_address_hash:sha1"}}):
         born(data, hash="mine")
-    with pytest.raises(
-        WrongFormat, match="created with hash 'mine', but there is no hash 'mine'; installed are"
-    ):
+    with pytest.raises(WrongFormat, match="created with hash 'mine': unknown hash 'mine'; available"):
         born(data)
     with (
         installed(tmp_path, {"sadik.hashes": {"mine": "tests.hashing.test_address_hash:sha512"}}),
-        pytest.raises(WrongFormat, match="'mine' gives different digests"),
+        pytest.raises(WrongFormat, match="'mine' does not match the cluster's"),
     ):
         born(data)

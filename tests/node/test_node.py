@@ -71,7 +71,7 @@ def test_a_failed_sync_of_hints_ends_the_node_all_the_same() -> None:
 
 
 def test_a_damaged_system_value_is_told_with_its_directory_and_what_to_do() -> None:
-    """Cause: "a system value is unreadable", and no word of where, or of how the node comes back. Cure: the
+    """Cause: "node metadata is unreadable", and no word of where, or of how the node comes back. Cure: the
     node adds both, each time anew: it gives the directory back.
     """
 
@@ -94,7 +94,7 @@ def test_a_damaged_system_value_is_told_with_its_directory_and_what_to_do() -> N
         for _ in range(2):
             with pytest.raises(CorruptRecord) as caught:
                 await life(configuration(node_id="n7"))
-            assert str(caught.value).startswith(f"{DIRECTORY}: a system value is unreadable")
+            assert str(caught.value).startswith(f"{DIRECTORY}: node metadata is unreadable")
             assert f"move {DIRECTORY} away and start with --node-id n7 and a seed node" in str(caught.value)
 
     asyncio.run(scenario())

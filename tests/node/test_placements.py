@@ -27,8 +27,8 @@ async def commit(one, change) -> None:
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"placement": "ring"}, "there is no placement 'ring'; installed are: balanced, copysets, tokens"),
-        ({"vnodes": 8}, "balanced placement has no vnodes: use --placement tokens"),
+        ({"placement": "ring"}, "unknown placement 'ring'; available: balanced, copysets, tokens"),
+        ({"vnodes": 8}, "--vnodes requires --placement tokens"),
         ({"placement": "tokens", "vnodes": 1025}, "vnodes"),
     ],
 )
@@ -49,7 +49,7 @@ def test_a_changed_placement_outlasts_a_restart_with_other_options(caplog):
             assert cluster.node("n1").members.state.layout.placement == Placement("tokens", 2)
 
     run(scenario())
-    assert "placement is tokens with 2 vnodes, not copysets with 3 vnodes" in caplog.text
+    assert "already uses tokens with 2 vnodes, not copysets with 3 vnodes" in caplog.text
 
 
 def test_documents_show_the_tokens_of_the_ring():
@@ -72,8 +72,8 @@ def test_documents_show_the_tokens_of_the_ring():
         ({"action": "placement"}, "requires 'placement' or 'vnodes'"),
         ({**TOKENS, "node": "n1"}, "unknown field 'node' in a change of the placement"),
         ({"action": "leave", "node": "n1", "vnodes": 3}, "unknown field 'vnodes' in a change of the layout"),
-        ({"action": "placement", "vnodes": 3}, "balanced has no vnodes"),
-        ({"action": "placement", "placement": "ring"}, "installed are: balanced, copysets, tokens"),
+        ({"action": "placement", "vnodes": 3}, "balanced placement strategy does not support vnodes"),
+        ({"action": "placement", "placement": "ring"}, "available: balanced, copysets, tokens"),
     ],
 )
 def test_a_wrong_change_is_not_staged(change, text):

@@ -52,8 +52,8 @@ def package(tmp_path):
 @pytest.mark.parametrize(
     ("option", "message"),
     [
-        ("--failure-detector=psi", "there is no policy 'psi'; installed are: lost, needy, phi"),
-        ("--failure-detector=lost", "cannot be loaded: ModuleNotFoundError"),
+        ("--failure-detector=psi", "unknown policy 'psi'; available: lost, needy, phi"),
+        ("--failure-detector=lost", "cannot load policy 'lost' from package guest: ModuleNotFoundError"),
         ("--replica-selection=phi", "must be a subclass of sadik.node.policies.ReplicaSelection"),
         ("--read-repair=needy", "read_repair 'needy' cannot be instantiated: TypeError"),
     ],
@@ -138,7 +138,7 @@ def test_a_faulty_detector_falls_back_to_the_default(methods):
     async def scenario(bed):
         times_s.append(await detection_s(bed))
 
-    with pytest.raises((KeyError, InvalidRequest), match=r"a bug|suspicion returned the invalid result"):
+    with pytest.raises((KeyError, InvalidRequest), match=r"a bug|suspicion returned an invalid result"):
         with_detector(scenario, Detector(**methods))
     assert times_s[0] < 1
 
@@ -223,7 +223,7 @@ def test_a_policy_can_skip_only_the_repair_of_plain_values(reader):
 @pytest.mark.parametrize("select", [fail, lambda _: False, lambda repairs: [repairs[0]._replace(node="n9")]])
 def test_a_faulty_read_repair_policy_repairs_everything(select):
     left = []
-    with pytest.raises((KeyError, InvalidRequest), match=r"a bug|select returned the invalid result"):
+    with pytest.raises((KeyError, InvalidRequest), match=r"a bug|select returned an invalid result"):
         read_stale_keys(select, left)
     assert left == []
 

@@ -52,7 +52,7 @@ def test_each_cut_and_each_changed_bit_is_found():
 @pytest.mark.parametrize(
     ("data", "text"),
     [
-        (b'{"key": "a"}', "offset 0: an RDB file must begin with"),
+        (b'{"key": "a"}', "offset 0: invalid RDB header"),
         (b"REDIS0015\x1d\x01k", "offset 9: the type 29 is unknown; RDB version 15 is newer"),
         (b"VALKEY080\x18\x01k", "offset 9: the type 24 is unknown$"),
         (b"REDIS0009\x02\x01k\x02\x01a\x01a", "offset 17: a collection has a duplicate element"),

@@ -52,7 +52,7 @@ def test_d_inserts_new_keys_and_reads_the_latest():
 
 
 def test_e_is_refused_with_its_reason():
-    with pytest.raises(InvalidRequest, match="E scans key ranges"):
+    with pytest.raises(InvalidRequest, match=r"workload 'e' \(Sadik has no range scans"):
         ycsb("e")
 
 

@@ -61,7 +61,7 @@ def test_wrong_engine_fails(wrong: str, directory: str) -> None:
     [
         ("withoutflush", "lacks the methods flush"),
         ("function", "is not a subclass of sadik.storage.KeyValueEngine"),
-        ("hints", "not valid for a directory"),
+        ("hints", "invalid storage engine name"),
     ],
 )
 def test_entry_point_that_is_no_engine_is_refused(name: str, words: str, directory: str) -> None:

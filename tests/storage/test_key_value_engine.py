@@ -66,7 +66,7 @@ def test_flush_that_fails_promises_nothing(engine: SqliteEngine) -> None:
 
 def test_store_that_cannot_be_opened_is_named_and_unlocked(directory: str) -> None:
     os.mkdir(directory)
-    Path(directory, "data.sqlite").write_bytes(b"no database" * 100)
+    Path(directory, "data.sqlite").write_bytes(b"not a compatible LMDB database" * 100)
     for _ in range(2):
         with pytest.raises(StorageError, match=f"cannot open {directory}: sqlite: DatabaseError"):
             SqliteEngine.open_for(EngineSetup("sqlite", directory))

@@ -307,7 +307,7 @@ def test_a_log_without_room_for_sequence_numbers_is_refused(seq):
     as_version_1(files)
     header = SegmentHeader(99, bytes(16), 0, seq, LOG, 1)
     files.open(f"{DIRECTORY}/{segment_name(99)}", create=True).write_at(2 * header.encode(), 0)
-    with pytest.raises(StorageError, match="out-of-range sequence number"):
+    with pytest.raises(StorageError, match=r"sequence number \d+ in .* is out of range"):
         open_log(files)
 
 

@@ -40,7 +40,7 @@ def test_study_says_what_a_report_needs(name):
 
 
 def test_unknown_study_is_told_those_there_are():
-    with pytest.raises(InvalidRequest, match="unknown study 'balanc'; the studies are balance, imbalance"):
+    with pytest.raises(InvalidRequest, match="unknown study 'balanc'; available: balance, imbalance"):
         find_study("balanc")
 
 
@@ -65,9 +65,9 @@ def test_the_vnode_study_takes_a_placement_as_a_function():
 @pytest.mark.parametrize(
     ("name", "options", "vary", "complaint"),
     [
-        ("balance", None, {"nodes": 5}, "only compare, replay and vnodes take settings"),
-        ("balance", Options(input=b"a,b,5"), {}, "balance reads no input"),
-        ("vnodes", Options(trace="trace.csv"), {}, "only replay takes a trace"),
+        ("balance", None, {"nodes": 5}, "only in the studies compare, replay and vnodes"),
+        ("balance", Options(input=b"a,b,5"), {}, "balance does not accept an input file"),
+        ("vnodes", Options(trace="trace.csv"), {}, "only the replay study accepts a trace"),
         ("vnodes", None, {"nodes": []}, "nodes needs a value"),
         ("vnodes", None, {"node": 5}, "unknown setting 'node'"),
         ("vnodes", Options(vary=["nodes=5"]), {"sites": 2}, "not both"),

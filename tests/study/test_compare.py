@@ -13,9 +13,9 @@ SITES = b"site,a,b\na,0.4,60\nb,60,0.4\n"
 @pytest.mark.parametrize(
     ("words", "complaint"),
     [
-        (["r"], "takes NAME=VALUE,VALUE"),
-        (["r=1,"], "takes NAME=VALUE,VALUE"),
-        (["r=1"], "name the values to compare"),
+        (["r"], "expected NAME=VALUE,VALUE"),
+        (["r=1,"], "expected NAME=VALUE,VALUE"),
+        (["r=1"], "nothing to compare"),
         (["r=1,2", "R=3"], "r is given twice"),
         (["speed=1,2"], "unknown setting 'speed'"),
         (["policy=a,b"], "policy is a Python object"),

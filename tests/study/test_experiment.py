@@ -47,7 +47,7 @@ def test_a_fast_and_a_fresh_quorum_are_both_unbeaten():
 @pytest.mark.parametrize(
     ("varied", "complaint"),
     [
-        ({"quorum": [1]}, "unknown setting 'quorum'; the settings are nodes"),
+        ({"quorum": [1]}, "unknown setting 'quorum'; available: nodes"),
         ({"r": 1}, r"r takes a list of values, such as r=\[1\]"),
         ({"r": [1, 1]}, "distinct names"),
         ({"r": []}, "needs one or more values"),

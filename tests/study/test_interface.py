@@ -66,7 +66,7 @@ def test_an_estimate_adds_its_columns_after_all_others():
     assert table.columns == ("a", "b", "c", "b_low", "b_high", "b_samples")
     assert table.rows == [("x", 2.0, 5, 1.0, 3.0, 9), ("y", None, 6, None, None, None)]
     assert table.folded() == [("a", ["x", "y"]), ("b", [Estimate(2.0, 1.0, 3.0, 9), None]), ("c", [5, 6])]
-    with pytest.raises(InvalidRequest, match="unknown column 'd'; the columns are a, b"):
+    with pytest.raises(InvalidRequest, match="unknown column 'd'; available: a, b"):
         table.column("d")
 
 
@@ -88,7 +88,7 @@ def test_workers_take_and_return_classes_that_cannot_be_imported():
 
 
 def test_an_object_that_cannot_reach_a_worker_is_named():
-    with pytest.raises(InvalidRequest, match=r"another process.*lock"):
+    with pytest.raises(InvalidRequest, match=r"worker process.*lock"):
         Options(jobs=2).map(repr, [1, threading.Lock()])
 
 

@@ -70,7 +70,7 @@ def test_study_of_a_cluster() -> None:
     ("text", "complaint"),
     [
         (b"", "no node has measured both reads and writes"),
-        ("é".encode("cp1252"), "not UTF-8 in line 1: save it as UTF-8"),
+        ("é".encode("cp1252"), "not valid UTF-8 \\(line 1\\)"),
         (b"{not metrics", "not contain node metrics"),
         (b"sadik_replica_seconds_bucket 1\n", "not contain node metrics"),
     ],

@@ -90,8 +90,8 @@ def test_the_command_takes_a_trace_and_round_trips(tmp_path: Path, monkeypatch, 
         (["replay", "none.csv"], "cannot read none.csv"),
         (["replay", "sites.csv"], "sites.csv: line 1"),
         (["replay", "trace.csv", "--rtt", "none.csv"], "--rtt: cannot read none.csv"),
-        (["replay", "trace.csv", "--vary", "keys=1,2"], "replay has no setting keys"),
-        (["balance", "trace.csv"], "only `replay` takes a trace"),
+        (["replay", "trace.csv", "--vary", "keys=1,2"], "unknown replay setting keys"),
+        (["balance", "trace.csv"], "only `replay` accepts a trace"),
         (["staleness", "--rtt", "sites.csv"], "staleness does not use sites"),
     ):
         assert main(["study", *wrong]) == 2

@@ -24,8 +24,8 @@ SHORT = Setting(seconds=0.5, keys=10, clients=5, per_s=100)
         ({"sites": 4}, "4 sites need at least 4 nodes, not 3"),
         ({"link": "5ms"}, "link must be a mean time in ms or a distribution, not '5ms'"),
         ({"sync": "sometimes"}, "sync must be one of"),
-        ({"shape": {"speed": 1}}, "shape has no field 'speed'"),
-        ({"workload": "g"}, "not 'g'"),
+        ({"shape": {"speed": 1}}, "unknown cluster option 'speed'"),
+        ({"workload": "g"}, "unsupported YCSB workload 'g'"),
         ({"partitions": 100}, "partitions must be a power of two, not 100"),
         ({"placement": "circle"}, "balanced, copysets"),
         ({"vnodes": 0}, "vnodes must be a whole number from 1 to 1,024, not 0"),
@@ -90,7 +90,9 @@ def test_a_plan_that_the_cluster_refuses_ends_the_run():
         for node in bed.nodes[1:3]:
             node.kill()
 
-    with pytest.raises(InvalidRequest, match="refuses the plan for joins=1 leaves=0: 1 of 3 nodes agree"):
+    with pytest.raises(
+        InvalidRequest, match="layout change \\(joins=1 leaves=0\\) failed: 1 of 3 nodes agree"
+    ):
         run_setting("1", (replace(SHORT, joins=1, faults=kill), ""))
 
 

@@ -82,7 +82,7 @@ def test_other_clusters_have_a_panel_each():
 @pytest.mark.parametrize(
     ("vary", "complaint"),
     [
-        (["r=1,2"], "takes nodes, partitions, sites, vnodes, placement, not r"),
+        (["r=1,2"], "setting r; available: nodes, partitions, sites, vnodes, placement"),
         (["placement=circle"], "balanced, copysets"),
         (["placement=balanced", "vnodes=4"], "no effect"),
         (["nodes=3"], "nodes must be a whole number from 4 to 500, not 3"),

@@ -87,6 +87,6 @@ def test_directory_of_a_backup_starts_on_the_log_engine(tmp_path: Path) -> None:
 
 
 def test_engine_that_cannot_be_used_leaves_no_directory(tmp_path: Path) -> None:
-    assert "installed are: broken, lmdb, log, memory, sqlite" in refusal(tmp_path / "data", "rocks")
-    assert "'broken' of the package guest cannot be loaded" in refusal(tmp_path / "data", "broken")
+    assert "available: broken, lmdb, log, memory, sqlite" in refusal(tmp_path / "data", "rocks")
+    assert "cannot load storage engine 'broken' from package guest" in refusal(tmp_path / "data", "broken")
     assert not (tmp_path / "data").exists()

@@ -45,7 +45,7 @@ def test_clients_get_the_resolved_value(tmp_path: Path) -> None:
         client.put("score", b"31", context=reply.context)
         assert client.get("score").value == b"31"
         refused = sadik(node, "bucket", "set", "0", "resolver=carts")
-        assert "there is no resolver 'carts'; installed are: " in refused.stderr
+        assert "unknown resolver 'carts'; available: " in refused.stderr
         reset = sadik(node, "--json", "bucket", "set", "0", "resolver=default")
         assert "resolver" not in json.loads(reset.stdout)
 
@@ -70,7 +70,7 @@ def test_siblings_outlast_backups_and_the_loss_of_the_package(tmp_path: Path) ->
         with client_of(first[0]) as client:
             reply = client.get("cart")
         assert reply.values == [b"bread", b"milk"]
-        with pytest.raises(InvalidRequest, match=r"node n1 cannot resolve .* there is no resolver 'join'"):
+        with pytest.raises(InvalidRequest, match=r"node n1 cannot resolve .* unknown resolver 'join'"):
             _ = reply.value
     with Cluster.form(tmp_path / "third", 1) as third, client_of(third[0]) as client:
         assert "bucket 0 is restored without its resolver" in sadik(third[0], "restore", backup).stderr

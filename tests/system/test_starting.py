@@ -46,7 +46,7 @@ def test_ten_nodes_of_one_template_are_one_cluster(tmp_path: Path) -> None:
         for node in nodes:
             node.wait_ready_line()
         wait_until(lambda: all([*n.members().values()] == ["alive"] * 10 for n in nodes), 60, "all have met")
-        assert "this node founds the cluster" in first.log.read_text()
+        assert "bootstrapping a new cluster" in first.log.read_text()
         assert first.command(b"SET", b"k", b"v").startswith(b"-LOADING")
         for node in nodes:
             sadik(first, "join", node.name)

@@ -67,13 +67,13 @@ def test_kill_and_restart(shared: Cluster) -> None:
 
 @pytest.mark.deep
 def test_wrong_use_is_named(shared: Cluster) -> None:
-    with pytest.raises(InvalidRequest, match="unknown node 'n4'; the nodes are n1, n2, n3"):
+    with pytest.raises(InvalidRequest, match="unknown node 'n4'; available: n1, n2, n3"):
         shared.kill("n4")
     with pytest.raises(InvalidRequest, match="more than one side"):
         shared.split(["n1", "n2"], "n1")
     with pytest.raises(InvalidRequest, match="at least one node"):
         Cluster(0)
-    with pytest.raises(ClusterError, match="n1 has exited: sadik-node: partitions must be"):
+    with pytest.raises(ClusterError, match="n1 exited: sadik-node: partitions must be"):
         Cluster(1, options=["--partitions", "3"])
     assert issubclass(ClusterError, SadikError)
 

@@ -129,7 +129,7 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
     with reporting_errors(directory):
         files = SystemFiles()
         if not is_empty(files, directory):
-            raise click.UsageError(f"{directory} is not empty: a backup needs a directory of its own")
+            raise click.UsageError(f"backup directory {directory} is not empty")
         status = session.remote.get("/v1/status")
         if since is not None and (flaw := _why_unusable(since, status["cluster_id"])):
             session.note(f"--since is ignored, and all data is transferred: {flaw}", "yellow")

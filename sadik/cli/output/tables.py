@@ -204,7 +204,7 @@ def partition(document: Document, number: int) -> list[RenderableType]:
     """
     nodes, width = document["nodes"], document["width"]
     if not 0 <= number < document["partitions"]:
-        raise ValueError(f"the layout has partitions 0 to {document['partitions'] - 1}")
+        raise ValueError(f"partition {number} is out of range: expected 0 to {document['partitions'] - 1}")
     row = base64.b64decode(document["assignment"])[2 * width * number :][: 2 * width]
     rows = table("order", "node", "up", "zone", "host", "RESP / HTTP / peer", spare=("host", "zone"))
     for index in range(len(row) // 2):

@@ -106,7 +106,7 @@ def campaign(
 
     if (only_sites or only_absent) and passed_file is not None:
         flag = "--only-sites" if only_sites else "--only-absent"
-        raise click.UsageError(f"--passed records consecutive seeds, but {flag} skips some")
+        raise click.UsageError(f"--passed cannot be used with {flag}, which skips seeds")
     as_json = as_json or asked_for_json(context)
     first_seed = _first_seed(passed_file) if first_seed is None else first_seed
     minutes = _MINUTES if minutes is None and seeds is None else minutes

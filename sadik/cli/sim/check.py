@@ -91,7 +91,7 @@ def history(
     names = {verdict.model.replace(" ", "-"): verdict for verdict in verdicts}
     required = [name.lower().replace(" ", "-") for name in require]
     if unknown := [name for name in required if name not in names]:
-        raise click.UsageError(f"--require: unknown model {unknown[0]}; the models are {', '.join(names)}")
+        raise click.UsageError(f"--require: unknown model {unknown[0]}; available: {', '.join(names)}")
     timelines = {
         verdict.model: format_timeline(verdict.example, is_timed=recorded.is_timed)
         for verdict in verdicts

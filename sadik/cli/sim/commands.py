@@ -288,7 +288,7 @@ def shrink(
     """
     plan = _plan(seed, plan_file, world)
     if not _shrink(plan, runs, output, as_json or asked_for_json(context)):
-        raise click.ClickException(f"seed {plan.seed} does not fail: there is nothing to shrink")
+        raise click.ClickException(f"nothing to shrink: seed {plan.seed} passes")
     return EXIT_OK
 
 
@@ -515,7 +515,7 @@ def _scenario_files(paths: Sequence[str]) -> list[str]:
         else:
             files.append(path)
     if not files:
-        raise click.UsageError(f"there is no .txt file in {', '.join(paths)}")
+        raise click.UsageError(f"no .txt files found in {', '.join(paths)}")
     return files
 
 

@@ -125,10 +125,11 @@ def study(
         _list(studies, as_json)
         return
     if vary and name not in (COMPARE, REPLAY, VNODES):
-        raise click.UsageError(f"--vary: only `{COMPARE}`, `{REPLAY}` and `{VNODES}` take settings")
+        raise click.UsageError(f"--vary applies only to the studies `{COMPARE}`, `{REPLAY}` and `{VNODES}`")
     if name != REPLAY and (trace is not None or sample is not None):
         raise click.UsageError(
-            f"{trace or '--sample'}: only `{REPLAY}` takes a trace; name one study at a time"
+            f"unexpected argument {trace or '--sample'}: only `{REPLAY}` accepts a trace, and only one "
+            "study can be named"
         )
     if rtt is not None and (input_file is not None or "round trips" not in studies[0].input):
         if input_file:
@@ -287,7 +288,9 @@ def _read_input(path: str | None, studies: Sequence[Study], option: str = "--inp
     if path is None:
         return None
     if len(studies) > 1 or not studies[0].input:
-        raise click.UsageError(f"{option}: {ALL if len(studies) > 1 else studies[0].name} reads no file")
+        raise click.UsageError(
+            f"{option}: {ALL if len(studies) > 1 else studies[0].name} does not accept an input file"
+        )
     try:
         return Path(path).read_bytes()
     except OSError as error:
@@ -297,7 +300,7 @@ def _read_input(path: str | None, studies: Sequence[Study], option: str = "--inp
 def _ask_nodes(address: str, studies: Sequence[Study], shared: dict[str, Any]) -> bytes:
     """Fetch the metrics of all live nodes. Raises RemoteError."""
     if len(studies) > 1 or not studies[0].live:
-        raise click.UsageError("--from: only `staleness` studies a running cluster")
+        raise click.UsageError("--from applies only to the `staleness` study")
     session = CliSession.of({**shared, "address": address})
     headers = {"Accept": "text/plain"}
     return b"".join(

@@ -98,7 +98,7 @@ def _bucket_in(contents: BackupContents, name: bytes | None) -> Bucket:
     fault = "a backup needs --from-bucket" if name is None else f"the backup has no bucket {quoted(name)}"
     shown = (name and get_close_matches(quoted(name), names, _EXAMPLES)) or names[:_EXAMPLES]
     more = f" and {len(names) - len(shown):,} more" if len(names) > len(shown) else ""
-    raise click.UsageError(f"{fault}; it has {', '.join(shown) or 'no buckets'}{more}")
+    raise click.UsageError(f"{fault}; available: {', '.join(shown) or 'none'}{more}")
 
 
 class _BackupImport:

@@ -162,7 +162,7 @@ class _Reader:
             hint = next((f"; {hint}" for mark, hint in _HINTS.items() if re.search(mark, text.strip())), "")
             raise line_error(number, f"not a valid export line: {error}{hint}") from None
         if not bucket:
-            raise line_error(number, "the line names no bucket, and --bucket is not given")
+            raise line_error(number, "missing bucket: add a bucket field or specify --bucket")
         return _Line(number, text, bucket, collection)
 
 

@@ -47,12 +47,14 @@ class Placement(msgspec.Struct, frozen=True, array_like=True):
         """Raise ``InvalidRequest`` if no layout may name this placement. It need not be installed."""
         if not _NAME.fullmatch(self.name):
             raise InvalidRequest(
-                f"the name of a placement must match {_NAME.pattern}, not {self.name[:80]!r}"
+                f"invalid placement strategy name {self.name[:80]!r}: must match {_NAME.pattern}"
             )
         if not (self.name in _VNODES_DEFAULT) <= self.vnodes <= VNODES_MAX:
             raise InvalidRequest(f"vnodes must be 1 to {VNODES_MAX}, not {self.vnodes}")
         if self.vnodes and self.name == BALANCED.name:
-            raise InvalidRequest("the placement balanced has no vnodes: choose another one, such as tokens")
+            raise InvalidRequest(
+                "the balanced placement strategy does not support vnodes: use tokens or copysets"
+            )
 
     def as_document(self) -> dict[str, Any]:
         """The members of a JSON document that name this placement."""

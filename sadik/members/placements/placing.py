@@ -39,11 +39,13 @@ def assignment_of(name: str, task: Task, placements: PartGroup = PLACEMENTS) -> 
         # A generator does its work here, and may never end.
         lists = list(islice(result, task.partitions + 1)) if isinstance(result, Iterable) else result
     except Exception as error:
-        raise PlacementFailed(f"the placement {name!r} failed: {type(error).__name__}: {error}") from error
+        raise PlacementFailed(
+            f"placement strategy {name!r} failed: {type(error).__name__}: {error}"
+        ) from error
     try:
         return _replicas(lists, task)
     except InvalidRequest as error:
-        raise PlacementFailed(f"the placement {name!r} {error}") from None
+        raise PlacementFailed(f"placement strategy {name!r} {error}") from None
 
 
 def _replicas(lists: object, task: Task) -> npt.NDArray[np.uint16]:
@@ -69,18 +71,19 @@ def _numbers(listed: Any, partition: int, task: Task) -> list[int]:
     """The checked list of one partition."""
     numbers = listed.tolist() if isinstance(listed, np.ndarray) else listed
     if not isinstance(numbers, list | tuple | range):
-        raise InvalidRequest(f"must give partition {partition} a list, not {type(numbers).__name__}")
+        raise InvalidRequest(f"must return a list for partition {partition}, not {type(numbers).__name__}")
     count = len(task.nodes)
     for number in numbers:
         if not (type(number) is int or isinstance(number, np.integer)) or not 0 <= number < count:
             raise InvalidRequest(
-                f"lists {number!r:.80} for partition {partition}, but nodes are numbers from 0 to {count - 1}"
+                f"returned the invalid node {number!r:.80} for partition {partition}: expected 0 to "
+                f"{count - 1}"
             )
     if len(set(numbers)) < len(numbers):
-        raise InvalidRequest(f"lists a node twice for partition {partition}")
+        raise InvalidRequest(f"returned a duplicate node for partition {partition}")
     if len(numbers) < task.replicas:
         raise InvalidRequest(
-            f"lists too few nodes for partition {partition}: {len(numbers)} for {task.replicas} replicas"
+            f"returned too few nodes for partition {partition}: {len(numbers)} for {task.replicas} replicas"
         )
     return list(numbers)
 
@@ -102,8 +105,8 @@ def _first_allowed(ranks: Matrix, bounds: SpreadBounds, first: int) -> Matrix:
         best = rows[:, column] = allowed.argmin(axis=1)
         if len(stuck := np.flatnonzero(allowed[lines, best] == count)):
             raise InvalidRequest(
-                f"lists nodes of too few hosts or zones for partition {first + stuck[0]}; "
-                "it may list all nodes, the best first"
+                f"returned nodes in too few hosts or zones for partition {first + stuck[0]}; return all "
+                "nodes in order of preference"
             )
         ranks[lines, best] = count
         hosts[lines, bounds.host_of[best]] += 1

@@ -209,7 +209,7 @@ class World:
         known = {*self._machines, *self._sites.values()} - {""}
         if unknown := sorted(names - known):
             raise InvalidRequest(
-                f"unknown node or site {unknown[0]!r}; the names are: {', '.join(sorted(known))}"
+                f"unknown node or site {unknown[0]!r}; available: {', '.join(sorted(known))}"
             )
         return names
 
@@ -242,7 +242,7 @@ class World:
             site: By default the ``zone`` of the program's node.
         """
         if not callable(program):
-            raise InvalidRequest("start takes an async function, which is called again at each restart")
+            raise InvalidRequest(f"start() expects an async function, got {type(program).__name__}")
         machine = self._free_machine(name, site)
 
         async def run_program() -> None:
@@ -304,7 +304,7 @@ class World:
             every_s, lasting_s: The mean pause before a fault, and its mean length.
         """
         if unknown := [kind for kind in kinds if kind not in KINDS]:
-            raise InvalidRequest(f"unknown fault kind {unknown[0]!r}; the kinds are {', '.join(KINDS)}")
+            raise InvalidRequest(f"unknown fault kind {unknown[0]!r}; available: {', '.join(KINDS)}")
         if not _checked("every_s", every_s) + _checked("lasting_s", lasting_s):
             raise InvalidRequest("every_s or lasting_s must be above 0")
         rng = random.Random(self._rng.getrandbits(64))

@@ -110,7 +110,7 @@ def parse(text: str) -> Scenario:
     for number, line in enumerate(text.splitlines(), 1):
         if line[:1].isspace() and line.strip():
             if scenario.lines[-1:] != [None]:
-                raise ScenarioError(number, "an indented line is expected output, but no command precedes it")
+                raise ScenarioError(number, "expected output without a preceding command")
             output.append(line[len(INDENT) :] if line.startswith(INDENT) else line.lstrip())
         else:
             scenario.lines.append(line.rstrip())

@@ -423,7 +423,7 @@ class Stage:
 
     def _do_clock(self, words: list[str]) -> None:
         if len(words) != 2 or not re.fullmatch(r"[+-]\d+", words[1]):
-            raise InvalidRequest("clock A +MILLISECONDS")
+            raise InvalidRequest("usage: clock A +MILLISECONDS")
         node = self._node(words[0])
         node.clock.offset_ms += int(words[1])
         self._log.end("clock", node)
@@ -522,7 +522,7 @@ class Stage:
 
     def _named_nodes(self, aliases: list[str], up: bool | None = None) -> list[SimNode]:
         if not aliases:
-            raise InvalidRequest("name a node")
+            raise InvalidRequest("missing node name")
         found = [self._node(alias) for alias in aliases]
         for alias, node in zip(aliases, found, strict=True):
             if up is not None and node.alive is not up:

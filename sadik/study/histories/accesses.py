@@ -107,7 +107,7 @@ def read_run(text: str) -> History:
         lines.pop()
     setups = [number for number, line in enumerate(lines, 1) if line.startswith(b'["Setup"')]
     if len(setups) > 1:
-        raise InvalidRequest(f"line {setups[1]} begins a second run; a run file must have only one Setup")
+        raise InvalidRequest(f"line {setups[1]}: duplicate Setup record; expected one run per file")
     try:
         return decode_lines(lines)
     except ValueError as error:
@@ -194,14 +194,12 @@ def _check_requests(history: History) -> None:
     for request in requests:
         name = f"{'operation' if isinstance(request, Operation) else 'exact request'} {request.number}"
         if request.outcome == "done" and request.end_ms < request.start_ms:
-            raise InvalidRequest(f"{name} has the outcome done, but no end_ms at or after its start_ms")
+            raise InvalidRequest(f"{name} is marked done, but its end_ms is missing or before its start_ms")
         if isinstance(request, ExactRequest):
             watch = [f"GET {request.watched[0]}"] if request.watched else []
             for command in [*(request.commands or [""]), *watch]:
                 if not model.knows(command):
-                    raise InvalidRequest(
-                        f"{name} has the command {command!r}, which the checker's model does not support"
-                    )
+                    raise InvalidRequest(f"{name}: the checker does not support the command {command!r}")
         elif (
             request.writes
             and request.value is None

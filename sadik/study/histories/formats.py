@@ -82,23 +82,23 @@ def _parse_edn(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
         began = line
         if token in _CLOSING:
             if len(open_forms) == _DEPTH_MAX:
-                raise InvalidRequest(f"line {line} is nested too deeply")
+                raise InvalidRequest(f"line {line}: nesting is too deep")
             open_forms.append((token, line, []))
             maps += token == "{"
             continue
         if token.startswith("#_"):
-            raise InvalidRequest(f"line {line} has a #_, which is not supported")
+            raise InvalidRequest(f"line {line}: the EDN discard marker #_ is not supported")
         if token[0] in ";#":
             # A comment, or the tag of a record.
             continue
         if token == '"' or (token in "])}" and (not open_forms or _CLOSING[open_forms[-1][0]] != token)):
-            raise InvalidRequest(f"line {line} has an unmatched {token}")
+            raise InvalidRequest(f"line {line}: unmatched {token}")
         if token in "])}":
             opening, began, form = open_forms.pop()
             if opening == "{":
                 maps -= 1
                 if len(form) % 2:
-                    raise InvalidRequest(f"line {began} has a map with a key that has no value")
+                    raise InvalidRequest(f"line {began}: map key without a value")
                 # The order within a map or a set means nothing, and must not tell two values apart.
                 form = dict(sorted(zip(map(str, form[::2]), form[1::2], strict=True), key=itemgetter(0)))
             elif opening == "#{" and form:
@@ -108,7 +108,7 @@ def _parse_edn(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
         else:
             yield began, form
     if open_forms:
-        raise InvalidRequest(f"line {open_forms[-1][1]} has a {open_forms[-1][0]} that is never closed")
+        raise InvalidRequest(f"line {open_forms[-1][1]}: unclosed {open_forms[-1][0]}")
 
 
 def _edn_events(text: str) -> Iterator[Event]:
@@ -117,7 +117,7 @@ def _edn_events(text: str) -> Iterator[Event]:
             yield line, form
         elif form != []:
             # A vector around the maps is empty here, because its maps were yielded one by one.
-            raise InvalidRequest(f"line {line} begins a form that is not an operation map")
+            raise InvalidRequest(f"line {line}: expected an operation map")
 
 
 def _log_events(text: str) -> Iterator[Event]:
@@ -132,14 +132,14 @@ def _log_events(text: str) -> Iterator[Event]:
         elif "{" not in line and _EVENT_KEYWORD.search(line.partition(" - ")[2][:20]):
             unclear = unclear or number
     if count and unclear:
-        raise InvalidRequest(f"line {unclear} is not an operation of the form PROCESS :TYPE :F VALUE")
+        raise InvalidRequest(f"line {unclear}: invalid operation: expected PROCESS :TYPE :F VALUE")
 
 
 def _pair_events(events: list[Event]) -> Accesses:
     """Join each invocation with its completion."""
     for line, event in events:
         if event.get(":process") is None or _is_collection(event[":process"]):
-            raise InvalidRequest(f"line {line} has a map without the number or name of a :process")
+            raise InvalidRequest(f"line {line}: missing or invalid :process")
     clients = [event for event in events if event[1][":process"] not in _NEMESIS]
     times = _times(clients)
     waiting: dict[str, tuple[int, float, dict[str, Any]]] = {}
@@ -150,7 +150,7 @@ def _pair_events(events: list[Event]) -> Accesses:
         at = times[index] if times else index
         if outcome not in (":invoke", ":ok", ":fail", ":info"):
             raise InvalidRequest(
-                f"line {line} has the :type {outcome}; expected :invoke, :ok, :fail or :info"
+                f"line {line}: invalid :type {outcome}; expected :invoke, :ok, :fail or :info"
             )
         if (outcome == ":invoke") == (client in waiting):
             state = (
@@ -160,7 +160,7 @@ def _pair_events(events: list[Event]) -> Accesses:
             )
             raise InvalidRequest(f"line {line}: process {client} {state}")
         if at < latest.get(client, -inf):
-            raise InvalidRequest(f"line {line}: the :time of process {client} decreases")
+            raise InvalidRequest(f"line {line}: the :time of process {client} goes backwards")
         latest[client] = at
         if outcome == ":invoke":
             waiting[client] = (line, at, event)
@@ -168,7 +168,7 @@ def _pair_events(events: list[Event]) -> Accesses:
         began, start, asked = waiting.pop(client)
         for name in (":f", ":key"):
             if event.get(name, asked.get(name)) != asked.get(name):
-                raise InvalidRequest(f"line {line} completes line {began}, but has a different {name}")
+                raise InvalidRequest(f"line {line}: {name} does not match the invocation on line {began}")
         if outcome != ":fail":
             calls.append(
                 _Invocation(began, start, asked, *((at, event) if outcome == ":ok" else (inf, None)))
@@ -212,9 +212,7 @@ class _Invocation(NamedTuple):
     def kind(self) -> Kind:
         name = self.asked.get(":f")
         if str(name) not in _KINDS:
-            raise InvalidRequest(
-                f"line {self.line} has the :f {name}; the known ones are {', '.join(_KINDS)}"
-            )
+            raise InvalidRequest(f"line {self.line}: unknown :f {name}; available: {', '.join(_KINDS)}")
         return _KINDS[str(name)]
 
     @property
@@ -236,23 +234,26 @@ def _access(call: _Invocation) -> Access:
     line, asked, completion, kind = call.line, call.asked, call.completion or {}, call.kind
     if ":value" not in (completion if kind == "read" else asked):
         raise InvalidRequest(
-            f"line {line} has a {asked[':f']} {'whose answer has' if kind == 'read' else 'with'} no :value"
+            f"line {line}: missing :value in the {'completion' if kind == 'read' else 'invocation'} of "
+            f"{asked[':f']}"
         )
     key, given, answer = asked.get(":key", "register"), asked.get(":value"), completion.get(":value")
     value: Any = answer if kind == "read" else given
     if kind != "read" and answer not in (None, given) and (kind == "cas" or given is None):
-        raise InvalidRequest(f"line {line} has a {asked[':f']} whose completion has a different :value")
+        raise InvalidRequest(
+            f"line {line}: :value differs between the invocation and completion of {asked[':f']}"
+        )
     if call.has_pair:
         if not _is_pair(value) or value[0] != asked[":value"][0]:
             raise InvalidRequest(
-                f"line {line} names a key, but its completion has no [key value] for that key"
+                f"line {line}: invalid completion: expected [key value] with the key of the invocation"
             )
         key, value = value
     if kind == "cas" and not _is_pair(value):
-        raise InvalidRequest(f"line {line} has a :cas without [old new]")
+        raise InvalidRequest(f"line {line}: invalid :cas value: expected [old new]")
     seen, written = call.values
     if kind == "append" and not str(written).startswith('"'):
-        raise InvalidRequest(f"line {line} appends {written or 'nil'}; only strings can be appended")
+        raise InvalidRequest(f"line {line}: cannot append {written or 'nil'}: expected a string")
     shown, client = (
         _value_bytes(seen),
         f"p{asked[':process']}" if asked[":process"].isdigit() else asked[":process"],
@@ -273,18 +274,25 @@ def _check_consistent_forms(calls: list[_Invocation], accesses: list[Access]) ->
     """Refuse a history whose operations use keys or values in inconsistent forms."""
     lines = {call.has_pair or ":key" in call.asked: call.line for call in reversed(calls)}
     if len(lines) > 1:
-        raise InvalidRequest(f"line {lines[True]} names a key, but line {lines[False]} does not")
+        raise InvalidRequest(
+            f"inconsistent operations: line {lines[True]} has a key, but line {lines[False]} does not"
+        )
     if not any(_is_collection(call.values[1]) for call in calls):
         for call in calls:
             if _is_collection(call.values[0]):
                 hint = "" if call.has_pair else "; a read of a key is invoked with [key nil]"
-                raise InvalidRequest(f"line {call.line} reads a collection, but no line writes one{hint}")
+                raise InvalidRequest(
+                    f"line {call.line}: read returned a collection, but the history writes only scalar "
+                    f"values{hint}"
+                )
     if any(access.value and access.value.startswith(b":") for access in accesses):
         return
     for access in accesses:
         if access.seen and access.seen[0].startswith(b":"):
             word = access.seen[0].decode()
-            raise InvalidRequest(f"line {access.number} reads the keyword {word}; an absent key must be nil")
+            raise InvalidRequest(
+                f"line {access.number}: read returned the keyword {word}; expected nil for an absent key"
+            )
 
 
 def _is_collection(form: Any) -> bool:

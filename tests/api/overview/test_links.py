@@ -11,7 +11,7 @@ from sadik.errors import Unavailable
 from tests.api.node_reports import overview_of
 from tests.node.cluster import Cluster, run
 
-OLD = "node n2 runs on an old copy of its data directory"
+OLD = "node n2 is running on an outdated copy of its data directory"
 
 
 @asynccontextmanager
@@ -81,7 +81,7 @@ def test_a_refused_link_is_reported_until_it_works(caplog):
     run(scenario())
     warnings = [record.message for record in caplog.records if record.levelno == logging.WARNING]
     assert sorted(line for line in warnings if OLD in line) == [
-        f"the link to node {name} is refused: {OLD}" for name in ("n1", "n2")
+        f"link to node {name} was refused: {OLD}" for name in ("n1", "n2")
     ]
 
 

@@ -330,7 +330,7 @@ def replace_by_pipe(path):
 
 @pytest.mark.parametrize(
     ("spoil", "reason"),
-    [(inflate, "5,368,709,120 bytes, and the limit is"), (replace_by_pipe, "regular file")],
+    [(inflate, "too large: 5,368,709,120 bytes"), (replace_by_pipe, "regular file")],
 )
 @pytest.mark.parametrize("pattern", ["BACKUP", "n1/log/MANIFEST", "n1/log/FORMAT", "n1/log/*.segment"])
 def test_a_file_beyond_its_limit_is_refused_by_name(

@@ -86,7 +86,7 @@ def test_a_campaign_of_sites_skips_the_other_seeds(sim, monkeypatch):
     assert [campaign.draw_trial(seed).sites > 1 for seed in tried] == [True] * 20
     code, text = sim("campaign", "--only-sites", "--passed", "passed.json")
     assert code != 0
-    assert "--only-sites skips some" in text
+    assert "--only-sites, which skips seeds" in text
 
 
 def test_a_campaign_of_absences_skips_the_other_seeds(sim, monkeypatch):

@@ -252,7 +252,7 @@ def test_a_run_takes_an_engine(sim):
     assert (code, "/data/lmdb/journal" in out, ".segment" in out) == (0, True, False)
     assert replay_command(3, CampaignOptions(engine="lmdb")).endswith("--engine lmdb")
     code, _, err = sim("run", "--engine", "rocks")
-    assert (code, "installed are: lmdb, log, memory" in err) == (2, True)
+    assert (code, "available: lmdb, log, memory" in err) == (2, True)
 
 
 def test_a_run_takes_a_hash(sim):
@@ -260,7 +260,7 @@ def test_a_run_takes_a_hash(sim):
     assert (code, "sha256" in out) == (0, True)
     assert replay_command(3, CampaignOptions(hash="sha256")).endswith("--hash sha256")
     code, _, err = sim("run", "--hash", "crc")
-    assert (code, "installed are: blake3, sha256" in err) == (2, True)
+    assert (code, "available: blake3, sha256" in err) == (2, True)
 
 
 def test_a_run_takes_a_placement(sim):
@@ -270,7 +270,7 @@ def test_a_run_takes_a_placement(sim):
     assert out != sim("replay", "3", *SMALL)[1]
     assert replay_command(3, CampaignOptions(placement=Placement("tokens", 2))).endswith(" ".join(chosen))
     code, _, err = sim("run", "--placement", "ring")
-    assert (code, "installed are: balanced, copysets, tokens" in err) == (2, True)
+    assert (code, "available: balanced, copysets, tokens" in err) == (2, True)
 
 
 def test_replay_with_everything(sim):
@@ -334,7 +334,7 @@ def test_a_campaign_shrinks_its_first_failure(sim, scripted, tmp_path, monkeypat
 def test_a_seed_that_does_not_fail_is_not_shrunk(sim):
     code, _, err = sim("shrink", "3", *SMALL)
     assert code == 2
-    assert "does not fail" in err
+    assert "nothing to shrink" in err
 
 
 def test_scenarios_are_compared_and_updated(sim, tmp_path):

@@ -199,14 +199,14 @@ def test_report_without_matplotlib(study, own, tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["balanse"], "unknown study 'balanse'; the studies are balance, "),
+        (["balanse"], "unknown study 'balanse'; available: balance, "),
         (["./none.py"], "cannot read ./none.py: No such file"),
-        (["balance", "--input", "x.csv"], "balance reads no file"),
+        (["balance", "--input", "x.csv"], "balance does not accept an input file"),
         (["balance", "--out", "/dev/null/x"], "--out: cannot write into /dev/null/x: Not a directory"),
-        (["balance", "--vary", "r=1,2"], "only `compare`, `replay` and `vnodes` take settings"),
-        (["compare"], "name the values to compare"),
+        (["balance", "--vary", "r=1,2"], "only to the studies `compare`, `replay` and `vnodes`"),
+        (["compare"], "nothing to compare"),
         (["balance", "--effort", "0"], "0"),
-        (["balance", "--from", "127.0.0.1:7380"], "only `staleness` studies a running cluster"),
+        (["balance", "--from", "127.0.0.1:7380"], "--from applies only to the `staleness` study"),
         (["staleness", "--from", "nowhere"], "HOST:PORT"),
     ],
 )

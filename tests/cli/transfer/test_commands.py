@@ -150,7 +150,7 @@ def test_a_refused_line_has_its_number_in_the_file(scripted: ScriptedNode, piped
         (b"# keys", "one JSON object in each line"),
         (b'{"bucket":"a"}\r{"bucket":"a"}', "carriage return alone"),
         (b'{"sorted_set":{"a":Infinity}}', "no NaN or Infinity"),
-        (b'{"key":"k"}', "line 1: the line names no bucket"),
+        (b'{"key":"k"}', "line 1: missing bucket"),
         (b'{\n"bucket":"a"}', "it ends too early; each key needs a line of its own, as `jq -c`"),
         (b'[{"bucket":"a"}]', "not a list; each key needs a line of its own, as `jq -c`"),
         (gzip.compress(b'{"bucket":"a"}' * 100, mtime=0)[:-9], "the gzip file is damaged"),
@@ -163,7 +163,7 @@ def test_what_is_no_export_is_refused(
     scripted.answers["POST", "/v1/lines/a"] = written
     ran = piped(data, "import")
     assert ran.code == 1
-    assert (reason or "line 2: the line names no bucket") in ran.err
+    assert (reason or "line 2: missing bucket") in ran.err
 
 
 @pytest.fixture

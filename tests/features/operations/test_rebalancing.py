@@ -63,7 +63,7 @@ def test_question_that_is_none_changes_nothing() -> None:
         async with Cluster(1) as cluster:
             overview = cluster.node("n1").administration._overview
             for payload in (b"", b"\x91\xa1x", encode(RebalancingRequest(5))[:1]):
-                with pytest.raises(ProtocolError, match="a RebalancingRequest cannot be read"):
+                with pytest.raises(ProtocolError, match="cannot decode RebalancingRequest"):
                     overview._endpoint._serve(N2, payload)
             assert cluster.node("n1").moves.statistics().bytes_per_second_max == 0
 

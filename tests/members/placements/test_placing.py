@@ -89,7 +89,7 @@ def test_a_placement_is_changed_by_a_plan_and_travels_with_the_layout():
 
 def test_the_present_placement_takes_a_staged_one_back():
     state = LayoutState(layout_of(nodes_of(3)))
-    with pytest.raises(InvalidRequest, match="the placement is balanced already"):
+    with pytest.raises(InvalidRequest, match="the placement strategy is already balanced"):
         state.stage(LayoutChange.of_placement(Placement()))
     state.stage(LayoutChange.of_placement(TOKENS))
     state.stage(LayoutChange.of_placement(Placement()))
@@ -106,8 +106,8 @@ def test_a_change_names_a_node_or_a_placement(change):
 @pytest.mark.parametrize(
     ("name", "vnodes", "text"),
     [
-        ("ring", None, "there is no placement 'ring'; installed are: balanced, copysets, tokens"),
-        (None, 8, "balanced has no vnodes"),
+        ("ring", None, "unknown placement 'ring'; available: balanced, copysets, tokens"),
+        (None, 8, "balanced placement strategy does not support vnodes"),
         *(("tokens", vnodes, f"vnodes must be 1 to 1024, not {vnodes}") for vnodes in (-1, 0, 1025)),
     ],
 )
@@ -135,13 +135,16 @@ def test_a_layout_with_wrong_seeds_or_vnodes_is_refused():
             "__import__('itertools').repeat([0, 1, 2])",
             "must return 4 lists, one for each partition, not more",
         ),
-        ("[0, 1, 2, 3]", "must give partition 0 a list, not int"),
-        ("[['n000', 'n001', 'n002']] * 4", "lists 'n000' for partition 0, but nodes are numbers from 0 to 5"),
-        ("[[0, 1, -1]] * 4", "lists -1 for partition 0"),
-        ("[[0, 1, 2.0]] * 4", "lists 2.0 for partition 0"),
-        ("[[0, 1, 2]] * 3 + [[0, 1, 1]]", "lists a node twice for partition 3"),
-        ("[[0, 1]] * 4", "lists too few nodes for partition 0: 2 for 3 replicas"),
-        ("[[0, 1, 2], [0, 1, 3, 4]] * 2", "lists nodes of too few hosts or zones for partition 1"),
+        ("[0, 1, 2, 3]", "must return a list for partition 0, not int"),
+        (
+            "[['n000', 'n001', 'n002']] * 4",
+            "returned the invalid node 'n000' for partition 0: expected 0 to 5",
+        ),
+        ("[[0, 1, -1]] * 4", "returned the invalid node -1 for partition 0"),
+        ("[[0, 1, 2.0]] * 4", "returned the invalid node 2.0 for partition 0"),
+        ("[[0, 1, 2]] * 3 + [[0, 1, 1]]", "returned a duplicate node for partition 3"),
+        ("[[0, 1]] * 4", "returned too few nodes for partition 0: 2 for 3 replicas"),
+        ("[[0, 1, 2], [0, 1, 3, 4]] * 2", "returned nodes in too few hosts or zones for partition 1"),
     ],
 )
 def test_a_faulty_placement_makes_a_refusal(result, text, tmp_path):
@@ -150,10 +153,10 @@ def test_a_faulty_placement_makes_a_refusal(result, text, tmp_path):
         plan = plan_of(
             layout_of(nodes_of(6, zones=3), 4), (LayoutChange.of_placement(Placement.chosen("mine")),)
         )
-    assert plan.refusal.startswith(f"the placement 'mine' {text}")
+    assert plan.refusal.startswith(f"placement strategy 'mine' {text}")
 
 
 def test_a_node_without_the_placement_follows_the_layout_but_makes_no_plan():
     layout = Layout.decode(replace(layout_of(nodes_of(4)), placement=Placement("theirs")).encoded)
-    assert plan_of(layout, (LayoutChange("join", "x"),)).refusal.startswith("there is no placement 'theirs'")
+    assert plan_of(layout, (LayoutChange("join", "x"),)).refusal.startswith("unknown placement 'theirs'")
     assert changed(layout, LayoutChange.of_placement(TOKENS)).placement == TOKENS

@@ -18,7 +18,7 @@ def test_json_may_begin_as_editors_save_it():
     kind = msgspec.defstruct("Kind", [("content_type", str)])
     for body in (document, codecs.BOM_UTF8 + document, document.decode().encode("utf-16")):
         assert decode_document(body, kind, "no kind").content_type == "a/b"
-    with pytest.raises(InvalidRequest, match=r"^no kind: it is empty$"):
+    with pytest.raises(InvalidRequest, match=r"^no kind: the document is empty$"):
         decode_document(b"\n", kind, "no kind")
 
 

@@ -180,7 +180,7 @@ def test_default_leaves_no_trace_in_the_properties(default: str | None) -> None:
     [
         (
             {"resolver": "carts"},
-            "there is no resolver 'carts'; installed are: cart, exiting, greatest, newest",
+            "unknown resolver 'carts'; available: cart, exiting, greatest, newest",
         ),
         ({"resolver": ""}, "resolver must be a name"),
         ({"resolver": True}, "resolver must be"),
@@ -203,7 +203,7 @@ def test_wrong_property_is_refused(changes: dict[str, object], text: str) -> Non
         ("raising", "the resolver 'raising' raised KeyError"),
         ("exiting", "the resolver 'exiting' raised SystemExit"),
         ("textual", "the resolver 'textual' returned str, not bytes"),
-        ("elsewhere", "there is no resolver 'elsewhere'; installed are: cart"),
+        ("elsewhere", "unknown resolver 'elsewhere'; available: cart"),
     ],
 )
 def test_failure_is_told_and_loses_nothing(resolver: str, reason: str, caplog: Any) -> None:

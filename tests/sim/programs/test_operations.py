@@ -152,7 +152,7 @@ async def test_a_cancelled_call_leaves_no_change_behind(world, nodes):
 async def test_wrong_membership_calls_are_refused_by_name(world, nodes):
     a, _ = await nodes.form("ab")
     for call, text in (
-        (a.remove_nodes("x"), "not in the cluster of node a: x"),
+        (a.remove_nodes("x"), "unknown nodes in the cluster of node a: x"),
         (a.remove_nodes(["a", "b"]), "last node"),
         (a.add_nodes(b"b"), "must be a string, not bytes"),
         (a.add_nodes("b", timeout_ms="1s"), "timeout_ms must be a number"),

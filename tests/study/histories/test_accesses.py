@@ -83,7 +83,7 @@ def test_requests_of_one_instant_count_in_their_order(kinds, word):
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        (encode_run(HISTORY) * 2, "line 10 begins a second run"),
+        (encode_run(HISTORY) * 2, "line 10: duplicate Setup"),
         (
             encode_run(History(operations=[operation(0, "read"), operation(0, "read", key=b"j")])),
             "duplicate operation number 0",
@@ -91,7 +91,7 @@ def test_requests_of_one_instant_count_in_their_order(kinds, word):
         (encode_run(History(operations=[operation(0, "blind")])), "operation 0 is a write without a value"),
         (
             encode_run(History(operations=[replace(operation(0, "read"), end_ms=-1)])),
-            "has the outcome done, but no end_ms",
+            "is marked done, but its end_ms is missing",
         ),
     ],
     ids=["two-runs", "one-number", "no-value", "no-end"],

@@ -81,5 +81,5 @@ def test_the_model_knows_each_command_that_seeds_draw():
     "command", ["GET cart", "ZADD {0}s 1 m", "SET {0}a v XX", "LRANGE {0}l 0 1", "INCR {0}a", ""]
 )
 def test_a_command_that_the_model_does_not_know_is_refused(command):
-    with pytest.raises(InvalidRequest, match="which the checker's model does not support"):
+    with pytest.raises(InvalidRequest, match="the checker does not support the command"):
         verdicts_of(History(exact=[request(0, 0, 1, command, "OK")]))

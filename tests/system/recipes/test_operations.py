@@ -268,7 +268,7 @@ def test_a_node_takes_writes_again_when_restarted_after_a_failed_fsync(setting, 
         fault.unlink()
         cluster.application.write(cluster[0])
         wait_until(lambda: not node.ready(), TIMEOUT_S, "n3 is degraded")
-        assert ERRORS["writes are refused until the engine is reopened"] in node.log.read_text()
+        assert ERRORS["writes are disabled until the engine is reopened"] in node.log.read_text()
 
         node.stop()
         cluster.launch("n3")

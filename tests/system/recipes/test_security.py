@@ -55,7 +55,7 @@ def test_users_quotas_and_a_new_ca(setting, tmp_path):
         def wait_reloaded(times):
             wait_until(
                 lambda: (
-                    {node.log.read_text().count("new certificates are in use") for node in cluster.running()}
+                    {node.log.read_text().count("reloaded TLS certificates") for node in cluster.running()}
                     == {times}
                 ),
                 60,

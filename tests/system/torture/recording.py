@@ -16,7 +16,7 @@ from tests.system.torture.trials import RealMachines
 _POLL_S: Final = 0.02
 _INSPECTED: Final = 0.3
 """The share of restarts before which the node's disk is read."""
-_REFUSALS: Final = ("CorruptRecord", "a system value is unreadable")
+_REFUSALS: Final = ("CorruptRecord", "node metadata is unreadable")
 """The messages of a node that refuses to start on a corrupted disk."""
 
 

@@ -38,7 +38,10 @@ class RedisExport:
         self._session = session
         self._databases = {bucket: int(bucket) if bucket in DATABASES else 0 for bucket in buckets}
         if len(set(self._databases.values())) < len(self._databases):
-            raise click.UsageError("a named bucket is exported as database 0, so it needs a separate file")
+            raise click.UsageError(
+                "cannot export these buckets to one RDB file: a named bucket maps to database 0; export "
+                "each named bucket separately"
+            )
         self.counts = Counter[bytes]()
         self._losses: dict[str, tuple[int, bytes]] = {}
         self._loaded_by = self._warning = ""
@@ -102,5 +105,5 @@ def _decoded(page: bytes) -> Iterable[ExportLine]:
         return _DECODER.decode_lines(page)
     except DECODE_ERRORS as error:
         raise ProtocolError(
-            f"the node sent export lines in the format of another version: {reason_of(error)}"
+            f"cannot decode the node's export lines (version mismatch): {reason_of(error)}"
         ) from None

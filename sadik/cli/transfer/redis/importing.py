@@ -131,9 +131,8 @@ class RedisImport:
             return
         if lacking := next(shortages(sample, overview, layout, fraction), ""):
             raise LimitReached(
-                f"estimated from the first {counted(sample.keys, 'key')}, {lacking}; nothing was written. "
-                "--dry-run "
-                "checks all keys, and --force imports without a check"
+                f"{lacking} (estimated from the first {counted(sample.keys, 'key')}); nothing was written. "
+                "Use --dry-run to check all keys, or --force to skip the check"
             )
 
     def _keys(self) -> Iterator[RdbKey]:

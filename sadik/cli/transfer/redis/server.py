@@ -62,13 +62,15 @@ class RedisUrl:
             is_intact = False
         if not is_intact or url.scheme not in _HAS_TLS:
             raise click.UsageError(
-                f"a Redis URL has the form {_FORM}, or rediss:// for TLS; percent-encode /, ?, "
-                "# and brackets in the password"
+                f"invalid Redis URL: expected {_FORM}, or rediss:// for TLS; percent-encode /, ?, # and "
+                "brackets in the password"
             )
         if database and not (database.isdecimal() and len(database) < 10):
-            raise click.UsageError(f"the database in {_FORM} must be a number")
+            raise click.UsageError("invalid database in the Redis URL: expected a number")
         if options.keys() - set(_TLS_FILES if _HAS_TLS[url.scheme] else ()):
-            raise click.UsageError(f"a URL takes only the options {', '.join(_TLS_FILES)}, with rediss://")
+            raise click.UsageError(
+                f"unsupported option in the Redis URL; available with rediss:// only: {', '.join(_TLS_FILES)}"
+            )
         try:
             tls = client_context(*map(options.get, _TLS_FILES)) if _HAS_TLS[url.scheme] else None
         except InvalidRequest as error:
@@ -100,7 +102,7 @@ class RedisSource:
                 self._socket = url.tls.wrap_socket(self._socket, server_hostname=self.address.host)
         except ssl.SSLCertVerificationError as error:
             hint = "specify its CA with ?ssl_ca_certs=FILE in the URL"
-            raise self.failure(f"is not trusted: {error.verify_message}; {hint}") from None
+            raise self.failure(f"failed certificate verification: {error.verify_message}; {hint}") from None
         except OSError as error:
             raise self.failure(f"cannot be reached: {_reason(error)}") from None
         try:
@@ -116,7 +118,7 @@ class RedisSource:
             user = [url.user] if url.user else []
             if isinstance(reply := self.reply_to(b"AUTH", *user, url.password), ErrorReply):
                 # The text of an error may repeat the arguments.
-                raise self.failure(f"rejects this user and password ({reply.code})")
+                raise self.failure(f"rejected the user name or password ({reply.code})")
         elif isinstance(reply := self.reply_to(b"PING"), ErrorReply) and reply.code == "NOAUTH":
             raise self.failure(f"requires a password: put it in the URL or in {PASSWORD_VARIABLE}")
         elif isinstance(reply, ErrorReply) and reply.code != "NOPERM":
@@ -135,7 +137,7 @@ class RedisSource:
             left = len(commands)
             while left > 0:
                 if not (data := self._socket.recv(1 << 20)):
-                    raise self.failure(f"has closed the connection{self._tls_advice}")
+                    raise self.failure(f"closed the connection{self._tls_advice}")
                 replies = self._parser.feed(data)[:left]
                 left -= len(replies)
                 yield from replies
@@ -152,7 +154,7 @@ class RedisSource:
     def run(self, *words: bytes) -> Any:
         """The reply to a command that must succeed."""
         if isinstance(reply := self.reply_to(*words), ErrorReply):
-            raise self.failure(f"refuses {words[0].decode()}: {reply.text}")
+            raise self.failure(f"returned an error for {words[0].decode()}: {reply.text}")
         return reply
 
     def info(self, *section: bytes) -> dict[str, str]:

@@ -42,7 +42,7 @@ class RdbSnapshot:
                 if error.errno is None:
                     raise
                 location = f"{root} (TMPDIR)"
-                raise InvalidRequest(f"the input cannot be copied to {location}: {error.strerror}") from None
+                raise InvalidRequest(f"cannot copy the input to {location}: {error.strerror}") from None
             yield from self._keys(copy)
 
     def _keys(self, file: IO[bytes]) -> Iterator[RdbKey | RdbSkipped]:
@@ -66,7 +66,7 @@ class RdbSnapshot:
                 if error.db_and_key
                 else ""
             )
-            raise InvalidRequest(f"the RDB file cannot be read {error}{location}") from None
+            raise InvalidRequest(f"cannot read the RDB file {error}{location}") from None
 
     def _has_right_checksum(self, file: IO[bytes]) -> bool:
         """Whether the file's CRC is right. Data that is followed by its own CRC has the CRC 0."""

@@ -101,7 +101,7 @@ async def _first(jobs: Any) -> object:
         async with aclosing(jobs), asyncio.timeout(_QUEUE_WAIT_S):
             return await anext(jobs)
     except TimeoutError:
-        raise Unavailable("no job has arrived", maybe_applied=True) from None
+        raise Unavailable("timed out waiting for a job", maybe_applied=True) from None
 
 
 def _examples(fixture: Fixture, *rows: tuple[Any, ...]) -> list[PythonExample]:

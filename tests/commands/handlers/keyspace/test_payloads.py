@@ -67,7 +67,7 @@ def test_a_refused_payload_leaves_the_old_value():
     refusals = {
         signed(b"\x02\x02\x01a\x01a"): b"Bad data format: at offset 6: a collection has a duplicate element",
         signed(b"\x01\x00"): b"the collection is empty",
-        signed(b"\x00\x01ab"): b"must end at offset 4",
+        signed(b"\x00\x01ab"): b"invalid value length: expected 4 bytes",
         signed(b"\x07\x00\x00"): b"module type AAAAAAAAA is not supported",
         encode_payload(rdb.RdbStream([((0, 0), [b"f", b"v"])], (0, 0), 1)): b"not in ascending order",
         encode_payload(b"x" * 1001): b"--value-bytes-max",
