@@ -100,7 +100,8 @@ def _late_bucket(core: Node, bucket: Bucket) -> Bucket:
     # A new bucket has `stamp` 0, which stands for the default properties. 1 is the lowest timestamp of a
     # change, so the later pages leave the bucket as it is.
     if not late.stamp:
-        core.buckets.update(late, properties=BucketProperties(n=bucket.n), stamp=1)
+        timestamps = late.timestamps.with_change(["n"], 1)
+        core.buckets.update(late, properties=BucketProperties(n=bucket.n), stamp=1, timestamps=timestamps)
     return late
 
 

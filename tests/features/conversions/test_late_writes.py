@@ -7,6 +7,7 @@ import random
 import pytest
 
 from sadik.api.overview.buckets import conversion_findings
+from sadik.features.conversions.late_writes import _late_bucket
 from sadik.node.buckets.properties import BucketProperties
 from sadik.sim.campaign.plan import BucketPlan, TrialPlan
 from sadik.sim.campaign.simulated import simulate
@@ -159,3 +160,19 @@ def test_the_campaign_notices_a_lost_late_write(is_planted, monkeypatch):
     # With this seed, the absent node is cut off instead of killed.
     plan = TrialPlan(0, 4, (BucketPlan("app", ("counters",), ("slots",)),), (), False, link_ms=100, absent=1)
     assert ["conversion has lost" in str(found) for found in simulate(plan).violations] == [True] * is_planted
+
+
+@pytest.mark.parametrize("n", [2, 4])
+def test_the_bucket_of_late_writes_has_the_n_of_their_bucket(n):
+    async def scenario():
+        async with Cluster(5) as cluster:
+            await convert(cluster, n=n)
+            await cluster.pass_s(5)
+            node = cluster.node("n1")
+            late = _late_bucket(node, node.buckets.get(BUCKET)).name
+            # A hint that arrives before the gossip creates the bucket with default properties.
+            cluster.node("n2").buckets.for_merge(late)
+            await cluster.pass_s(5)
+            assert {cluster.node(name).buckets.get(late).n for name in cluster.lives} == {n}
+
+    run(scenario())
