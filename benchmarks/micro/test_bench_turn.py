@@ -113,7 +113,7 @@ class Node:
             config=NodeConfig(),
             view=view,
             fallback=fallback_node,
-            health=NodeHealth(me, self.store, 500, MemberHealth(clock), lambda is_degraded: None),
+            health=NodeHealth(me, self.store, 500, MemberHealth(clock)),
             on_layout_mismatch=lambda node: None,
             **parts,
         )

@@ -160,7 +160,7 @@ def a_follower_counts_while_it_copies() -> Iterator[None]:
 
     def credulous(self: Any, follower: Any, message: Any) -> None:
         if isinstance(message, Confirm):
-            message = msgspec.structs.replace(message, is_whole=True)
+            message = msgspec.structs.replace(message, is_caught_up=True)
         on_message(self, follower, message)
 
     with replaced(Term, "_on_message", credulous):
@@ -290,7 +290,7 @@ def a_short_page_of_the_source_removes_what_lies_behind_it() -> Iterator[None]:
 
     def hasty(hard_state: Any, ranges: Any, **named: Any) -> Any:
         *whole, last = differences(hard_state, ranges, **named)
-        prints = ranges[len(whole)].prints
+        prints = ranges[len(whole)].fingerprints
         behind = [one for at in range(0, len(prints), 32) if (one := prints[at : at + 16]) > last.reached]
         return [*whole, last._replace(removed=last.removed + behind)]
 

@@ -187,8 +187,8 @@ def deletes_are_forgotten_while_a_node_is_away() -> Iterator[None]:
     longer still has the value, and brings it back to all."""
 
     def look(self: Horizon, up: object, now_ms: int, *more: object, **named: object) -> int:
-        self.stamp = timestamp_at(max(0, now_ms - self._horizon_ms))
-        return self.stamp
+        self.timestamp = timestamp_at(max(0, now_ms - self._horizon_ms))
+        return self.timestamp
 
     with replaced(Horizon, "advance", look):
         yield

@@ -56,7 +56,7 @@ def a_move_knows_the_buckets_of_its_first_look() -> Iterator[None]:
     than = SkippedSpaces.for_copies
 
     def once(self: SkippedSpaces, n: Copies) -> list[int]:
-        self._digest = self._buckets.digest()
+        self._digest = self.buckets.digest()
         return than(self, n)
 
     with replaced(SkippedSpaces, "for_copies", once):
@@ -70,7 +70,7 @@ def elements_move_by_the_n_of_any_bucket() -> Iterator[None]:
     than = SkippedSpaces.for_copies
 
     def keys_alone(self: SkippedSpaces, n: Copies) -> list[int]:
-        return [space for space in than(self, n) if not space & ELEMENTS or space in self._buckets.retiring]
+        return [space for space in than(self, n) if not space & ELEMENTS or space in self.buckets.retiring]
 
     with replaced(SkippedSpaces, "for_copies", keys_alone):
         yield

@@ -730,7 +730,7 @@ def test_reads_are_answered_beside_an_unreadable_hint_where_hints_cannot_be_writ
 
             store = cluster.hint_engines[me]
             store.put_many = store.remove = fail  # type: ignore[method-assign]
-            store.spoil(OwnerRange(NodeId(down)).place(cluster.digest(b"k")))
+            store.spoil(OwnerRange(NodeId(down)).hint_digest(cluster.digest(b"k")))
             for name in (first, second, me):
                 assert (await cluster.get(name, b"k", r=3)).value == b"v"
             value = await cluster.connect(me).call(b"MGET", b"k", mine)

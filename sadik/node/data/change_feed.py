@@ -7,8 +7,8 @@ batch. A record *ends* when it expires, is evicted or is removed.
 | listener | listens to |
 |---|---|
 | waiting clients and WATCH (``wakeups.py``, ``watch_marks.py`` in ``features/collections``) | single keys |
-| client caches (``features/events/notices.py``) | buckets |
-| the events ``expired`` and ``evicted`` (``features/events/events.py``) | records that end |
+| client caches (``features/events/invalidations.py``) | buckets |
+| the events ``expired`` and ``evicted`` (``features/events/notifications.py``) | records that end |
 | conversions (``features/conversions/sender.py``) | the names of a bucket's changed records |
 
 This module is compiled (``change_feed.pxd``).

@@ -114,7 +114,7 @@ def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
             await cache.fill(2)
             assert await cache.send("n1", "GET k") == [NULL]
             await cache.send("n1", "CONFIG SET maxmemory 1gb")
-            await one.run_purge_round()
+            await one.settle()
             assert await cache.read_everywhere("GET k") == {b"$3\r\nnew\r\n"}
 
     run(scenario())
@@ -140,7 +140,7 @@ def test_a_node_that_was_away_brings_no_older_value_back(times: int, read: str) 
             one.delay = lambda: 0.002
             await one.heal()
             assert set(await client.wait(2)) == {NULL}
-            await one.run_purge_round()
+            await one.settle()
             await cache.fill(2)
             await one.pass_s(3)
             assert (await cache.read_everywhere(read), cache.tombstones()) == ({NULL}, 0)
@@ -163,7 +163,7 @@ def test_a_late_hint_brings_no_older_value_back() -> None:
             assert one.kept(fallback, b"k")
             await one.stop(fallback)
             await one.restart(fallback)
-            await one.run_purge_round()
+            await one.settle()
             assert await cache.read_everywhere("GET k") == {NULL}
 
     run(scenario())
@@ -184,7 +184,7 @@ def test_a_disk_that_has_lost_writes_brings_no_older_value_back(disk: str) -> No
             assert not one.holds("n1", b"k")
             one.crash("n3").power_cut(random.Random(1), "none")
             await one.restart("n3", files={"old copy": old, "empty": type(old)()}.get(disk))
-            await one.run_purge_round()
+            await one.settle()
             assert await cache.read_everywhere("GET k") == {NULL}
             assert not cache.was_emptied()
 
@@ -269,7 +269,7 @@ def test_busy_keys_stay_through_a_long_outage(nodes):
             await cache.send("n1", "SET cold new")
             await cache.fill(15, f"MGET {keys}")
             await one.restart("n3")
-            await one.run_purge_round()
+            await one.settle()
             assert await cache.read_everywhere(f"EXISTS {keys}") == {b":20\r\n"}
             assert (await cache.read_everywhere("GET cold"), cache.was_emptied()) == ({NULL}, False)
 

@@ -87,7 +87,7 @@ def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_ba
                 await one.stop(name)
             for name in one.names:
                 await one.restart(name, files=disks[name], agreed=False)
-            await one.run_purge_round()
+            await one.settle()
             assert await cache.read_everywhere(COUNT) == {b":40\r\n"}
             assert (spaces == [one.node(name).buckets.get(BUCKET).space for name in one.names]) == is_backup
 
@@ -180,7 +180,7 @@ def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
             await one.pass_s(1.1)
             assert not one.holds(first, b"k")
             await one.restart(fallback)
-            await one.run_purge_round()
+            await one.settle()
             assert (await cache.read_everywhere("GET k"), cache.was_emptied()) == ({NULL}, False)
 
     run(scenario())

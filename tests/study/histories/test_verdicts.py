@@ -14,7 +14,7 @@ from sadik.study.histories import verdicts
 from sadik.study.histories.accesses import Accesses, of_run
 from sadik.study.histories.linearizability import is_linearizable
 from sadik.study.histories.reads import GUARANTEES, lags
-from sadik.study.histories.verdicts import excerpt, judge, story
+from sadik.study.histories.verdicts import excerpt, format_timeline, judge
 from tests.study.histories.examples import drawn, told
 
 STRONGER = {"causal", "regular register", "linearizable"}
@@ -47,7 +47,7 @@ def test_repeated_values_without_an_order_are_not_judged_by_the_guarantees_of_se
     )
     assert {(one.word, one.unjudged) for one in others} == {("not judged", 3)}
     assert (written.word, regular.word, regular.example[-1].number) == ("kept", "broken", 4)
-    assert story(last.example) == [
+    assert format_timeline(last.example) == [
         "     0.0 to 1.0      a> SET x 1: OK",
         "    20.0 to 21.0     a> SET x 1: OK",
         "    30.0 to 31.0     a> SET x 2: OK",
